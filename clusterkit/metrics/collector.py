@@ -1,0 +1,120 @@
+"""`NodeCollector`: the metrics of nodes for a registry of prometheus-client.
+
+A registry is read from any thread, and a node only on its event loop. So the loop is asked, and a blocked loop gives
+``clusterkit_node_up`` 0 and nothing else.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from concurrent.futures import CancelledError
+from itertools import accumulate
+from typing import Any
+
+from clusterkit.command.metrics import Sample
+from clusterkit.command.metrics_table import BUCKETS, METRICS, Metric
+from clusterkit.command.server import metrics_of
+from clusterkit.errors import UsageError
+from clusterkit.node import Node
+
+try:
+    from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError(
+        "clusterkit.metrics needs prometheus_client: pip install prometheus-client", name=error.name
+    ) from None
+
+Reading = Mapping[str, list[Sample]]
+"""What `clusterkit.command.metrics.Metrics.read` returns."""
+
+SILENT: Reading = {"clusterkit_node_up": [[0]]}
+"""The reading of a node that does not answer."""
+
+PATIENCE = 2.0
+"""The seconds that a node has to answer."""
+
+_FAMILIES = {"gauge": GaugeMetricFamily, "counter": CounterMetricFamily, "histogram": HistogramMetricFamily}
+_BOUNDS = (*map(str, BUCKETS), "+Inf")
+
+
+class NodeCollector:
+    """Collects the metrics of nodes: ``REGISTRY.register(NodeCollector(node))``.
+
+    Each node may be given as a function that returns it, or None while there is none. Nodes that are not open have no
+    metrics.
+    """
+
+    def __init__(self, *nodes: Node | Callable[[], Node | None]) -> None:
+        self._nodes = nodes
+        for node in self._open_nodes():
+            metrics_of(node).begin()
+
+    def _open_nodes(self) -> list[Node]:
+        found = [node if isinstance(node, Node) else node() for node in self._nodes]
+        return [node for node in found if node is not None and is_open(node)]
+
+    def describe(self) -> list[Any]:
+        """Return the metrics without values: a registry asks for them before the node is open."""
+        return to_families({})
+
+    def collect(self) -> list[Any]:
+        """Read all nodes."""
+        return to_families({node.id.name: _read(node) for node in self._open_nodes()})
+
+
+def is_open(node: Node) -> bool:
+    """Return whether a node has been opened, and not closed."""
+    try:
+        return not node.kernel.closed
+    except UsageError:
+        return False
+
+
+def _read(node: Node) -> Reading:
+    """Read a node from any thread."""
+    try:
+        if _is_running(node.kernel.loop):
+            return metrics_of(node).read()
+        return _ask(node)
+    except (CancelledError, UsageError):  # the node closes
+        return {}
+
+
+def _is_running(loop: asyncio.AbstractEventLoop) -> bool:
+    """Return whether this is the thread of a loop."""
+    try:
+        return asyncio.get_running_loop() is loop
+    except RuntimeError:
+        return False
+
+
+def _ask(node: Node) -> Reading:
+    """Let the loop of a node read it, and wait for that."""
+
+    async def read() -> Reading:
+        return metrics_of(node).read()
+
+    if node.kernel.loop.is_closed():
+        return {}
+    answer = asyncio.run_coroutine_threadsafe(read(), node.kernel.loop)
+    try:
+        return answer.result(PATIENCE)
+    except TimeoutError:
+        answer.cancel()
+        return SILENT
+
+
+def to_families(readings: Mapping[str, Reading]) -> list[Any]:
+    """Return the metrics as those of prometheus-client, from readings by the name of the node."""
+    return [_to_family(metric, readings) for metric in METRICS]
+
+
+def _to_family(metric: Metric, readings: Mapping[str, Reading]) -> Any:
+    family = _FAMILIES[metric.kind](metric.name, metric.help, labels=("node", *metric.labels))
+    for node, reading in readings.items():
+        for *labels, value in reading.get(metric.name, ()):
+            if metric.kind == "histogram":
+                *buckets, total = value
+                family.add_metric([node, *labels], list(zip(_BOUNDS, accumulate(buckets), strict=True)), total)
+            else:
+                family.add_metric([node, *labels], value)
+    return family

@@ -1,0 +1,216 @@
+"""The metrics over HTTP: on a port of their own, or as a route of a web application."""
+
+import logging
+import socket
+import sys
+from collections.abc import Callable, Mapping, MutableMapping
+from contextlib import suppress
+from errno import EADDRINUSE
+from functools import partial
+from socketserver import TCPServer, ThreadingMixIn
+from threading import BoundedSemaphore
+from typing import Any
+from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
+
+from prometheus_client import CollectorRegistry, make_asgi_app, make_wsgi_app
+
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.multicall import to_many
+from clusterkit.command.server import metrics_of
+from clusterkit.core.identity import format_host_port
+from clusterkit.errors import ConfigError, ListenError, NoSuchMethod, UsageError
+from clusterkit.forks import keep_from_children
+from clusterkit.kernel.inbound import COMMAND_SERVER
+from clusterkit.metrics.collector import PATIENCE, SILENT, NodeCollector, Reading, is_open, to_families
+from clusterkit.node import Node
+from clusterkit.runtime import Daemon, in_thread
+
+logger = logging.getLogger("clusterkit.metrics")
+
+Scope = MutableMapping[str, Any]
+
+_PAUSE = 0.5  # seconds between checks whether to stop, on systems where nothing wakes the thread
+_MOST_CLIENTS = 8  # at once
+_SLOWEST = 5.0  # seconds that a client may neither send nor receive anything
+
+
+# -- a port of its own
+
+
+def serve(*nodes: Node, port: int, host: str = "127.0.0.1") -> "Endpoint":
+    """Serve the metrics of open nodes over HTTP, until the first of them closes: ``serve(node, port=9400)``.
+
+    Port 0 chooses a free one. There is no authentication: every client can read the names of nodes and classes. Raises
+    `ListenError`, `ConfigError` for an invalid port, and `UsageError` without an open node.
+    """
+    if type(port) is not int or not 0 <= port <= 0xFFFF:
+        raise ConfigError(f"port is {port!r}: it must be an int from 0 to 65535")
+    if not nodes or not all(map(is_open, nodes)):
+        raise UsageError("serve takes open nodes: call it inside of `async with node:`")
+    nodes[0].kernel.check_loop()
+    endpoint = Endpoint(_registry(NodeCollector(*nodes)), host, port)
+    nodes[0].spawn(MetricsServer(endpoint))
+    return endpoint
+
+
+def _registry(collector: Any) -> CollectorRegistry:
+    registry = CollectorRegistry()
+    registry.register(collector)
+    return registry
+
+
+class Endpoint:
+    """A port that serves metrics."""
+
+    def __init__(self, registry: CollectorRegistry, host: str, port: int) -> None:
+        try:
+            self._server = _Server(host, port)
+        except OSError as error:
+            reason = error.strerror or error
+            if error.errno == EADDRINUSE:
+                reason = f"{reason}. Another worker? clusterkit.metrics.app(workers=True) answers for all"
+            raise ListenError(f"cannot serve metrics on {format_host_port(host, port)}: {reason}") from None
+        keep_from_children(self._server)
+        self._server.set_app(make_wsgi_app(registry))
+        self.port: int = self._server.server_port
+        """The bound port, also if port 0 was requested."""
+        self.url = f"http://{format_host_port(host, self.port)}/metrics"
+        self._thread = Daemon(f"clusterkit/metrics/{self.port}", self._serve)
+
+    def __repr__(self) -> str:
+        return f"<Endpoint {self.url}>"
+
+    def _serve(self, wait: Callable[[float], bool]) -> None:
+        with self._server:
+            while not wait(0.0):
+                self._server.handle_request()
+
+    async def aclose(self) -> None:
+        """Stop serving. The node does this when it closes. May be called twice."""
+        with suppress(OSError):
+            self._server.socket.shutdown(socket.SHUT_RDWR)  # wakes the thread, where the system allows it
+        await in_thread(self._thread.stop)
+
+
+class _Server(ThreadingMixIn, WSGIServer):
+    """Answers a few clients at once, so that one that sends nothing delays no other, and many start no more threads."""
+
+    timeout = _PAUSE
+    daemon_threads = True
+
+    def __init__(self, host: str, port: int) -> None:
+        self._places = BoundedSemaphore(_MOST_CLIENTS)
+        self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        super().__init__((host, port), _Request)
+
+    def server_bind(self) -> None:
+        """Bind without asking DNS for the name of this machine, which could block the event loop."""
+        TCPServer.server_bind(self)
+        self.server_name, self.server_port = self.server_address[:2]  # type: ignore[assignment]
+        self.setup_environ()
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        """Answer in a thread; wait for a place first."""
+        self._places.acquire()
+        try:
+            super().process_request(request, client_address)
+        except RuntimeError:  # the system gives no more threads
+            self._places.release()
+            raise
+
+    def process_request_thread(self, request: Any, client_address: Any) -> None:
+        """Answer, and give the place back."""
+        try:
+            super().process_request_thread(request, client_address)
+        finally:
+            self._places.release()
+
+    def handle_error(self, request: Any, client_address: Any) -> None:  # noqa: ARG002
+        """Log the error: usually the client has disconnected."""
+        logger.debug("no metrics for %s: %r", client_address, sys.exception())
+
+
+class _Request(WSGIRequestHandler):
+    timeout = _SLOWEST
+
+    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002
+        """Log nothing."""
+
+
+class MetricsServer(GenServer):
+    """Closes an endpoint when its node closes."""
+
+    def __init__(self, endpoint: Endpoint) -> None:
+        self._endpoint = endpoint
+
+    async def terminate(self, reason: object) -> None:  # noqa: ARG002
+        """Stop serving."""
+        await self._endpoint.aclose()
+
+
+# -- a route
+
+
+def app(node: Node | Callable[[], Node | None] | None = None, *, workers: bool = False) -> "MetricsApp":
+    """Return an ASGI application that serves the metrics of a node: ``app.mount("/metrics", clusterkit.metrics.app())``.
+
+    Without a node it takes ``app.state.node``, where `clusterkit.web.lifespan` puts it. A function returns the node, or None
+    while there is none; then the answer is 503.
+
+    Behind a server with several workers a request reaches any one of them. With ``workers=True`` it answers for all members
+    of its ring on this machine.
+    """
+    return MetricsApp(node, workers=workers)
+
+
+class MetricsApp:
+    """The application: an object, because frameworks take a function for a handler of their own kind."""
+
+    def __init__(self, node: Node | Callable[[], Node | None] | None, *, workers: bool) -> None:
+        self._node = node
+        self._workers = workers
+
+    async def __call__(self, scope: Scope, receive: Any, send: Any) -> None:
+        """Answer a request."""
+        node = self._find(scope)
+        readings: dict[str, Reading] = {}
+        if node is not None and is_open(node):
+            with suppress(UsageError):  # the node is closing
+                readings[node.id.name] = metrics_of(node).read()
+        if node is None or not readings:
+            await send({"type": "http.response.start", "status": 503, "headers": [(b"content-type", b"text/plain")]})
+            await send({"type": "http.response.body", "body": b"no node is open in this process\n"})
+            return
+        if self._workers:
+            readings.update(await _read_neighbours(node))
+        await make_asgi_app(_registry(_Collected(readings)))(scope, receive, send)
+
+    def _find(self, scope: Scope) -> Node | None:
+        if self._node is None:
+            state = getattr(scope.get("app"), "state", None)
+            found: Node | None = scope.get("state", {}).get("node") or getattr(state, "node", None)
+            return found
+        return self._node if isinstance(self._node, Node) else self._node()
+
+
+class _Collected:
+    """Readings, as a registry takes them."""
+
+    def __init__(self, readings: Mapping[str, Reading]) -> None:
+        self._readings = readings
+
+    def collect(self) -> list[Any]:
+        """Return the metrics."""
+        return to_families(self._readings)
+
+
+async def _read_neighbours(node: Node) -> dict[str, Reading]:
+    """Read the other members on this machine. Those of a release without metrics are left out."""
+    members = [each.node for each in node.ring.members if each.node.host == node.id.host and not each.is_out]
+    others = [each for each in members if each.name != node.id.name]
+    replies = await to_many(
+        [(each, partial(node.ref, GenServer, COMMAND_SERVER, on=each)) for each in others],
+        lambda ref: ref.with_(timeout=PATIENCE).call("metrics"),
+    )
+    silent = [each for each, error in replies.failed.items() if not isinstance(error, NoSuchMethod)]
+    return {each.name: reading for each, reading in replies.ok.items()} | {each.name: SILENT for each in silent}

@@ -1,0 +1,92 @@
+"""The calls between the topics of two nodes, as bytes.
+
+They go to the name ``clusterkit.topics``, as to an actor::
+
+    take     a batch         ->  places of messages that no subscriber got; nil: the receiver does not know the sender yet
+    history  topic, count    ->  last number, and for each message: node, incarnation, number, stamp, value
+
+A node that uses no topics does not have that name. A batch is one flat MessagePack array::
+
+    stream, number, complete, changes, lost,
+    topic, subscriber, name, subscribes,        for each of ``changes``
+    topic, count,                               for each of ``lost``
+    topic, number, stamp, value                 for each message
+
+``value`` is packed by itself, so that only nodes with a subscriber unpack it. The fields of a message are packed when it
+is published, once for all nodes.
+"""
+
+from collections.abc import Callable
+from itertools import chain
+from operator import attrgetter
+from typing import Any
+
+import msgpack
+
+from clusterkit.topics.outbox import Batch, Change
+
+SERVER = "clusterkit.topics"
+ALL_TAKEN = b"\x90"
+"""The answer to a batch if a subscriber got each message: an empty list, packed."""
+
+HEAD = 1_024 + 256
+"""The maximum size in bytes of a message beside its value, and of a batch beside its messages."""
+
+_HEADER = 5  # elements before the changes
+_PACKED = attrgetter("packed")
+# Packing scalars runs no Python code, so all threads share one packer.
+_is_compiled = msgpack.Packer.__module__ == "msgpack._cmsgpack"
+_pack: Callable[[object], bytes] = msgpack.Packer(autoreset=True).pack if _is_compiled else msgpack.packb
+_unpack: Callable[[bytes], Any] = msgpack.unpackb
+
+
+def pack_message(topic: str, number: int, stamp: int, value: bytes) -> bytes:
+    """Pack the fields of a message.
+
+    >>> pack_message("a", 1, 2, b"").hex()
+    'a1610102c400'
+    """
+    return _pack((topic, number, stamp, value))[1:]  # without the head of the array
+
+
+def pack_batch(stream: int, batch: Batch) -> bytes:
+    """Pack a batch of an outbox."""
+    changes, lost = batch.changes, batch.lost
+    length = _HEADER + 4 * len(batch.messages)
+    head = _pack((stream, batch.number, batch.complete, len(changes), len(lost)))[1:]
+    if changes or lost:
+        parts = [part for each in chain(changes, lost.items()) for part in each]
+        length += len(parts)
+        head += b"".join(map(_pack, parts))
+    start = bytes((0x90 | length,)) if length < 16 else b"\xdc" + length.to_bytes(2, "big")
+    return b"".join((start, head, *map(_PACKED, batch.messages)))
+
+
+Received = tuple[int, int, bool, list[Change], list[tuple[str, int]], list[Any]]
+"""The stream, number and completeness of a batch, its changes, counts of lost messages, and the fields of its messages."""
+
+
+def unpack_batch(data: bytes) -> Received:
+    """Unpack a batch. Raises `ValueError` if it is invalid."""
+    parts: list[Any] = _unpack(data)
+    if type(parts) is not list or len(parts) < _HEADER:
+        raise ValueError("not a batch of topic messages")
+    stream, number, complete, changes, lost = parts[:_HEADER]
+    if (changes, lost) == (0, 0) and type(stream) is type(number) is int and len(parts) % 4 == _HEADER % 4:
+        del parts[:_HEADER]
+        return stream, number, complete is True, [], [], parts
+    return _unpack_long(parts)
+
+
+def _unpack_long(parts: list[Any]) -> Received:
+    """Unpack a batch that has more than messages, or is invalid."""
+    stream, number, complete, changes, lost = parts[:_HEADER]
+    if {type(stream), type(number), type(changes), type(lost)} != {int} or changes < 0 or lost < 0:
+        raise ValueError("not a batch of topic messages")
+    first_lost = _HEADER + 4 * changes
+    first_message = first_lost + 2 * lost
+    if len(parts) < first_message or (len(parts) - first_message) % 4:
+        raise ValueError("a batch of topic messages has the wrong length")
+    changed = zip(*[iter(parts[_HEADER:first_lost])] * 4, strict=True)
+    lost_there = zip(*[iter(parts[first_lost:first_message])] * 2, strict=True)
+    return stream, number, complete is True, list(changed), list(lost_there), parts[first_message:]

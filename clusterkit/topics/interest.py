@@ -1,0 +1,144 @@
+"""The subscribers of all topics in the cluster, as one node knows them.
+
+A subscriber has a number on its node, and may have a name. It subscribes to a topic or to a pattern.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from clusterkit.core.dataclass import dataclass
+from clusterkit.topics.names import is_pattern, matches
+
+_MAX_ROUTES = 65_536  # topics whose nodes are remembered, when there are patterns
+
+_Names = dict[int, str | None]  # of subscribers, by their number on their node
+
+
+@dataclass(frozen=True, slots=True)
+class Subscriber:
+    """One subscriber of a topic: the name that it gave itself, and the name of its node."""
+
+    name: str | None
+    node: str
+
+
+class Interest:
+    """The subscribers of each topic and pattern, by node.
+
+    >>> interest = Interest()
+    >>> interest.add("a", "room:1", 1, "ada")
+    True
+    >>> interest.add("b", "room:*", 1, None)
+    True
+    >>> interest.nodes("room:1"), interest.nodes("hall")
+    (('a', 'b'), ())
+    >>> interest.remove("a", "room:1", 1)
+    True
+    >>> list(interest.subscribers("room:1"))
+    [Subscriber(name=None, node='b')]
+    """
+
+    def __init__(self) -> None:
+        self._topics: defaultdict[str, dict[str, _Names]] = defaultdict(dict)
+        self._patterns: defaultdict[str, dict[str, _Names]] = defaultdict(dict)
+        self._wanted: defaultdict[str, set[str]] = defaultdict(set)  # topics and patterns, by node
+        self._routes: dict[str, tuple[str, ...]] = {}
+
+    def _table(self, topic: str) -> defaultdict[str, dict[str, _Names]]:
+        return self._patterns if is_pattern(topic) else self._topics
+
+    def _changed(self, topic: str) -> None:
+        if is_pattern(topic):
+            self._routes.clear()
+        else:
+            self._routes.pop(topic, None)
+
+    def add(self, node: str, topic: str, number: int, name: str | None) -> bool:
+        """Add a subscriber; True when it is the first of its node for that topic or pattern."""
+        names = self._table(topic)[topic].setdefault(node, {})
+        names[number] = name
+        if is_first := len(names) == 1:
+            self._wanted[node].add(topic)
+            self._changed(topic)
+        return is_first
+
+    def remove(self, node: str, topic: str, number: int) -> bool:
+        """Remove a subscriber, if it is there; True when it was the last of its node."""
+        table = self._table(topic)
+        names = table.get(topic, {}).get(node, {})
+        if names.pop(number, _ABSENT) is _ABSENT or names:
+            return False
+        self._remove_node(node, topic)
+        self._wanted[node].discard(topic)
+        return True
+
+    def _remove_node(self, node: str, topic: str) -> None:
+        table = self._table(topic)
+        del table[topic][node]
+        if not table[topic]:
+            del table[topic]
+        self._changed(topic)
+
+    def forget(self, node: str) -> None:
+        """Remove all subscribers of a node. O(their topics)."""
+        for topic in self._wanted.pop(node, ()):
+            self._remove_node(node, topic)
+
+    def nodes(self, topic: str) -> tuple[str, ...]:
+        """Return the names of the nodes with a subscriber of a topic, directly or by a pattern."""
+        if (route := self._routes.get(topic)) is not None:
+            return route
+        if not self._patterns:
+            return tuple(self._topics[topic]) if topic in self._topics else ()
+        found = dict.fromkeys(self._topics.get(topic, ()))
+        for pattern, nodes in self._patterns.items():
+            if not found.keys() >= nodes.keys() and matches(pattern, topic):
+                found |= dict.fromkeys(nodes)
+        if len(self._routes) >= _MAX_ROUTES:
+            self._routes.clear()
+        route = self._routes[topic] = tuple(found)
+        return route
+
+    def subscribers(self, topic: str) -> Iterator[Subscriber]:
+        """Iterate over the subscribers of a topic; for a pattern, over those of that very pattern."""
+        tables = [self._table(topic).get(topic, {})]
+        if not is_pattern(topic):
+            tables += [nodes for pattern, nodes in self._patterns.items() if matches(pattern, topic)]
+        for nodes in tables:
+            for node, names in nodes.items():
+                for name in names.values():
+                    yield Subscriber(name, node)
+
+    def names(self, topic: str | None = None) -> Iterator[str]:
+        """Iterate over the topics and patterns with subscribers; of one ``topic`` over itself and the patterns that match it.
+
+        >>> interest = Interest()
+        >>> _ = [interest.add("a", topic, 1, None) for topic in ("room:1", "hall", "room:*")]
+        >>> list(interest.names()), list(interest.names("room:2")), list(interest.names("room:*"))
+        (['room:1', 'hall', 'room:*'], ['room:*'], ['room:*'])
+        """
+        if topic is None:
+            yield from self._topics
+            yield from self._patterns
+            return
+        if topic in self._table(topic):
+            yield topic
+        if not is_pattern(topic):
+            yield from (pattern for pattern in self._patterns if matches(pattern, topic))
+
+    def nodes_of(self, name: str) -> dict[str, _Names]:
+        """Return the subscribers of a topic or pattern itself by node: their names by number."""
+        return self._table(name).get(name, {})
+
+    def of(self, node: str) -> Iterator[tuple[str, int, str | None]]:
+        """Iterate over all subscribers of a node: topic or pattern, number, name."""
+        for topic in self._wanted.get(node, ()):
+            for number, name in self._table(topic)[topic][node].items():
+                yield topic, number, name
+
+    def __len__(self) -> int:
+        """Count the topics and patterns that have subscribers."""
+        return len(self._topics) + len(self._patterns)
+
+
+_ABSENT = object()

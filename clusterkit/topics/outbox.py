@@ -1,0 +1,239 @@
+"""The messages, and the changes of this node's subscribers, that one other node has yet to get.
+
+Both travel in numbered batches, one at a time. A batch is sent again, unchanged, until it is answered, and its
+receiver handles each number once: so messages arrive once and in order, also when connections break. An outbox
+outlives a partition. When it is full, the oldest messages are dropped, and the next batch says how many of each topic.
+"""
+
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Protocol
+
+from clusterkit.core.dataclass import dataclass
+
+Change = tuple[str, int, str | None, bool]
+"""Topic or pattern, number of the subscriber, its name, whether it subscribes."""
+
+_MESSAGE_COST = 64  # bytes of a message beside its own, about
+_CHANGE_COST = 32
+_NO_LOSS: Mapping[str, int] = {}
+
+
+class Receipt(Protocol):
+    """Collects the answers to one message, for its publisher."""
+
+    def settle(self, node: str, taken: bool | None, /) -> None:
+        """Note whether a subscriber on a node has the message; None if that is not known in time."""
+
+
+class Message:
+    """One published message, which the outboxes of all its nodes share."""
+
+    __slots__ = ("packed", "receipt", "size", "topic")
+
+    def __init__(self, topic: str, packed: bytes, receipt: Receipt | None = None) -> None:
+        self.topic = topic
+        self.packed = packed  # as `clusterkit.topics.batch` packs it
+        self.receipt = receipt
+        self.size = len(packed) + _MESSAGE_COST
+
+
+@dataclass(slots=True)
+class Batch:
+    """Messages and changes that are sent together. ``lost`` counts dropped messages by topic; with ``complete`` no change is left to send."""
+
+    number: int
+    changes: Sequence[Change]
+    changed: int
+    """How many changes this outbox has sent with it, and before."""
+    complete: bool
+    lost: Mapping[str, int]
+    messages: Collection[Message]
+
+
+class Outbox:
+    """The messages and changes for one node.
+
+    ``stream`` distinguishes this outbox from an earlier one for the same node. ``max_size`` and ``max_batch`` are in bytes.
+
+    >>> outbox = Outbox(1, "b", max_messages=2)
+    >>> for text in (b"1", b"2", b"3"):
+    ...     outbox.put(Message("news", text))
+    >>> batch = outbox.next()
+    >>> batch.lost, [message.packed for message in batch.messages]
+    ({'news': 1}, [b'2', b'3'])
+    >>> outbox.next() is batch
+    True
+    >>> outbox.answered()
+    >>> outbox.next() is None
+    True
+    """
+
+    def __init__(
+        self,
+        stream: int,
+        node: str,
+        *,
+        max_messages: int = 16_384,
+        max_size: int = 16 << 20,
+        max_batch: int = 256 << 10,
+        max_items: int = 1_024,
+    ) -> None:
+        self.stream = stream
+        self._node = node
+        self._max_messages = max_messages
+        self._max_size = max_size
+        self._max_batch = max_batch
+        self._max_items = max_items
+        self._messages: deque[Message] = deque()
+        self._size = 0
+        self._lost: Counter[str] = Counter()
+        self._changes: dict[tuple[str, int], tuple[str | None, bool]] = {}
+        self.changed = 0
+        """How many changes there were."""
+        self.arrived = 0
+        """How many of them have arrived."""
+        self._callbacks: deque[tuple[int, Callable[[], object]]] = deque()  # for changes to arrive
+        self._is_greeting = True  # the other node also needs to learn that there are no subscribers
+        self._sent: Batch | None = None
+        self._number = 0
+
+    def __len__(self) -> int:
+        """Count the queued messages, without those of the batch on its way."""
+        return len(self._messages)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether `next` has nothing to send."""
+        if self._messages or self._sent or self._lost or self._callbacks or self._is_greeting:
+            return False
+        return self.arrived == self.changed
+
+    def put(self, message: Message) -> None:
+        """Add a message; when there is no room, the oldest are dropped and counted."""
+        self._messages.append(message)
+        self._size += message.size
+        if self._size > self._max_size or len(self._messages) > self._max_messages:
+            while len(self._messages) > self._max_messages or (self._size > self._max_size and len(self._messages) > 1):
+                self._drop_oldest()
+
+    def _drop_oldest(self) -> None:
+        message = self._messages.popleft()
+        self._size -= message.size
+        self._lost[message.topic] += 1
+        if message.receipt is not None:
+            message.receipt.settle(self._node, None)
+
+    def change(self, topic: str, number: int, name: str | None, *, subscribes: bool) -> None:
+        """Add a change; it replaces an earlier one of the same subscriber that is not sent yet."""
+        _, was_unsent = self._changes.pop((topic, number), (None, False))
+        if subscribes or not was_unsent:  # else the other node need not know that there was one
+            self._changes[topic, number] = name, subscribes
+        self.changed += 1
+
+    def when_changed(self, callback: Callable[[], object]) -> None:
+        """Call ``callback`` once all changes so far have arrived, or after `give_up`."""
+        self._callbacks.append((self.changed, callback))
+
+    def next(self, limit: int = 1 << 30) -> Batch | None:
+        """Return the batch to send now: the last one again until it is `answered`; None if there is nothing to send.
+
+        ``limit`` is the size in bytes that the other node accepts. Larger messages count as dropped.
+        """
+        if self._sent is None:
+            messages = self._messages
+            is_short = self._size <= limit and self._size <= self._max_batch and len(messages) <= self._max_items
+            if messages and is_short and self.changed == self.arrived and not self._lost:  # nearly always
+                self._messages, self._size, self._is_greeting = deque(), 0, False
+                self._number += 1
+                self._sent = Batch(self._number, (), self.changed, True, _NO_LOSS, messages)
+            elif not self.is_empty:
+                self._sent = self._make(limit)
+        return self._sent
+
+    def _make(self, limit: int) -> Batch:
+        while self._messages and self._messages[0].size > limit:
+            self._drop_oldest()
+        self._number += 1
+        self._is_greeting = False
+        room = min(self._max_batch, limit)
+        changes, room = self._take_changes(room) if self._changes else ((), room)
+        lost, room = self._take_lost(room) if self._lost else ({}, room)
+        is_alone = not (changes or lost)
+        messages = self._take_messages(room, limit, is_alone=is_alone) if not self._lost else ()  # lost ones are older
+        return Batch(self._number, changes, self.changed - len(self._changes), not self._changes, lost, messages)
+
+    def _take_changes(self, room: int) -> tuple[list[Change], int]:
+        """Remove the changes for a batch, at least one; return them, and the bytes that are left."""
+        changes: list[Change] = []
+        for (topic, number), (name, subscribes) in self._changes.items():
+            room -= _CHANGE_COST + len(topic.encode()) + len((name or "").encode())
+            if changes and (room < 0 or len(changes) == self._max_items):
+                break
+            changes.append((topic, number, name, subscribes))
+        for topic, number, _, _ in changes:
+            del self._changes[topic, number]
+        return changes, room
+
+    def _take_lost(self, room: int) -> tuple[dict[str, int], int]:
+        """Remove the counts of dropped messages for a batch; return them, and the bytes that are left."""
+        lost: dict[str, int] = {}
+        for topic, count in self._lost.items():
+            room -= _CHANGE_COST + len(topic.encode())
+            if room < 0 or len(lost) == self._max_items:
+                break
+            lost[topic] = count
+        for topic in lost:
+            del self._lost[topic]
+        return lost, room
+
+    def _take_messages(self, room: int, limit: int, *, is_alone: bool) -> Collection[Message]:
+        """Remove the messages for a batch: as many as there is room for, and at least one if it has nothing else."""
+        taken: list[Message] = []
+        while self._messages and len(taken) < self._max_items:
+            size = self._messages[0].size
+            room -= size
+            if room < 0 and (taken or not is_alone or size > limit):
+                break
+            taken.append(self._messages.popleft())
+            self._size -= size
+        return taken
+
+    def take_back(self) -> None:
+        """Undo `next` for a batch that has never left this node."""
+        batch, self._sent = self._sent, None
+        if batch is None:
+            return
+        self._number -= 1
+        self._is_greeting = True  # so that the next batch follows, whatever is in it
+        changes = {(topic, number): (name, subscribes) for topic, number, name, subscribes in batch.changes}
+        self._changes = changes | self._changes
+        self._lost.update(batch.lost)
+        self._messages.extendleft(reversed([*batch.messages]))
+        self._size += sum(message.size for message in batch.messages)
+
+    def count_sent(self) -> int:
+        """Count the messages of the batch on its way."""
+        return len(self._sent.messages) if self._sent is not None else 0
+
+    def answered(self, untaken: Collection[int] = ()) -> None:
+        """Note that the last batch arrived; ``untaken`` are the places of messages that no subscriber there has got."""
+        batch, self._sent = self._sent, None
+        if batch is None:
+            return
+        self.arrived = batch.changed
+        node, missed = self._node, frozenset(untaken)
+        for place, message in enumerate(batch.messages):
+            if message.receipt is not None:
+                message.receipt.settle(node, place not in missed)
+        while self._callbacks and self._callbacks[0][0] <= batch.changed:
+            self._callbacks.popleft()[1]()
+
+    def give_up(self) -> None:
+        """End the waiting of publishers and subscribers for this node. Everything is still sent once it can be reached."""
+        for message in (*(self._sent.messages if self._sent is not None else ()), *self._messages):
+            if message.receipt is not None:
+                message.receipt.settle(self._node, None)
+        callbacks, self._callbacks = self._callbacks, deque()
+        for _, callback in callbacks:
+            callback()

@@ -1,0 +1,127 @@
+"""Publishes messages: to the subscribers of this node, and to the outboxes of all other nodes that have some."""
+
+from collections import Counter
+from threading import get_ident
+from typing import Any
+
+from clusterkit import forks
+from clusterkit.actors.handlers import check_timeout
+from clusterkit.clocks.hybrid import HybridClock
+from clusterkit.errors import MessageTooLarge, UsageError
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.kernel.turns import inherited
+from clusterkit.runtime import environment
+from clusterkit.topics.batch import HEAD, pack_message
+from clusterkit.topics.delivery import PendingAnswers, Sent
+from clusterkit.topics.history import TopicHistories
+from clusterkit.topics.interest import Interest
+from clusterkit.topics.outbox import Message
+from clusterkit.topics.peers import Peers
+from clusterkit.topics.subscriptions import Subscriptions
+from clusterkit.topics.timeouts import Timeouts
+from clusterkit.wire.payload import encode
+from clusterkit.wire.signatures import UNTYPED
+
+
+class MessagePublisher:
+    """Publishes the messages of one node."""
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        peers: Peers,
+        interest: Interest,
+        subscriptions: Subscriptions,
+        history: TopicHistories,
+        timeouts: Timeouts,
+        clock: HybridClock,
+        counters: Counter[str],
+    ) -> None:
+        self._kernel = kernel
+        self._loop = kernel.loop
+        self._peers = peers
+        self._interest = interest
+        self._subscriptions = subscriptions
+        self._history = history
+        self._timeouts = timeouts
+        self._clock = clock
+        self._wall_time = environment().wall_time
+        self._counters = counters
+        self._max_value = kernel.config.message_limit - HEAD
+        self._thread = 0  # in which the loop runs; 0 when that is to be checked
+        self._is_closed = False
+        forks.give_up_in_children(self)
+
+    # -- checks
+
+    def check_open(self) -> None:
+        """Raise `UsageError` if the node is closing, or unless its own event loop runs here.
+
+        The full check takes longer than publishing a message, since it asks the system for the process.
+        """
+        if self._thread != get_ident() or not self._loop.is_running():
+            if self._is_closed:
+                raise UsageError(f"node {self._kernel.id.name} is closing or closed: its topics have ended")
+            self._kernel.check_loop()
+            self._thread = get_ident()
+
+    def give_up(self) -> None:
+        """Check everything again, because this is a forked process."""
+        self._thread = 0
+
+    def close(self) -> None:
+        """Accept nothing more."""
+        self._is_closed = True
+        self._thread = 0
+
+    # -- messages
+
+    def publish_nowait(self, topic: str, value: Any) -> None:
+        """Publish a value."""
+        self._publish(topic, value, None)
+
+    async def publish(self, topic: str, value: Any, timeout: float | None) -> Sent:
+        """Publish a value, and wait for the nodes that have subscribers."""
+        seconds = self._kernel.config.call_timeout if timeout is None else check_timeout(timeout)
+        answers = PendingAnswers()
+        self._publish(topic, value, answers)
+        if not answers.waiting:
+            return answers.sent
+        return await answers.wait(self._timeouts, inherited(self._loop.time() + seconds)[0])
+
+    def _publish(self, topic: str, value: Any, answers: PendingAnswers | None) -> None:
+        self.check_open()
+        packed = encode(value, "value", UNTYPED.result)
+        if len(packed) > self._max_value:
+            size, most = len(packed), self._max_value
+            raise MessageTooLarge(f"the value has {size:,} bytes when packed; the maximum is {most:,}")
+        self._counters["published"] += 1
+        nodes = self._interest.nodes(topic)
+        if unknown := self._peers.unknown:
+            nodes = (*nodes, *(name for name in unknown if name not in nodes))
+        if nodes or topic in self._history.topics:
+            self._send(topic, packed, nodes, answers)
+
+    def _send(self, topic: str, value: bytes, nodes: tuple[str, ...], answers: PendingAnswers | None) -> None:
+        me, peers, sender = self._kernel.id, self._peers.by_name, self._peers.sender
+        number = self._history.published = self._history.published + 1
+        stamp = self._clock.tick(self._wall_time())
+        if me.name in nodes or topic in self._history.topics:
+            is_taken = self._subscriptions.deliver(topic, (me.name, me.incarnation), number, stamp, value)
+            if is_taken and answers is not None:
+                answers.reached.append(me.name)
+        message: Message | None = None
+        for name in nodes:
+            if (peer := peers.get(name)) is None:
+                continue  # this node
+            if message is None:
+                message = Message(topic, pack_message(topic, number, stamp, value), answers)
+            if answers is not None and peer.is_down:
+                answers.missed.append(name)
+            elif answers is not None:
+                answers.waiting.add(name)
+            peer.outbox.put(message)
+            if peer.request is None:
+                sender.due[peer] = None
+        if message is not None:
+            sender.flush()

@@ -1,0 +1,98 @@
+"""The bounded queue of one subscriber, with a `Lagged` wherever messages are missing.
+
+Each gap has one `Lagged`, however many messages are missing, so a queue has at most one more of them than messages.
+"""
+
+from collections import Counter, deque
+from typing import Generic, Literal, TypeVar, get_args
+
+from clusterkit.core.event_queue import Lagged
+from clusterkit.errors import ConfigError
+
+OnFull = Literal["oldest", "newest", "disconnect"]
+T = TypeVar("T")
+
+
+class MessageQueue(Generic[T]):
+    """Messages that wait for a subscriber; ``on_full`` says which are dropped when ``limit`` of them wait.
+
+    Dropped messages are counted in ``counters["lagged"]``.
+
+    >>> queue = MessageQueue(2, "oldest")
+    >>> for message in "abc":
+    ...     queue.put(message)
+    >>> queue.take(), queue.take(), queue.take(), queue.take()
+    (Lagged(missed=1), 'b', 'c', None)
+    """
+
+    def __init__(self, limit: int, on_full: OnFull, counters: Counter[str] | None = None) -> None:
+        if type(limit) is not int or limit < 1:
+            raise ConfigError(f"limit is {limit!r}: it must be a positive int")
+        if on_full not in get_args(OnFull):
+            raise ConfigError(f"on_full is {on_full!r}: it must be one of {', '.join(get_args(OnFull))}")
+        self.overflowed = False
+        """Whether a message came that found no room, with ``on_full="disconnect"``."""
+        self.missed = 0
+        """How many messages are known to be missing; a gap of unknown length adds none."""
+        self._counters = Counter() if counters is None else counters
+        self.limit = limit
+        self._on_full = on_full
+        self._items: deque[T | Lagged] = deque()
+        self._gaps = 0
+
+    def __len__(self) -> int:
+        """Count the messages that wait."""
+        return len(self._items) - self._gaps
+
+    def put(self, message: T) -> None:
+        """Add a message, or drop one."""
+        self.offer(message)
+
+    def offer(self, message: T) -> bool:
+        """Add a message, or drop one. Return whether this one is in the queue."""
+        if len(self._items) - self._gaps < self.limit:
+            self._items.append(message)
+            return True
+        self._counters["lagged"] += 1
+        if self._on_full == "oldest":
+            self._drop_oldest()
+            self._items.append(message)
+            return True
+        if self._on_full == "newest":
+            self.put_gap(1)
+        else:
+            self.overflowed = True
+        return False
+
+    def put_gap(self, missed: int) -> None:
+        """Add a gap after the queued messages: ``missed`` are lost; 0 if their number is unknown."""
+        self.missed += missed
+        if self._items and isinstance(last := self._items[-1], Lagged):
+            self._items[-1] = Lagged(last.missed + missed)
+        else:
+            self._items.append(Lagged(missed))
+            self._gaps += 1
+
+    def _drop_oldest(self) -> None:
+        """Drop the first message, and join the gaps around it."""
+        self.missed += 1
+        missed = 1
+        if isinstance(first := self._items.popleft(), Lagged):
+            missed += first.missed
+            self._gaps -= 1
+            self._items.popleft()
+        if self._items and isinstance(after := self._items[0], Lagged):
+            missed += after.missed
+            self._items.popleft()
+            self._gaps -= 1
+        self._items.appendleft(Lagged(missed))
+        self._gaps += 1
+
+    def take(self) -> T | Lagged | None:
+        """Take the next message or gap; None when nothing waits."""
+        if not self._items:
+            return None
+        item = self._items.popleft()
+        if self._gaps and isinstance(item, Lagged):
+            self._gaps -= 1
+        return item

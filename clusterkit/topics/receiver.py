@@ -1,0 +1,105 @@
+"""Takes the batches of other nodes: changes of their subscribers first, then lost messages, then messages."""
+
+from collections import Counter
+from typing import Any
+
+from clusterkit.clocks.hybrid import HybridClock
+from clusterkit.core.identity import NodeId
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.kernel.request import Request
+from clusterkit.kernel.waiter import Waiter
+from clusterkit.runtime import environment
+from clusterkit.topics.batch import ALL_TAKEN, Received, unpack_batch
+from clusterkit.topics.earlier import EarlierMessages
+from clusterkit.topics.interest import Interest
+from clusterkit.topics.peer import Peer
+from clusterkit.topics.peers import Peers
+from clusterkit.topics.subscriptions import Subscriptions
+from clusterkit.wire.messages import Code, pack_reply
+from clusterkit.wire.payload import decode, encode
+from clusterkit.wire.session import Lane, Outgoing
+
+_REPLY_LANE = int(Lane.REPLY)
+
+
+class BatchReceiver:
+    """Gives the messages of other nodes to the subscribers of this node."""
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        peers: Peers,
+        interest: Interest,
+        subscriptions: Subscriptions,
+        earlier: EarlierMessages,
+        clock: HybridClock,
+        counters: Counter[str],
+    ) -> None:
+        self._kernel = kernel
+        self._peers = peers
+        self._interest = interest
+        self._subscriptions = subscriptions
+        self._clock = clock
+        self._earlier = earlier
+        self._wall_time = environment().wall_time
+        self._counters = counters
+
+    def handle(self, request: Request, woken: list[Waiter]) -> None:
+        """Handle a call of another node.
+
+        The reader of a single message is added to ``woken``, and gets it before the answer leaves.
+        """
+        try:
+            if request.handler == "take":
+                answer = self.take(request.peer, unpack_batch(request.args), woken)
+            elif request.handler == "history":
+                answer = self._earlier.answer(*decode(request.args))
+            else:
+                text = f"{self._kernel.id.name} has no call {request.handler!r} for topics: it may need a later release"
+                self._kernel.fail(request, Code.NO_METHOD, text, maybe=False)
+                return
+        except Exception as error:  # noqa: BLE001 - it is the sender's
+            self._kernel.fail(request, Code.RAISED, error, maybe=True)
+        else:
+            body = pack_reply(request.number, ALL_TAKEN if answer == [] else encode(answer))
+            assert request.link is not None
+            request.link.send(Outgoing(body, _REPLY_LANE))
+
+    def take(self, node: NodeId, batch: Received, woken: list[Waiter]) -> list[int] | None:
+        """Handle a batch, once. Return the places of messages that no subscriber got; None if the node is no member yet."""
+        peer = self._peers.by_name.get(node.name)
+        if peer is None or peer.node.incarnation != node.incarnation:
+            return None
+        stream, number, complete, changes, lost, fields = batch
+        peer.contacts += 1
+        if not peer.has_topics:
+            self._peers.has_topics_now(peer)
+        if (stream, number) == peer.taken:
+            return peer.answer
+        if stream != peer.taken[0] and self._peers.begin_stream(peer):
+            self._subscriptions.put_gap_everywhere()
+        peer.taken, peer.answer = (stream, number), []
+        for topic, subscriber, name, subscribes in changes:
+            if subscribes:
+                self._interest.add(node.name, topic, subscriber, name)
+            else:
+                self._interest.remove(node.name, topic, subscriber)
+        if complete and not peer.is_known:
+            self._peers.knows_all_of(peer)
+        for topic, missed in lost:
+            self._counters["lost"] += missed
+            self._subscriptions.put_gap(topic, missed)
+        if fields:
+            self._take_messages(peer, fields, woken)
+        return peer.answer
+
+    def _take_messages(self, peer: Peer, fields: list[Any], woken: list[Waiter]) -> None:
+        """Give messages to the subscribers. ``fields`` has four elements for each."""
+        publisher = peer.name, peer.node.incarnation
+        readers = woken if len(fields) == 4 else None  # the answer does not wait until they have read many messages
+        deliver, each = self._subscriptions.deliver, iter(fields)
+        for place, (topic, number, stamp, value) in enumerate(zip(each, each, each, each, strict=True)):
+            if not deliver(topic, publisher, number, stamp, value, readers):
+                peer.answer.append(place)
+        self._counters["received"] += len(fields) // 4
+        self._clock.observe(fields[-2], self._wall_time())

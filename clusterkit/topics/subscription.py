@@ -1,0 +1,163 @@
+"""One subscriber of a topic: an async iterator over messages, with a bounded queue of its own."""
+
+from asyncio import AbstractEventLoop
+from collections.abc import Awaitable, Callable
+from typing import Any, Self
+
+from clusterkit.clocks.hybrid import time_of
+from clusterkit.core.dataclass import dataclass
+from clusterkit.core.event_queue import Lagged
+from clusterkit.errors import SubscriberTooSlow, UsageError
+from clusterkit.kernel.listeners import EventStream
+from clusterkit.kernel.mailbox import Arrival
+from clusterkit.kernel.waiter import Waiter
+from clusterkit.topics.queue import MessageQueue
+
+NodeRun = tuple[str, int]
+"""A run of a node: its name and incarnation."""
+
+
+@dataclass(frozen=True, slots=True)
+class TopicMessage:
+    """A message as a subscriber gets it. All subscribers of a node share ``value``: do not change it."""
+
+    topic: str
+    value: Any
+    sender: str
+    """The name of the node that published it."""
+
+    stamp: int
+    """Its place in time, comparable over all nodes: greater than the stamp of each message that its publisher had seen."""
+
+    @property
+    def sent_at(self) -> float:
+        """The wall-clock time at which it was published, in seconds since 1970."""
+        return time_of(self.stamp)
+
+
+class Subscription(EventStream[TopicMessage]):
+    """The messages of a topic: ``async with topic.subscribe() as messages: async for message in messages``.
+
+    A `Lagged` stands wherever messages are missing. The iteration ends when the node closes. Read it from one task only.
+    """
+
+    def __init__(
+        self,
+        topic: str,
+        name: str | None,
+        queue: MessageQueue[TopicMessage],
+        begin: Callable[["Subscription"], Awaitable[None]],
+        end: Callable[[EventStream[TopicMessage]], None],
+        loop: AbstractEventLoop,
+    ) -> None:
+        super().__init__(queue, end)
+        self._arrival = Arrival(loop)
+        self.topic = topic
+        self.name = name
+        self._messages = queue
+        self._begin = begin
+        self._has_begun = False
+        self._early: MessageQueue[tuple[NodeRun, int, TopicMessage]] | None = None
+        self._until: dict[NodeRun, int] = {}  # messages up to these numbers were among the older ones
+
+    def __repr__(self) -> str:
+        return f"<Subscription to {self.topic!r}: {self.unread} messages unread>"
+
+    async def __aenter__(self) -> Self:
+        """Subscribe. Every message that is published from now on arrives.
+
+        Waits until all members know of it, up to `Config.call_timeout`. Members that are down or silent learn of it when
+        they can be reached again; then a `Lagged` says that their messages may be missing. Raises `UsageError` if this
+        subscription was entered before.
+        """
+        if self._has_begun:
+            raise UsageError(f"{self!r} was entered before; call subscribe() again")
+        self._has_begun = True
+        await self._begin(self)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    @property
+    def unread(self) -> int:
+        """The number of messages in its queue."""
+        return len(self._messages)
+
+    @property
+    def missed(self) -> int:
+        """How many messages are known to be missing, in all its `Lagged`."""
+        return self._messages.missed
+
+    def hold(self) -> None:
+        """Keep new messages aside until `release`, because older ones come first."""
+        self._early = MessageQueue(self._messages.limit, "oldest")
+
+    def release(self, older: list[TopicMessage], until: dict[NodeRun, int]) -> None:
+        """Begin with older messages. New ones up to the numbers in ``until`` are among them, and are dropped."""
+        early, self._early, self._until = self._early, None, until
+        for message in older:
+            self.put(message)
+        while early is not None and (item := early.take()) is not None:
+            if isinstance(item, Lagged):
+                self.put_gap(item.missed)
+            else:
+                self.receive(*item)
+
+    def wake(self) -> None:
+        """Let the reader look again."""
+        self._arrival.wake()
+
+    def put(self, event: TopicMessage) -> None:
+        """Add a message."""
+        self._messages.put(event)
+        self._arrival.wake()
+
+    def close(self) -> None:
+        """End the stream after the messages in its queue."""
+        super().close()
+        self._arrival.wake()
+
+    def receive(
+        self, publisher: NodeRun, number: int, message: TopicMessage, woken: list[Waiter] | None = None
+    ) -> bool:
+        """Add a message, and return False if the queue drops it.
+
+        The reader goes on in the next turn of the event loop, or when the caller resumes ``woken``.
+        """
+        if self._early is not None:
+            self._early.put((publisher, number, message))
+            return True
+        if self._until and publisher in self._until:
+            if number <= self._until[publisher]:
+                return True
+            del self._until[publisher]  # the numbers of one publisher grow
+        is_queued = self._messages.offer(message)
+        if not (arrival := self._arrival).is_done:
+            if woken is None:
+                arrival.wake()
+            else:
+                arrival.is_done = True
+                woken.append(arrival)
+        if not is_queued and self._messages.overflowed:
+            self.close()
+        return is_queued
+
+    def put_gap(self, missed: int) -> None:
+        """Add a `Lagged`; ``missed`` is 0 if the number of missing messages is unknown."""
+        if self._early is not None:
+            self._early.put_gap(missed)
+        else:
+            self._messages.put_gap(missed)
+            self.wake()
+
+    async def __anext__(self) -> TopicMessage | Lagged:
+        if not self._has_begun:
+            raise UsageError("a subscription begins with `async with topic.subscribe() as messages:`")
+        while (message := self._queue.take()) is None:
+            if self._closed:
+                if self._messages.overflowed:
+                    raise SubscriberTooSlow(f"a subscriber of {self.topic!r} was too slow: its queue was full")
+                raise StopAsyncIteration
+            await self._arrival
+        return message

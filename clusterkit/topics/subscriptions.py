@@ -1,0 +1,218 @@
+"""The subscribers of one node: how they begin and end, and which messages each of them gets."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+
+from clusterkit.kernel.events import DeadLetter
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.kernel.listeners import EventStream
+from clusterkit.kernel.turns import inherited
+from clusterkit.kernel.waiter import Waiter
+from clusterkit.runtime import until
+from clusterkit.topics.earlier import EarlierMessages
+from clusterkit.topics.history import KeptMessage, TopicHistories
+from clusterkit.topics.interest import Interest
+from clusterkit.topics.names import is_pattern, matches
+from clusterkit.topics.peers import Peers
+from clusterkit.topics.queue import MessageQueue
+from clusterkit.topics.subscription import NodeRun, Subscription, TopicMessage
+from clusterkit.wire.payload import PayloadError, decode
+from clusterkit.wire.signatures import UNTYPED
+
+_MAX_CACHED = 65_536  # topics whose subscribers are remembered: a pattern may match any number
+
+
+class Subscriptions:
+    """The subscriptions of one node."""
+
+    def __init__(
+        self, kernel: Kernel, peers: Peers, interest: Interest, history: TopicHistories, earlier: EarlierMessages
+    ) -> None:
+        self._kernel = kernel
+        self._peers = peers
+        self._interest = interest
+        self._history = history
+        self._earlier = earlier
+        self._numbers: dict[Subscription, int] = {}
+        self._by_topic: defaultdict[str, dict[int, Subscription]] = defaultdict(dict)  # by topic or pattern
+        self._patterns: dict[str, None] = {}  # those of them that are patterns
+        self._matching: dict[str, tuple[Subscription, ...]] = {}  # by topics that had messages
+        self._is_closed = False
+
+    def __len__(self) -> int:
+        return len(self._numbers)
+
+    # -- messages
+
+    def deliver(
+        self,
+        topic: str,
+        publisher: NodeRun,
+        number: int,
+        stamp: int,
+        value: bytes,
+        woken: list[Waiter] | None = None,
+    ) -> bool:
+        """Give a message to all subscribers of its topic. Return whether one of them has it in its queue."""
+        if topic in self._history.topics:
+            self._history.add(topic, KeptMessage(*publisher, number, stamp, value))
+        subscriptions = self._matching.get(topic) or self._find(topic)
+        if not subscriptions:
+            return False
+        message = self.unpack(topic, publisher[0], stamp, value)
+        if message is None:
+            for each in subscriptions:
+                each.put_gap(1)
+            return False
+        is_taken = False
+        for each in subscriptions:
+            if each.receive(publisher, number, message, woken):
+                is_taken = True
+        return is_taken
+
+    def _find(self, topic: str) -> tuple[Subscription, ...]:
+        """Return the subscriptions that get the messages of a topic."""
+        found = list(self.of(topic).values())
+        for pattern in self._patterns:
+            if matches(pattern, topic):
+                found += self._by_topic[pattern].values()
+        if found:
+            if len(self._matching) >= _MAX_CACHED:
+                self._matching.clear()
+            self._matching[topic] = tuple(found)
+        return tuple(found)
+
+    def unpack(self, topic: str, sender: str, stamp: int, value: bytes) -> TopicMessage | None:
+        """Return a message as subscribers get it; None if this node cannot read its value."""
+        try:
+            return TopicMessage(topic, decode(value, "value", UNTYPED.result), sender, stamp)
+        except PayloadError as error:
+            reason = f"it cannot be read here: {error}"
+            self._kernel.events.notify(DeadLetter(self._kernel.id, f"topic {topic}", reason, "no"))
+            return None
+
+    def put_gap(self, topic: str, missed: int) -> None:
+        """Give a `Lagged` to all subscribers of a topic."""
+        for subscription in self._matching.get(topic) or self._find(topic):
+            subscription.put_gap(missed)
+
+    def put_gap_everywhere(self) -> None:
+        """Give a `Lagged` to all subscribers: a member may have published something while it was out of the ring."""
+        for subscription in self._numbers:
+            subscription.put_gap(0)
+
+    # -- beginning and ending
+
+    def new(
+        self,
+        topic: str,
+        name: str | None,
+        queue: MessageQueue[TopicMessage],
+        history: int,
+        check_open: Callable[[], None],
+    ) -> Subscription:
+        """Make a subscription, which begins when it is entered, with up to ``history`` earlier messages."""
+
+        async def begin(entered: Subscription) -> None:
+            check_open()
+            await self._begin(entered, history)
+
+        return Subscription(topic, name, queue, begin, self._end, self._kernel.loop)
+
+    async def _begin(self, subscription: Subscription, history: int) -> None:
+        number = self._numbers[subscription] = self._peers.new_number()
+        topic = subscription.topic
+        if history:
+            subscription.hold()
+        published = self._history.published
+        self._by_topic[topic][number] = subscription
+        if is_pattern(topic):
+            self._patterns[topic] = None
+        self._forget_matching(topic)
+        self._interest.add(self._kernel.id.name, topic, number, subscription.name)
+        for peer in self._peers.by_name.values():
+            if peer.has_topics:
+                peer.outbox.change(topic, number, subscription.name, subscribes=True)
+        try:
+            deadline = inherited(self._kernel.loop.time() + self._kernel.config.call_timeout)[0]
+            await self._inform(subscription, deadline)
+            if history:
+                kept, until = await self._earlier.collect(topic, history, published, deadline)
+                messages = [self.unpack(topic, each.node, each.stamp, each.value) for each in kept]
+                subscription.release([message for message in messages if message is not None], until)
+            if self._is_closed:
+                subscription.close()
+                self._end(subscription)
+        except BaseException:
+            await subscription.aclose()
+            raise
+
+    def _end(self, subscription: EventStream[TopicMessage]) -> None:
+        if not isinstance(subscription, Subscription) or (number := self._numbers.pop(subscription, None)) is None:
+            return
+        topic = subscription.topic
+        del self._by_topic[topic][number]
+        if not self._by_topic[topic]:
+            del self._by_topic[topic]
+            self._patterns.pop(topic, None)
+        self._forget_matching(topic)
+        self._interest.remove(self._kernel.id.name, topic, number)
+        for peer in self._peers.by_name.values():
+            peer.late.pop(subscription, None)
+            if peer.has_topics:
+                peer.outbox.change(topic, number, None, subscribes=False)
+                self._peers.sender.send_soon(peer)
+
+    def _forget_matching(self, topic: str) -> None:
+        """Forget which subscriptions get the messages of a topic, or of all topics for a pattern."""
+        if is_pattern(topic):
+            self._matching.clear()
+        else:
+            self._matching.pop(topic, None)
+
+    async def _inform(self, subscription: Subscription, deadline: float) -> None:
+        """Wait until all other members know the subscribers of this node, and this node theirs.
+
+        Members that are down or do not answer in time learn of them later: see `Peer.report_late`.
+        """
+        done: asyncio.Future[None] = self._kernel.loop.create_future()
+        waiting: set[str] = set()
+
+        def informed(name: str) -> None:
+            waiting.discard(name)
+            if not waiting and not done.done():
+                done.set_result(None)
+
+        peers = self._peers.by_name
+        for name, peer in peers.items():
+            if peer.is_down:
+                peer.late[subscription] = peer.outbox.changed
+            elif peer.has_topics:
+                waiting.add(name)
+                peer.when_informed(partial(informed, name))
+                self._peers.sender.send_soon(peer)
+        if waiting:
+            with suppress(TimeoutError):
+                await until(deadline, done)
+        for name in waiting & peers.keys():
+            peers[name].late[subscription] = peers[name].outbox.changed
+
+    def close(self) -> None:
+        """End all subscriptions after the messages in their queues, also those that begin later."""
+        self._is_closed = True
+        for subscription in list(self._numbers):
+            subscription.close()
+            self._end(subscription)
+
+    # -- for people
+
+    def of(self, topic: str) -> Mapping[int, Subscription]:
+        """Return the subscriptions to a topic or pattern itself, by number."""
+        return self._by_topic.get(topic, {})
+
+    def unread(self) -> list[int]:
+        """Return how many messages wait for each subscriber. O(subscribers)."""
+        return [subscription.unread for subscription in self._numbers]

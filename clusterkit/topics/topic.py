@@ -1,0 +1,114 @@
+"""`Topic`: a topic as programs use it; ``node.topic("room:42")`` returns one."""
+
+from collections import Counter
+from typing import Any, Protocol
+
+from clusterkit.errors import UsageError
+from clusterkit.topics.delivery import Sent
+from clusterkit.topics.history import check_history
+from clusterkit.topics.interest import Subscriber
+from clusterkit.topics.names import check_subscriber, check_topic, is_pattern
+from clusterkit.topics.queue import MessageQueue, OnFull
+from clusterkit.topics.subscription import Subscription, TopicMessage
+
+
+class Publisher(Protocol):
+    """Publishes the messages of a node."""
+
+    async def publish(self, topic: str, value: Any, timeout: float | None) -> Sent:
+        """Publish a value, and wait for the nodes that have subscribers."""
+
+    def publish_nowait(self, topic: str, value: Any) -> None:
+        """Publish a value."""
+
+
+class TopicsOfNode(Protocol):
+    """The topics of a node, as a `Topic` uses them."""
+
+    counters: Counter[str]
+
+    @property
+    def publisher(self) -> Publisher:
+        """Publishes the messages of the node."""
+
+    def subscription(
+        self, topic: str, name: str | None, queue: MessageQueue[TopicMessage], history: int
+    ) -> Subscription:
+        """Make a subscription, which begins when it is entered."""
+
+    def subscribers(self, topic: str) -> list[Subscriber]:
+        """List the subscribers of a topic."""
+
+    def keep(self, topic: str, count: int) -> None:
+        """Keep the last messages of a topic from now on."""
+
+
+class Topic:
+    """A topic of the cluster, by its name. Cheap to make: make one wherever you need it.
+
+    Messages of one publisher arrive in order and once, also when connections break. A name with ``*`` is a pattern: a
+    subscriber of ``"room:*"`` gets the messages of all topics whose names begin so.
+    """
+
+    __slots__ = ("_history", "_is_pattern", "_publisher", "_topics", "name")
+
+    def __init__(self, topics: TopicsOfNode, name: str, history: int = 0) -> None:
+        self.name = check_topic(name)
+        self._is_pattern = is_pattern(name)
+        self._topics = topics
+        self._publisher = topics.publisher
+        self._history = check_history(history)
+        if history:
+            self._check_single("keep a history")
+            topics.keep(name, history)
+
+    def __repr__(self) -> str:
+        return f"<Topic {self.name!r}>"
+
+    def _check_single(self, doing: str) -> None:
+        if self._is_pattern:
+            raise UsageError(f"{self.name!r} is a pattern: to {doing}, name one topic")
+
+    def _prepare(self) -> None:
+        self._check_single("publish")
+        if self._history:  # it may have been forgotten, for other topics
+            self._topics.keep(self.name, self._history)
+
+    async def publish(self, value: Any, *, timeout: float | None = None) -> Sent:
+        """Send a value to all subscribers, and return which nodes it has reached.
+
+        Waits for slow nodes up to ``timeout`` seconds, `Config.call_timeout` by default; the result names those it missed,
+        which is no error. Raises `UnsupportedPayload` and `MessageTooLarge`; then nothing is sent.
+        """
+        if self._is_pattern or self._history:
+            self._prepare()
+        return await self._publisher.publish(self.name, value, timeout)
+
+    def publish_nowait(self, value: Any) -> None:
+        """Send a value to all subscribers without waiting. Raises as `publish` does.
+
+        When a node cannot keep up, the oldest messages for it are dropped, and its subscribers get a `Lagged`.
+        """
+        if self._is_pattern or self._history:
+            self._prepare()
+        self._publisher.publish_nowait(self.name, value)
+
+    def subscribe(
+        self, *, name: str | None = None, limit: int = 1_000, on_full: OnFull = "oldest", history: int | None = None
+    ) -> Subscription:
+        """Make a subscription: ``async with topic.subscribe() as messages: async for message in messages``.
+
+        ``limit`` messages wait for a slow reader. Then the oldest or newest is dropped, and a `Lagged` stands in its place;
+        with ``on_full="disconnect"`` the reader gets `SubscriberTooSlow`. The first messages are up to ``history``
+        earlier ones, by default as many as this topic keeps. `subscribers` shows the ``name``.
+        """
+        check_subscriber(name)
+        earlier = self._history if history is None else check_history(history)
+        if earlier:
+            self._check_single("get a history")
+        queue = MessageQueue[TopicMessage](limit, on_full, self._topics.counters)
+        return self._topics.subscription(self.name, name, queue, earlier)
+
+    def subscribers(self) -> list[Subscriber]:
+        """List the subscribers that this node knows of, by node and name. Those of nodes that are down are left out."""
+        return self._topics.subscribers(self.name)

@@ -1,0 +1,140 @@
+"""`Topics`: the topics of one node, as ``node.topic``.
+
+::
+
+    publish    publisher -> outbox of each peer -> sender    batches of messages, and of changes of the subscribers
+    subscribe  receiver -> subscriptions -> queue of each subscriber
+
+The rules of sending each message once and in order are in `clusterkit.topics.outbox`.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+
+from clusterkit.actors.host import Host
+from clusterkit.clocks.hybrid import HybridClock
+from clusterkit.topics.batch import SERVER
+from clusterkit.topics.earlier import EarlierMessages
+from clusterkit.topics.history import TopicHistories
+from clusterkit.topics.interest import Interest, Subscriber
+from clusterkit.topics.peers import Peers
+from clusterkit.topics.publisher import MessagePublisher
+from clusterkit.topics.queue import MessageQueue
+from clusterkit.topics.receiver import BatchReceiver
+from clusterkit.topics.subscription import Subscription, TopicMessage
+from clusterkit.topics.subscriptions import Subscriptions
+from clusterkit.topics.timeouts import Timeouts
+from clusterkit.topics.topic import Topic
+
+_FLUSH = 0.5  # seconds
+
+
+class Topics:
+    """The topics of a node: call it with a name to get a `Topic`."""
+
+    def __init__(self, node: Host) -> None:
+        self._node = node
+        kernel = self._kernel = node.kernel
+        self.interest = Interest()
+        """All subscribers that this node knows of, here and elsewhere."""
+        self.counters: Counter[str] = Counter(published=0, received=0, lost=0, lagged=0)
+        """How many messages were published here, came from other nodes, were dropped on their way here, and were dropped
+        here because a subscriber was slow."""
+        self._history = TopicHistories()
+        self._timeouts = Timeouts(kernel.loop)
+        clock = HybridClock()
+        self.peers = Peers(node, self.interest)
+        self._earlier = EarlierMessages(kernel, self.peers, self._history)
+        self.subscriptions = Subscriptions(kernel, self.peers, self.interest, self._history, self._earlier)
+        self.publisher = MessagePublisher(
+            kernel,
+            self.peers,
+            self.interest,
+            self.subscriptions,
+            self._history,
+            self._timeouts,
+            clock,
+            self.counters,
+        )
+        self._receiver = BatchReceiver(
+            kernel, self.peers, self.interest, self.subscriptions, self._earlier, clock, self.counters
+        )
+        self._unfollow: Callable[[], object] | None = None
+
+    def __call__(self, name: str, *, history: int = 0) -> Topic:
+        """Refer to a topic, or to all topics that match a pattern as ``"room:*"``.
+
+        Each node that has asked for a ``history`` keeps that many of the last messages, for subscribers that come later.
+        Raises `ConfigError` for an invalid name.
+        """
+        if self._unfollow is None:
+            self._begin()
+        return Topic(self, name, history)
+
+    def _begin(self) -> None:
+        """Take part: a node that uses no topics has no part in them."""
+        self.publisher.check_open()
+        self._kernel.inbound.handlers[SERVER] = self._receiver.handle
+        self._unfollow = self._node.ring.presence.follow(self.peers.look)
+        for member in self._node.ring.members:
+            self.peers.look(member.name)
+
+    def subscription(
+        self, topic: str, name: str | None, queue: MessageQueue[TopicMessage], history: int
+    ) -> Subscription:
+        """Make a subscription, which begins when it is entered, with up to ``history`` earlier messages."""
+        return self.subscriptions.new(topic, name, queue, history, self.publisher.check_open)
+
+    def keep(self, topic: str, count: int) -> None:
+        """Keep the last messages of a topic from now on."""
+        self.publisher.check_open()
+        self._history.keep(topic, count)
+
+    # -- subscribers and queues, for people
+
+    def subscribers(self, topic: str) -> list[Subscriber]:
+        """List the subscribers of a topic on nodes that are not down."""
+        found = [each for each in self.interest.subscribers(topic) if not self.is_down(each.node)]
+        return sorted(found, key=lambda each: (each.node, each.name or ""))
+
+    @property
+    def is_used(self) -> bool:
+        """Whether this node takes part in topics. Otherwise it knows no subscribers."""
+        return self._unfollow is not None
+
+    @property
+    def node_name(self) -> str:
+        """The name of this node."""
+        return self._kernel.id.name
+
+    def is_down(self, node: str) -> bool:
+        """Return whether a member is down; its subscribers come back with it."""
+        return node in self.peers.by_name and self.peers.by_name[node].is_down
+
+    def read_here(self, topic: str) -> Mapping[int, Subscription]:
+        """Return this node's own subscriptions to a topic or pattern itself, by number."""
+        return self.subscriptions.of(topic)
+
+    def queued(self) -> list[int]:
+        """Return how many messages wait for each subscriber of this node. O(subscribers)."""
+        return self.subscriptions.unread()
+
+    def outboxes(self) -> dict[str, int]:
+        """Return how many messages wait for each other node that may use topics, by its name."""
+        return {name: len(peer.outbox) for name, peer in self.peers.by_name.items()}
+
+    # -- the end
+
+    def end_streams(self) -> None:
+        """End all subscriptions after the messages in their queues, also those that begin later. Publishing goes on."""
+        self.subscriptions.close()
+
+    async def aclose(self) -> None:
+        """End all subscriptions, and give published messages half a second to leave this node."""
+        self.publisher.close()
+        self.end_streams()
+        if self._unfollow is not None:
+            self._unfollow()
+            await self.peers.sender.settle(self.peers.by_name.values(), self._kernel.loop.time() + _FLUSH)
+        self.peers.sender.close(self.peers.by_name.values())
+        self._timeouts.close()

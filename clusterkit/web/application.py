@@ -1,0 +1,110 @@
+"""A `Node` for each worker of an ASGI application, open for as long as the worker serves.
+
+Servers wait for open responses before they end the lifespan, and so before the node closes. A browser that reads a topic
+would hold them indefinitely, so SIGINT and SIGTERM end all streams of the node at once.
+"""
+
+import inspect
+import traceback
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, MutableMapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from typing import Any
+
+from clusterkit.errors import UsageError
+from clusterkit.node import Node
+from clusterkit.signals import also_at_signal
+
+Lifespan = Callable[[Any], AbstractAsyncContextManager[Mapping[str, Any] | None]]
+Scope = MutableMapping[str, Any]
+Message = MutableMapping[str, Any]
+Receive = Callable[[], Awaitable[Message]]
+Send = Callable[[Message], Awaitable[None]]
+Application = Callable[[Scope, Receive, Send], Awaitable[None]]
+
+
+def lifespan(
+    address: str | None = None, *, app_lifespan: Lifespan | None = None, **settings: Any
+) -> Callable[[Any], AbstractAsyncContextManager[dict[str, Any]]]:
+    """Return a lifespan that opens a `Node`: ``FastAPI(lifespan=clusterkit.web.lifespan("chat"))``.
+
+    Takes the arguments of `Node`. The node is ``request.state.node`` and ``websocket.state.node`` in FastAPI and
+    Starlette, and ``app.state.node`` there and in Litestar. ``app_lifespan`` is a lifespan of your own, which runs while
+    the node is open.
+    """
+    inspect.signature(Node).bind(address, **settings)  # raises TypeError for an unknown setting here, not in the worker
+
+    @asynccontextmanager
+    async def open_node(app: Any) -> AsyncIterator[dict[str, Any]]:
+        async with AsyncExitStack() as stack:
+            node = await stack.enter_async_context(Node(address, **settings))
+            stack.enter_context(also_at_signal(lambda: _end_streams(node)))
+            if hasattr(app, "state"):
+                app.state.node = node
+            state = await stack.enter_async_context(app_lifespan(app)) if app_lifespan is not None else None
+            yield {**(state or {}), "node": node}
+
+    return open_node
+
+
+def _end_streams(node: Node) -> None:
+    """End every ``async for`` over topics, ring events and services, also those that begin later."""
+    node.topic.end_streams()
+    node.ring.end_streams()
+    node.services.end_streams()
+
+
+class NodeMiddleware:
+    """Gives a `Node` to any ASGI application: ``application = NodeMiddleware(get_asgi_application(), "chat")``.
+
+    The node is ``scope["state"]["node"]``. Takes the arguments of `Node`. The application need not support the lifespan
+    protocol, but the server must.
+    """
+
+    def __init__(self, app: Application, address: str | None = None, **settings: Any) -> None:
+        self._app = app
+        self._lifespan = lifespan(address, **settings)
+        self._state: dict[str, Any] = {}
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a connection, or the lifespan of the worker."""
+        if scope["type"] == "lifespan":
+            await self._live(scope, receive, send)
+            return
+        if not self._state:
+            raise UsageError(
+                "no node: the server did not start the lifespan of the application (uvicorn --lifespan on)"
+            )
+        scope["state"] = {**self._state, **scope.get("state", {})}  # some servers do not hand on the state
+        await self._app(scope, receive, send)
+
+    async def _live(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Open the node before the application starts, and close it when the application has ended."""
+        received = [await receive()]
+        sent: list[str] = []
+
+        async def app_receive() -> Message:
+            return received.pop() if received else await receive()
+
+        async def app_send(message: Message) -> None:
+            if message["type"].startswith("lifespan.shutdown"):
+                await stack.aclose()
+            sent.append(message["type"])
+            await send(message)
+
+        async with AsyncExitStack() as stack:
+            try:
+                opened = await stack.enter_async_context(self._lifespan(self._app))
+            except Exception:
+                await send({"type": "lifespan.startup.failed", "message": traceback.format_exc()})
+                raise
+            self._state = scope.setdefault("state", {})
+            self._state.update(opened)
+            try:
+                await self._app(scope, app_receive, app_send)
+            except Exception:
+                if sent:
+                    raise
+            if not sent:  # the application does not support the protocol
+                await app_send({"type": "lifespan.startup.complete"})
+                await receive()
+                await app_send({"type": "lifespan.shutdown.complete"})

@@ -1,0 +1,26 @@
+"""WebSockets: one coroutine sends what a topic brings, and another receives what the browser sends."""
+
+import asyncio
+from collections.abc import Coroutine
+from typing import Any
+
+from clusterkit.runtime import Tasks
+
+
+async def until_one_ends(*work: Coroutine[Any, Any, object]) -> None:
+    """Run coroutines side by side until the first ends, cancel the others, and raise its error if it failed.
+
+    ``WebSocketDisconnect``, of any framework, counts as a normal end, not as an error::
+
+        await until_one_ends(send(), receive())
+    """
+    tasks = Tasks("websocket", logged=False)
+    running = [tasks.spawn(each, str(number)) for number, each in enumerate(work)]
+    try:
+        ended, _ = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        await tasks.aclose()
+    for task in ended:
+        error = None if task.cancelled() else task.exception()
+        if error is not None and type(error).__name__ != "WebSocketDisconnect":
+            raise error
