@@ -1,0 +1,47 @@
+"""What all sqlite files of clusterkit share: how they are opened, what their errors mean, and what a forked child does."""
+
+import ctypes
+import os
+import sqlite3
+from pathlib import Path
+from typing import Literal
+
+Fault = Literal["in use", "full", "unusable", "damaged"]
+
+_LOCK_TIMEOUT = 0.5  # seconds: long enough for a process that only tries the lock, or is closing
+_FAULTS: dict[int, Fault] = {  # by primary error code; all others are about the file's content
+    sqlite3.SQLITE_BUSY: "in use",
+    sqlite3.SQLITE_LOCKED: "in use",
+    sqlite3.SQLITE_FULL: "full",
+    sqlite3.SQLITE_CANTOPEN: "unusable",
+    sqlite3.SQLITE_IOERR: "unusable",
+    sqlite3.SQLITE_NOMEM: "unusable",
+    sqlite3.SQLITE_PERM: "unusable",
+    sqlite3.SQLITE_READONLY: "unusable",
+}
+
+
+def connect(file: Path) -> sqlite3.Connection:
+    """Open a file for any thread, one at a time, with transactions that begin only where the caller begins them."""
+    return sqlite3.connect(file, timeout=_LOCK_TIMEOUT, isolation_level=None, check_same_thread=False)
+
+
+def find_fault(error: sqlite3.Error) -> Fault:
+    """Return what an error of sqlite says about the file or the machine."""
+    return _FAULTS.get(getattr(error, "sqlite_errorcode", 0) & 0xFF, "damaged")
+
+
+def never_close(db: sqlite3.Connection) -> None:
+    """Keep a connection open in a forked child: closing it would remove the journal that the parent needs."""
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(db))
+
+
+def sync_directory(directory: Path) -> None:
+    """Write new file names in a directory to disk; sqlite does this for its own files."""
+    if os.name != "posix":
+        return
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,1 @@
+"""Stores: values by key, with versions, watches and expiry. Today for one process: `clusterkit.store.local`."""

@@ -1,0 +1,128 @@
+"""What a watcher of a store gets: first what is there, then `Synced`, then each change. Pure.
+
+The state is read from the table as the reader takes it, so it costs no memory. Changes of keys that the reader
+has passed wait until after `Synced`; those of later keys are in the state that is still to come.
+
+A reader that falls behind gets the last value of each key. Then at most one change waits for each key that exists or that
+the reader knows, with the value that the table has too: a key that came and went in the meantime costs nothing.
+"""
+
+from collections import deque
+from typing import Any, TypeAlias
+
+from clusterkit.core.dataclass import dataclass
+from clusterkit.store.limits import unpack
+from clusterkit.store.table import Change, Record, Table, version_of
+
+MAX_CHANGES = 1_000  # changes that wait for a reader before it gets only the last of each key
+MAX_WAITING = 16 << 20  # bytes of their values
+_KNOWN = Record(b"", 0)  # stands for what the reader has of a key, so that old values are freed
+
+
+@dataclass(frozen=True, slots=True)
+class KeyPut:
+    """A key has this value: it was written, or was there when the watch began."""
+
+    key: str
+    value: Any
+    version: str
+
+
+@dataclass(frozen=True, slots=True)
+class KeyDeleted:
+    """A key was deleted, or its value has expired."""
+
+    key: str
+    expired: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Synced:
+    """All that was there when the watch began has been reported. From now on come changes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Resynced:
+    """Changes are missing: forget what you know. What is there follows, then `Synced`. Only in a ring's store."""
+
+
+StoreEvent: TypeAlias = KeyPut | KeyDeleted | Synced | Resynced
+SYNCED = Change("", None, None)  # stands for `Synced` in the queue: no key is empty
+
+
+def event_of(change: Change) -> StoreEvent:
+    """Return what programs get for a change."""
+    if change.after is not None:
+        return KeyPut(change.key, unpack(change.after.packed), version_of(change.after))
+    return Synced() if change == SYNCED else KeyDeleted(change.key, change.expired)
+
+
+class WatchQueue:
+    """The unread changes of one watcher, of the keys that begin with ``prefix``.
+
+    >>> from clusterkit.store.limits import pack
+    >>> table = Table([("ada", Record(pack(1), 1))])
+    >>> queue = WatchQueue(table, "a")
+    >>> event_of(queue.take()), event_of(queue.take()), queue.take()
+    (KeyPut(key='ada', value=1, version='1'), Synced(), None)
+    """
+
+    def __init__(self, table: Table, prefix: str, limit: int = MAX_CHANGES) -> None:
+        self._table = table
+        self._prefix = prefix
+        self._limit = limit
+        self._passed: str | None = ""  # the last key of the state that was taken; None after `Synced`
+        self._changes: deque[Change] = deque()
+        self._size = 0  # bytes of the values in them
+        self._merged: dict[str, Change] = {}  # the last change of each key, once the reader is behind
+
+    def __len__(self) -> int:
+        """Count the changes that wait."""
+        return len(self._changes) + len(self._merged)
+
+    def put(self, event: Change) -> None:
+        """Add a change, after the table has it."""
+        if not event.key.startswith(self._prefix) or (self._passed is not None and event.key > self._passed):
+            return
+        if self._merged:
+            self._merge(event)
+            return
+        self._changes.append(event._replace(before=event.before and _KNOWN))
+        self._size += _size(event)
+        if len(self._changes) > self._limit or self._size > MAX_WAITING:
+            for each in self._changes:
+                self._merge(each)
+            self._changes.clear()
+            self._size = 0
+
+    def _merge(self, change: Change) -> None:
+        former = self._merged.get(change.key)
+        before = former.before if former else change.before and _KNOWN
+        if before or change.after:
+            self._merged[change.key] = Change(change.key, before, change.after, change.expired)
+        else:
+            self._merged.pop(change.key, None)
+
+    def take(self) -> Change | None:
+        """Remove and return the next change; None when the reader has all."""
+        if self._passed is not None:
+            return self._take_state(self._passed)
+        if self._merged:
+            return self._merged.pop(next(iter(self._merged)))
+        if not self._changes:
+            return None
+        change = self._changes.popleft()
+        self._size -= _size(change)
+        return change
+
+    def _take_state(self, passed: str) -> Change:
+        found = self._table.following(self._prefix, passed)
+        if found is None:
+            self._passed = None
+            return SYNCED
+        self._passed, record = found
+        return Change(self._passed, None, record)
+
+
+def _size(change: Change) -> int:
+    return len(change.after.packed) if change.after else 0

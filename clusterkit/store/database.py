@@ -1,0 +1,224 @@
+"""The sqlite file of a store: created as a whole, in WAL mode, and open in one process at a time.
+
+Rules:
+
+- What `Database.write` gets is on disk when it returns (``synchronous=FULL``), as a whole or not at all.
+- A file that is damaged, of a later format or of another kind is refused, and no value in it is changed.
+
+The lock is sqlite's own and ends with its process. On POSIX a process that opens and closes the file in another way loses
+it: copy the file from another process, with the store closed.
+
+All functions block. Any thread may call them, one at a time.
+"""
+
+import os
+import sqlite3
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any, Self, TypeVar
+from zlib import crc32
+
+from clusterkit.core.dataclass import dataclass
+from clusterkit.errors import StoreError, UsageError
+from clusterkit.forks import give_up_in_children, no_fork
+from clusterkit.storage.sqlite import connect, find_fault, never_close, sync_directory
+from clusterkit.wire.messages import pack
+
+T = TypeVar("T")
+_MANY = 1_000  # rows that are read at once
+
+
+@dataclass(frozen=True, slots=True)
+class Kind:
+    """A kind of file, with what to do when one is full or damaged; ``{wal}`` stands for the name of its other file."""
+
+    application: int
+    """Marks files of this kind in sqlite's header."""
+    format: int
+    schema: str
+    when_full: str
+    when_damaged: str
+
+
+class Database:
+    """An open and locked file. Create it with `open_database`."""
+
+    def __init__(self, path: Path, kind: Kind, db: sqlite3.Connection) -> None:
+        self.path = path
+        self.closed = False
+        self._kind = kind
+        self._db = db
+        give_up_in_children(self)
+
+    @classmethod
+    def open(cls, path: Path, kind: Kind, first: tuple[str, Sequence[Any]]) -> Self:
+        """Open, lock and check a file; see `open_database`."""
+        with _explained(path, kind):
+            _prepare(path, kind, first)
+            database = cls(path, kind, connect(path))
+            try:
+                database._check()
+            except BaseException:
+                database.closed = True
+                database._db.close()
+                raise
+        return database
+
+    def _check(self) -> None:
+        kind, path = self._kind, self.path
+        self._db.execute("PRAGMA locking_mode = EXCLUSIVE")  # before all else: then sqlite needs no shared memory
+        if (application := self._one("PRAGMA application_id")) != kind.application:
+            raise StoreError(f"{path} is not a store (application {application:#x}): choose another path")
+        if (version := self._one("PRAGMA user_version")) != kind.format:
+            raise StoreError(
+                f"{path} has format {version}, and this clusterkit reads format {kind.format}: upgrade clusterkit",
+                reason="format",
+            )
+        self._db.execute("PRAGMA journal_mode = WAL")
+        self._db.execute("PRAGMA synchronous = FULL")
+        self._db.execute("PRAGMA fullfsync = ON")
+        if (report := self._one("PRAGMA quick_check(1)")) != "ok":
+            raise self.damaged(str(report))
+
+    def _one(self, question: str) -> Any:
+        return self._db.execute(question).fetchall()[0][0]
+
+    def rows(self, question: str) -> Iterator[tuple[Any, ...]]:
+        """Return what a query finds."""
+        with _explained(self.path, self._kind):
+            cursor = self._db.execute(question)
+            some = cursor.fetchmany(_MANY)
+        while some:
+            yield from some
+            with _explained(self.path, self._kind):
+                some = cursor.fetchmany(_MANY)
+
+    def write(self, *statements: tuple[str, Sequence[Sequence[Any]]]) -> None:
+        """Execute statements, each for all of its rows, in one transaction. All of it is on disk when this returns."""
+        if self.closed:
+            raise UsageError(f"the store {self.path} is closed")
+        needed = [(statement, rows) for statement, rows in statements if rows]
+        with _explained(self.path, self._kind, executed="maybe"):
+            if len(needed) == 1 and len(needed[0][1]) == 1:
+                [(statement, [row])] = needed
+                self._db.execute(statement, row)  # a transaction by itself, for which a thread waits less often
+                return
+            try:
+                self._db.execute("BEGIN IMMEDIATE")
+                for statement, rows in needed:
+                    self._db.executemany(statement, rows)
+                self._db.execute("COMMIT")
+            except BaseException:
+                if self._db.in_transaction:
+                    with suppress(sqlite3.Error):
+                        self._db.execute("ROLLBACK")
+                raise
+
+    def close(self) -> None:
+        """Release the file. Writes nothing new. May be called twice."""
+        if not self.closed:
+            self.closed = True
+            with _explained(self.path, self._kind):
+                self._db.close()
+
+    def give_up(self) -> None:
+        """Become closed in a forked child, without closing sqlite."""
+        if not self.closed:
+            self.closed = True
+            never_close(self._db)
+
+    def damaged(self, what: str) -> StoreError:
+        """Return the error for a file whose content cannot be right."""
+        return _damaged(self.path, self._kind, what)
+
+
+def open_database(
+    path: str | os.PathLike[str], kind: Kind, first: tuple[str, Sequence[Any]], load: Callable[[Database], T]
+) -> T:
+    """Open and lock a file, and return what ``load`` makes of it. Raises `StoreError`.
+
+    If only its folder exists, the file is created, with mode 0600 and with the row that the statement ``first`` inserts.
+    """
+    database = Database.open(Path(path).resolve(), kind, first)  # sqlite keeps its other files beside the real one
+    try:
+        return load(database)
+    except BaseException:
+        database.close()
+        raise
+
+
+def checksum(*row: Any) -> int:
+    """Return a number that tells whether a row is as it was written."""
+    return crc32(pack(row))
+
+
+def _prepare(path: Path, kind: Kind, first: tuple[str, Sequence[Any]]) -> None:
+    """Create a missing file, complete from the first moment, so that an empty one is a damaged one."""
+    if path.exists():
+        if path.is_file() and path.stat().st_size <= 1:  # sqlite takes a file of one byte for an empty one
+            raise _damaged(path, kind, "it is empty")
+        return
+    if not path.parent.is_dir():
+        raise StoreError(f"cannot create the store {path}: there is no directory {path.parent}")
+    if path.with_name(f"{path.name}-wal").exists():
+        raise StoreError(
+            f"{path} is gone, and {path.name}-wal, which has its last writes, is there: put the file back, or remove both",
+            reason="damaged",
+        )
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript(kind.schema)
+        db.execute(f"PRAGMA application_id = {kind.application}")
+        db.execute(f"PRAGMA user_version = {kind.format}")
+        db.execute(*first)
+        db.commit()
+        content = db.serialize()
+    descriptor, new = tempfile.mkstemp(".new", f"{path.name}.", path.parent)  # mode 0600, and of this call alone
+    try:
+        with open(descriptor, "wb") as file:  # noqa: PTH123 - a descriptor
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        with suppress(FileExistsError):  # another process was faster
+            os.link(new, path)
+    finally:
+        Path(new).unlink(missing_ok=True)
+    sync_directory(path.parent)
+
+
+# -- errors
+
+
+@contextmanager
+def _explained(path: Path, kind: Kind, *, executed: Any = "no") -> Iterator[None]:
+    """Raise errors of sqlite and of the system as `StoreError`, and delay forks."""
+    try:
+        with no_fork:
+            yield
+    except sqlite3.Error as error:
+        raise _from_sqlite(path, kind, error, executed) from error
+    except OSError as error:
+        raise StoreError(f"cannot use the store {path}: {error.strerror or error}", executed=executed) from error
+
+
+def _from_sqlite(path: Path, kind: Kind, error: sqlite3.Error, executed: Any) -> StoreError:
+    match find_fault(error):
+        case "in use":
+            return StoreError(
+                f"the store {path} is open already, here or in another process: close it there, or choose another path",
+                reason="in use",
+            )
+        case "full":
+            return StoreError(f"no room for the store {path} ({error}): {kind.when_full}", reason="full")
+        case "damaged":
+            return _damaged(path, kind, str(error))
+    return StoreError(
+        f"cannot use the store {path}: {error}; check the disk and the file's permissions, then open it again",
+        executed=executed,
+    )
+
+
+def _damaged(path: Path, kind: Kind, what: str) -> StoreError:
+    advice = kind.when_damaged.format(wal=f"{path.name}-wal")
+    return StoreError(f"{path} is damaged, or not a store ({what}): {advice}", reason="damaged")

@@ -1,0 +1,43 @@
+"""A partition that this member leads, and who follows."""
+
+from collections.abc import Set as AbstractSet
+
+from clusterkit.store.copy import Copy, Reign, Sets
+from clusterkit.store.quorum import have_majority
+
+
+class Group:
+    """Partitions with the same holders, of which the same ones follow: one answer of a follower counts for all of them.
+
+    >>> group = Group("a/1", (("a/1", "b/1", "c/1"),), frozenset({"b/1"}))
+    >>> group.have_majority({"b/1"}), group.have_majority({"c/1"})
+    (True, False)
+    """
+
+    __slots__ = ("_followers", "_leader", "_sets")
+
+    def __init__(self, leader: str, sets: Sets, followers: frozenset[str]) -> None:
+        self._leader = leader
+        self._sets = sets
+        self._followers = followers
+
+    def have_majority(self, answered: AbstractSet[str]) -> bool:
+        """Return whether the leader and the followers that have answered are a majority."""
+        return have_majority(self._sets, {self._leader, *(answered & self._followers)})
+
+
+class Led:
+    """A partition that this member leads."""
+
+    __slots__ = ("copy", "followers", "group", "part", "reign", "settled")
+
+    group: Group
+
+    def __init__(self, part: int, copy: Copy, reign: Reign) -> None:
+        self.part = part
+        self.copy = copy
+        self.reign = reign
+        self.followers: frozenset[str] = frozenset()
+        """The holders that get each change, because their copies are equal to the leader's up to there."""
+        self.settled = 0
+        """The stamp of the last change that a majority has."""

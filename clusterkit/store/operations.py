@@ -1,0 +1,102 @@
+"""What a leader decides: reads and writes of one key. Pure.
+
+Each outcome has five fields: a code, the packed value or None, the version, the seconds until the value expires or None, and
+None or the entry's siblings.
+"""
+
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from clusterkit.store.copy import Change, Copy, Entry, Reign, version_at, version_of
+from clusterkit.store.records import pack_entry
+
+OK: Final = 0
+CONFLICT: Final = 1  # the key has not the version that the write was for; the rest is what it has
+MOVED: Final = 2  # this member does not lead the partition; the version is the name of the one that may
+SILENT: Final = 3  # no majority answered; the version has the names of those that did not, and the value is None
+_MAX_BASE = 1_024  # bytes
+
+Outcome: TypeAlias = tuple[int, bytes | None, str, float | None, list[Any] | None]
+
+
+class Operation(NamedTuple):
+    """A read (``kind`` is "get") or a write ("put", "delete") of one key."""
+
+    kind: str
+    part: int
+    key: str
+    packed: bytes | None = None
+    ttl: float | None = None
+    """Seconds; with -1 a new value expires when the former one would have."""
+    version: str | None = None
+    request: bytes = b""
+
+
+def outcome_of(entry: Entry | None, now: float, code: int = OK) -> Outcome:
+    """Return what a key has, as an outcome."""
+    if entry is None:
+        return code, None, "", None, None
+    left = None if entry.expires is None else max(0.0, entry.expires - now)
+    siblings = None
+    if entry.siblings:
+        siblings = [pack_entry(each, now) for each in (entry, *entry.siblings)]
+    return code, entry.packed, version_of(entry), left, siblings
+
+
+def limited(outcomes: list[Outcome], limit: int) -> list[Outcome]:
+    """Return outcomes whose values have together at most ``limit`` bytes, or one that has more: callers ask again for the others.
+
+    The largest values stay, so that each one is sent in the end.
+
+    >>> limited([(OK, b"a", "1", None, None), (OK, b"bcd", "2", None, None), (OK, None, "3", None, None)], limit=3)
+    [(2, None, '', None, None), (0, b'bcd', '2', None, None), (0, None, '3', None, None)]
+    """
+    sizes = {
+        place: len(packed) + sum(len(each[0]) for each in siblings or ())
+        for place, (_, packed, _, _, siblings) in enumerate(outcomes)
+        if packed
+    }
+    if len(sizes) > 1 and sum(sizes.values()) > limit:
+        left = limit
+        for place in sorted(sizes, key=sizes.__getitem__, reverse=True):
+            left -= sizes[place]
+            if left < 0 and left + sizes[place] < limit:
+                outcomes[place] = MOVED, None, "", None, None
+    return outcomes
+
+
+def decide(copy: Copy, operation: Operation, reign: Reign, stamp: int, now: float) -> tuple[Outcome, Change | None]:
+    """Return the outcome of an operation, and the change that it makes, if any.
+
+    A write that was decided before, with the same request, has the same outcome again.
+    """
+    kind, _, key, packed, ttl, version, request = operation
+    entry: Entry | None = copy.entries.get(key)
+    late = None
+    if entry is not None and entry.expires is not None and entry.expires <= now:
+        entry, late = None, Change(key, None, reign, stamp, expired=True)
+    if kind == "get":
+        return outcome_of(entry, now), late
+    if (before := copy.requests.get(request)) is not None:
+        return (OK, None, "" if kind == "delete" else version_at(*before), None, None), None
+    if version is not None and version != version_of(entry):
+        return outcome_of(entry, now, CONFLICT), late
+    if kind == "delete":
+        return (OK, None, "", None, None), Change(key, None, reign, stamp, request) if entry else late
+    assert packed is not None
+    expires = None if ttl is None else now + ttl
+    if ttl == -1:
+        expires = entry.expires if entry else None
+    written = Entry(packed, reign, stamp, expires, (), _base_of(entry, reign))
+    return (OK, None, version_at(reign, stamp), None, None), Change(key, written, reign, stamp, request)
+
+
+def _base_of(before: Entry | None, reign: Reign) -> Entry | None:
+    """Return the value with which the branch of a reign began, for merging; None in the first branch and for new keys.
+
+    It goes wherever the new value goes, in one message, so a large one is not kept.
+    """
+    if before is None or len(before.packed) > _MAX_BASE:
+        return None
+    if before.reign.branch == reign.branch:
+        return before.base
+    return before._replace(siblings=(), base=None)

@@ -1,0 +1,246 @@
+"""Sends operations to the members that lead their partitions, many in one message, and again when those change."""
+
+import asyncio
+from collections import defaultdict, deque
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from itertools import chain
+from typing import Any, TypeAlias
+
+from clusterkit.core.backoff import Backoff
+from clusterkit.errors import ClusterError, NoQuorum
+from clusterkit.runtime import Tasks, clock, rng, until
+from clusterkit.store.operations import CONFLICT, MOVED, SILENT, Operation, Outcome
+
+_MAX_BATCH = 1_000  # operations in one message
+_PATIENCE = 0.01  # seconds to wait for an answer before the next message is sent
+_FIRST_RETRY, _LAST_RETRY = 0.005, 0.25  # seconds
+_HOPS = 4  # members that name another one, before one of them must lead the partition itself
+_OPERATION = 96  # bytes beside key and value
+
+_NOBODY: Outcome = (MOVED, None, "", None, None)
+_LATE: Outcome = (SILENT, None, "", None, None)
+
+_Waiting: TypeAlias = tuple[Operation, float, "asyncio.Future[Outcome]"]
+Work: TypeAlias = Callable[[Sequence[Operation], float], Awaitable[Sequence[Any]]]
+"""Does operations within some seconds, and returns their outcomes."""
+
+
+class Courier:
+    """The operations for one member. Those that come while a message is on its way share the next one.
+
+    It does not wait long for an answer: a partition without a majority must not delay the others.
+    """
+
+    def __init__(self, work: Work, tasks: Tasks, limit: int) -> None:
+        self._work = work
+        self._tasks = tasks
+        self._limit = limit
+        self._loop = asyncio.get_running_loop()
+        self._now = clock()
+        self._waiting: deque[_Waiting] = deque()
+        self._sent: dict[int, list[_Waiting]] = {}  # by the turn in which they were sent
+        self._turn = 0  # counts the tasks that send, one at a time
+        self._is_sending = False
+        self._timer: asyncio.TimerHandle | None = None
+
+    def do(self, operation: Operation, deadline: float) -> "asyncio.Future[Outcome]":
+        """Do an operation. Its outcome is `MOVED` if the member cannot be asked."""
+        done: asyncio.Future[Outcome] = self._loop.create_future()
+        self._waiting.append((operation, deadline, done))
+        if self._timer is None or deadline < self._timer.when():
+            self._look_at(deadline)
+        if not self._is_sending:
+            self._begin_turn()
+        return done
+
+    def _look_at(self, deadline: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._loop.call_at(deadline, self._sweep)
+
+    def _sweep(self) -> None:
+        """End what is late: one timer for all operations, because most have an outcome long before."""
+        self._timer = None
+        time = self._loop.time()
+        left = [each for each in self._all() if not each[2].done()]
+        for _, deadline, done in left:
+            if deadline <= time:
+                done.set_result(_LATE)
+        if later := [deadline for _, deadline, done in left if not done.done()]:
+            self._look_at(min(later))
+
+    def close(self) -> None:
+        """End all operations that wait."""
+        if self._timer is not None:
+            self._timer.cancel()
+        for _, _, done in self._all():
+            if not done.done():
+                done.set_result(_LATE)
+
+    def _all(self) -> list[_Waiting]:
+        return [*chain.from_iterable(self._sent.values()), *self._waiting]
+
+    def _begin_turn(self) -> None:
+        self._is_sending = True
+        self._turn += 1
+        self._tasks.spawn(self._send_all(self._turn), "operations")
+
+    async def _send_all(self, turn: int) -> None:
+        """Send one message after the other, until there is none, or until an answer takes long: then another task goes on."""
+        while turn == self._turn and (batch := self._take()):
+            self._sent[turn] = batch
+            late = self._loop.call_later(_PATIENCE, self._begin_turn)
+            try:
+                await self._send(batch)
+            finally:
+                late.cancel()
+                del self._sent[turn]
+        if turn == self._turn:
+            self._is_sending = False
+
+    def _take(self) -> list[_Waiting]:
+        batch: list[_Waiting] = []
+        size = 0
+        while self._waiting and len(batch) < _MAX_BATCH:
+            operation, _, done = self._waiting[0]
+            size += _OPERATION + len(operation.key) + len(operation.packed or b"")
+            if size > self._limit and batch:
+                break
+            each = self._waiting.popleft()
+            if not done.done():
+                batch.append(each)
+        return batch
+
+    async def _send(self, batch: list[_Waiting]) -> None:
+        left = max(each[1] for each in batch) - self._now()
+        try:
+            outcomes = await self._work([each[0] for each in batch], max(0.001, left))
+        except ClusterError:
+            outcomes = [_NOBODY] * len(batch)
+        for (_, _, done), outcome in zip(batch, outcomes, strict=True):
+            if not done.done():
+                done.set_result(outcome)
+
+
+class Router:
+    """Does operations, wherever their partitions are led.
+
+    ``claim(name, parts, insist)`` asks a member who leads some partitions, and ``work(name)`` returns what does operations there.
+    ``absent(part)`` names the holders of a partition that cannot be reached.
+    """
+
+    def __init__(
+        self,
+        me: str,
+        tasks: Tasks,
+        limit: int,
+        claim: Callable[[str, list[int], bool], Awaitable[list[str]]],
+        work: Callable[[str], Work],
+        absent: Callable[[int], tuple[str, ...]],
+    ) -> None:
+        self._me = me
+        self._tasks = tasks
+        self._limit = limit
+        self._claim = claim
+        self._work = work
+        self._absent = absent
+        self._leaders: dict[int, str] = {}
+        self._lost: list[int] = []  # partitions without a known leader
+        self._finding: dict[int, asyncio.Future[None]] = {}
+        self._couriers: dict[str, Courier] = {}
+        self._rng = rng(f"store:{me}")
+
+    async def do(self, operation: Operation, deadline: float) -> Outcome:
+        """Do an operation; raises `NoQuorum` if no majority of the copies has answered by the deadline."""
+        name = self._leaders.get(operation.part)
+        if name is not None:
+            outcome = await self._courier(name).do(operation, deadline)
+            if outcome[0] <= CONFLICT:
+                return outcome
+            return await self._try_again(operation, deadline, outcome)
+        return await self._try_again(operation, deadline, None)
+
+    def close(self) -> None:
+        """End all operations that wait."""
+        for courier in self._couriers.values():
+            courier.close()
+
+    async def _try_again(self, operation: Operation, deadline: float, outcome: Outcome | None) -> Outcome:
+        """Do an operation whose leader was not the right one, or is not known. ``outcome`` is that of the first try."""
+        silent: tuple[str, ...] = ()
+        is_sent = outcome is not None
+        backoff = Backoff(_FIRST_RETRY, _LAST_RETRY, self._rng)
+        with suppress(TimeoutError):
+            while outcome is not _LATE:
+                if outcome is not None:
+                    silent = tuple(outcome[2].split()) or silent
+                    self._leaders.pop(operation.part, None)
+                    await until(deadline, asyncio.sleep(backoff.next()))
+                if operation.part not in self._leaders:
+                    await until(deadline, self._find(operation.part))
+                outcome = _NOBODY
+                if (name := self._leaders.get(operation.part)) is not None:
+                    is_sent = True
+                    outcome = await self._courier(name).do(operation, deadline)
+                    if outcome[0] <= CONFLICT:
+                        return outcome
+        raise _no_quorum(operation, silent or self._absent(operation.part), is_sent=is_sent)
+
+    async def find(self, parts: Iterable[int]) -> None:
+        """Let some partitions have a leader, if a majority of their copies answers."""
+        await asyncio.gather(*(self._find(part) for part in parts))
+
+    async def _find(self, part: int) -> None:
+        """Learn which member leads a partition, or that none does now. All that is asked at once goes into one message."""
+        if (done := self._finding.get(part)) is None:
+            done = self._finding[part] = asyncio.get_running_loop().create_future()
+            self._lost.append(part)
+            if len(self._lost) == 1:
+                self._tasks.spawn(self._find_all(), "leaders")
+        await asyncio.shield(done)
+
+    async def _find_all(self) -> None:
+        parts, self._lost = self._lost, []
+        asking = {self._me: parts}
+        try:
+            for hop in range(2 * _HOPS):
+                answers = await asyncio.gather(
+                    *(self._claim(name, each, hop >= _HOPS) for name, each in asking.items()), return_exceptions=True
+                )
+                following: defaultdict[str, list[int]] = defaultdict(list)
+                for (name, each), answer in zip(asking.items(), answers, strict=True):
+                    if isinstance(answer, list):
+                        for part, leader in zip(each, answer, strict=True):
+                            if leader == name:
+                                self._leaders[part] = name
+                            elif leader:
+                                following[leader].append(part)
+                if not (asking := following):
+                    return
+        finally:
+            for part in parts:
+                if not (done := self._finding.pop(part)).done():
+                    done.set_result(None)
+
+    def _courier(self, name: str) -> Courier:
+        if (courier := self._couriers.get(name)) is None:
+            courier = self._couriers[name] = Courier(self._work(name), self._tasks, self._limit)
+        return courier
+
+
+def _no_quorum(operation: Operation, silent: tuple[str, ...], *, is_sent: bool) -> NoQuorum:
+    who = f"{', '.join(silent)} did not answer" if silent else "their members have no leader yet"
+    is_write = operation.kind != "get"
+    key = operation.key.partition("\0")[2]
+    what = (
+        "the write may have happened: `retry=error` repeats it without a second version"
+        if is_write and is_sent
+        else ("nothing was written" if is_write else "try again when they are back")
+    )
+    return NoQuorum(
+        f"no majority of the copies of {key!r:.80} in time: {who}; {what}",
+        silent=silent,
+        executed="maybe" if is_write and is_sent else "no",
+        request=operation.request,
+    )
