@@ -1,0 +1,11 @@
+"""Keys and values for programs in any language: `Portal` serves them over TCP, and `PortalClient` uses them from Python.
+
+docs/portal.md shows how to run a Portal and how to write clients; portal.proto in this folder has the protocol.
+"""
+
+from clusterkit.portal.client import PortalChanges as PortalChanges
+from clusterkit.portal.client import PortalClient as PortalClient
+from clusterkit.portal.items import Item as Item
+from clusterkit.portal.keys import Keys as Keys
+from clusterkit.portal.keys import StoreKeys as StoreKeys
+from clusterkit.portal.server import Portal as Portal

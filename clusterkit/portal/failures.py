@@ -1,0 +1,96 @@
+"""Errors as a Portal reports them, and as its client raises them. Pure."""
+
+from typing import Any
+
+from clusterkit.errors import (
+    ClusterError,
+    ConfigError,
+    Conflict,
+    Executed,
+    MessageTooLarge,
+    NoQuorum,
+    ProtocolError,
+    RemoteError,
+    StoreError,
+    UnsupportedPayload,
+    UsageError,
+)
+from clusterkit.portal.items import Item, item_of
+from clusterkit.portal.messages import proto
+from clusterkit.store.table import Item as StoreItem
+from clusterkit.wire.payload import PayloadError
+
+CLOSING, NO_QUORUM = "closing", "no quorum"
+ELSEWHERE = frozenset({CLOSING, NO_QUORUM})
+"""The reasons for which a client asks another Portal: this one stops, or is on the smaller side of a cut network."""
+
+REASONS: tuple[tuple[type[ClusterError], str], ...] = (
+    (Conflict, "conflict"),
+    (MessageTooLarge, "too large"),
+    (ConfigError, "invalid"),
+    (UnsupportedPayload, "invalid"),
+    (NoQuorum, NO_QUORUM),
+    (StoreError, "store"),
+    (UsageError, CLOSING),
+    (ProtocolError, "protocol"),
+)
+
+
+def response_of(error: Exception, request: int = 0, key: str = "") -> proto.ErrorResponse:
+    """Return an error as the response to a request with this id and key.
+
+    >>> response_of(ConfigError("a key has 1 to 1,024 bytes, not 0: ''")).reason
+    'invalid'
+    """
+    reason = next((word for kind, word in REASONS if isinstance(error, kind)), "internal")
+    if isinstance(error.__cause__, PayloadError):  # another program's value, of a class that the Portal does not know
+        reason = "invalid"
+    text = str(error) if reason != "internal" else f"internal error: {error!r}"
+    response = proto.ErrorResponse(id=request, reason=reason, text=text)
+    response.maybe_done = getattr(error, "executed", "no") == "maybe"
+    current = getattr(error, "current", None)
+    if isinstance(current, StoreItem) and (item := item_of(key, current)) is not None:
+        response.item.CopyFrom(pack_item(item))
+    return response
+
+
+def error_of(response: proto.ErrorResponse) -> Exception:
+    """Return the error that a client raises for a response.
+
+    >>> error_of(proto.ErrorResponse(reason="invalid", text="ttl is -1.0"))
+    ConfigError('ttl is -1.0')
+    """
+    text, executed = response.text, _executed(response)
+    match response.reason:
+        case "conflict":
+            return Conflict(text, unpack_item(response.item) if response.HasField("item") else None)
+        case "too large":
+            return MessageTooLarge(text)
+        case "invalid":
+            return ConfigError(text)
+        case "no quorum":
+            return NoQuorum(text, executed=executed)
+        case "store":
+            return StoreError(text, executed=executed)
+        case "protocol":
+            return ProtocolError(text)
+        case reason:
+            return RemoteError(reason, text)
+
+
+def _executed(response: proto.ErrorResponse) -> Executed:
+    return "maybe" if response.maybe_done else "no"
+
+
+def pack_item(item: Item) -> proto.Item:
+    """Return an item as a message."""
+    return proto.Item(key=item.key, value=item.value, version=item.version, ttl=item.ttl or 0.0)
+
+
+def unpack_item(item: Any) -> Item:
+    """Return the item of a message.
+
+    >>> unpack_item(pack_item(Item("ada", "up", "7"))) == Item("ada", "up", "7")
+    True
+    """
+    return Item(item.key, item.value, item.version, item.ttl or None)

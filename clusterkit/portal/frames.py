@@ -1,0 +1,78 @@
+"""Frames: type u32, length u32, both big-endian, and the message. Pure.
+
+Rule: a frame that is too long is found by its header, before its bytes are kept. What comes behind it cannot be told apart any
+more, so the connection has to end.
+"""
+
+from struct import Struct
+
+from clusterkit.errors import ProtocolError
+
+HEADER = Struct(">II")
+MAX_LENGTH = 2 << 20
+"""Bytes of a message: twice those of the longest value, so that a value which is too long gets an error of its own."""
+
+
+def frame(number: int, message: bytes) -> bytes:
+    r"""Return a message with its header.
+
+    >>> frame(2, b"ada")
+    b'\x00\x00\x00\x02\x00\x00\x00\x03ada'
+    """
+    return HEADER.pack(number, len(message)) + message
+
+
+class Frames:
+    r"""Cuts bytes into frames, in whatever pieces they come.
+
+    >>> frames = Frames()
+    >>> frames.feed(frame(2, b"ada") + b"\0\0")
+    >>> frames.take(), frames.take()
+    ((2, b'ada'), None)
+    """
+
+    __slots__ = ("_at", "_data", "_maximum")
+
+    def __init__(self, maximum: int = MAX_LENGTH) -> None:
+        self._maximum = maximum
+        self._data: bytes | bytearray = b""
+        self._at = 0  # the bytes of `_data` before it are taken
+
+    def __len__(self) -> int:
+        """Count the bytes that wait."""
+        return len(self._data) - self._at
+
+    def whole(self, data: bytes) -> int:
+        """Return the type if the bytes are exactly one frame, and no others wait; else -1. Such bytes need not be fed."""
+        if self._at != len(self._data) or len(data) < HEADER.size:
+            return -1
+        number, length = HEADER.unpack_from(data)
+        return number if length == len(data) - HEADER.size else -1
+
+    def feed(self, data: bytes) -> None:
+        """Add bytes."""
+        if self._at == len(self._data):  # as usual: nothing waits, and nothing is copied
+            self._data, self._at = data, 0
+            return
+        if isinstance(self._data, bytes):
+            self._data = bytearray(self._data)
+        del self._data[: self._at]
+        self._at = 0
+        self._data += data
+
+    def take(self) -> tuple[int, bytes] | None:
+        """Remove and return the type and the message of the next frame; None until all of it is there.
+
+        Raises `ProtocolError` if it is too long, and so do all later calls.
+        """
+        begin = self._at + HEADER.size
+        if begin > len(self._data):
+            return None
+        number, length = HEADER.unpack_from(self._data, self._at)
+        if length > self._maximum:
+            raise ProtocolError(f"a frame of type {number:,} has {length:,} bytes; the maximum is {self._maximum:,}")
+        end = begin + length
+        if end > len(self._data):
+            return None
+        self._at = end
+        return number, bytes(self._data[begin:end])

@@ -1,0 +1,158 @@
+"""The connections of a client to Portals.
+
+A Portal that is gone without a word is found after 4 seconds: after 2 without a byte it is asked whether it is there.
+"""
+
+import asyncio
+import os
+from collections import deque
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import count
+from typing import Any
+
+from clusterkit.core.backoff import Backoff
+from clusterkit.core.identity import format_host_port, parse_host_port
+from clusterkit.errors import ProtocolError
+from clusterkit.portal.frames import Frames
+from clusterkit.portal.messages import Message, pack, proto, unpack
+from clusterkit.runtime import Tasks, now, rng, until
+from clusterkit.transport.base import Network, Stream
+
+_SILENCE = 2.0  # seconds without a byte
+_DIAL = 2.0  # seconds
+_CLOSE = 1.0  # seconds to send the last bytes
+_FIRST_PAUSE, _LAST_PAUSE = 0.05, 1.0  # seconds between two rounds
+_READ = 64 << 10  # bytes
+
+
+class Link:
+    """One connection."""
+
+    def __init__(self, stream: Stream, address: str) -> None:
+        self.address = address
+        self._stream = stream
+        self._frames = Frames()
+
+    def send(self, message: Message) -> None:
+        """Send a message."""
+        self._stream.write(pack(message))
+
+    async def receive(self) -> Any:
+        """Return the next message; raises `OSError` if the connection is lost, or the Portal does not answer."""
+        while True:
+            while (frame := self._take()) is None:
+                self._frames.feed(await self._read())
+            with suppress(ValueError):  # a later release may send types that this one does not know
+                message = unpack(*frame)
+                if type(message) is not proto.PingResponse:
+                    return message
+
+    def _take(self) -> tuple[int, bytes] | None:
+        try:
+            return self._frames.take()
+        except ProtocolError as error:
+            raise ProtocolError("not a Portal, or only one side uses TLS") from error
+
+    async def _read(self) -> bytes:
+        for _ in range(2):
+            with suppress(TimeoutError):
+                if data := await until(now() + _SILENCE, self._stream.read(_READ)):
+                    return data
+                raise ConnectionResetError(f"{self.address} closed the connection")
+            self.send(proto.PingRequest())
+        raise ConnectionAbortedError(f"{self.address} does not answer")
+
+    async def aclose(self) -> None:
+        """Close the connection."""
+        with suppress(TimeoutError):
+            await until(now() + _CLOSE, self._stream.aclose())
+
+
+class Portals:
+    """The addresses of Portals: the first one is in use, and one that fails becomes the last."""
+
+    def __init__(self, addresses: Sequence[str], network: Network) -> None:
+        self._addresses = deque(parse_host_port(each) for each in addresses)
+        self._network = network
+        self._failures: dict[str, str] = {}
+
+    def __str__(self) -> str:
+        """Return the addresses, and why the last connections to them failed."""
+        shown = [format_host_port(*each) for each in self._addresses]
+        return ", ".join(f"{each} ({self._failures[each]})" if each in self._failures else each for each in shown)
+
+    async def connect(self) -> Link:
+        """Connect to the first Portal that can be reached, however long it takes."""
+        pause = Backoff(_FIRST_PAUSE, _LAST_PAUSE, rng("portal client"))
+        while True:
+            for host, port in tuple(self._addresses):
+                address = format_host_port(host, port)
+                try:
+                    stream = await until(now() + _DIAL, self._network.connect(host, port))
+                except OSError as error:
+                    self.skip(address, _reason(error))
+                else:
+                    return Link(stream, address)
+            await asyncio.sleep(pause.next())
+
+    def skip(self, address: str, reason: str) -> None:
+        """Use the next Portal, if this one is still in use."""
+        self._failures[address] = reason.removeprefix(f"{address} ")
+        if format_host_port(*self._addresses[0]) == address:
+            self._addresses.rotate(-1)
+
+    def answered(self, address: str) -> None:
+        """Forget why this Portal failed before."""
+        self._failures.pop(address, None)
+
+
+def _reason(error: OSError) -> str:
+    if isinstance(error, TimeoutError):
+        return "no answer"
+    text = str(error.strerror or error)
+    return os.strerror(error.errno).lower() if text.startswith("Connect call failed") and error.errno else text
+
+
+class Calls:
+    """Requests that share one connection. Each has an id, and gets the answer with this id."""
+
+    def __init__(self, link: Link, tasks: Tasks) -> None:
+        self.link = link
+        self.lost = ""
+        """Why the connection ended; empty while it has not."""
+        self._ids = count(1)
+        self._waiting: dict[int, asyncio.Future[Any]] = {}
+        self._reading = tasks.spawn(self._read(), link.address)
+
+    async def ask(self, request: Any) -> Any:
+        """Return the answer to a request; raises `ConnectionError` if there will be none."""
+        if self.lost:
+            raise ConnectionError(self.lost)
+        number = request.id = next(self._ids)
+        answer = self._waiting[number] = asyncio.get_running_loop().create_future()
+        self.link.send(request)
+        try:
+            return await answer
+        finally:
+            del self._waiting[number]
+
+    async def _read(self) -> None:
+        try:
+            while True:
+                message = await self.link.receive()
+                if (answer := self._waiting.get(message.id)) is not None and not answer.done():
+                    answer.set_result(message)
+        except OSError as error:
+            self.lost = str(error)
+        finally:
+            self.lost = self.lost or "closed here"
+            for answer in self._waiting.values():
+                if not answer.done():
+                    answer.set_exception(ConnectionError(self.lost))
+            await self.link.aclose()
+
+    async def aclose(self) -> None:
+        """Close the connection; requests that wait get an error."""
+        self._reading.cancel()
+        await asyncio.wait({self._reading})

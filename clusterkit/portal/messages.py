@@ -1,0 +1,80 @@
+"""The messages of portal.proto, and the numbers of their types. Pure.
+
+Generate portal_pb2.py again after a change of portal.proto::
+
+    python -m grpc_tools.protoc -I. --python_out=. --pyi_out=. clusterkit/portal/portal.proto
+
+Use grpcio-tools 1.76: its output runs with all versions of protobuf that pyproject.toml allows.
+"""
+
+from collections.abc import Mapping
+from typing import Any, Protocol, TypeAlias, cast
+
+from clusterkit.portal.frames import frame
+
+try:
+    from google.protobuf.message import DecodeError
+
+    from clusterkit.portal import portal_pb2 as proto
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError("clusterkit.portal needs protobuf: pip install protobuf", name=error.name) from None
+
+__all__ = ["KINDS", "NUMBERS", "DecodeError", "Kind", "Message", "pack", "proto", "text_field", "unpack"]
+
+
+class Message(Protocol):
+    """A message of protobuf."""
+
+    def SerializeToString(self) -> bytes:  # noqa: N802 - protobuf's name
+        """Return its bytes."""
+
+
+Kind: TypeAlias = type[Message]
+
+_NAMES = {
+    number: name.removeprefix("Msg").replace("Req", "Request").replace("Rsp", "Response")
+    for name, number in cast("Any", proto.MsgType).items()
+}
+KINDS: Mapping[int, Kind] = {number: getattr(proto, name) for number, name in _NAMES.items()}
+"""The message of each type."""
+
+NUMBERS: Mapping[Kind, int] = {kind: number for number, kind in KINDS.items()}
+
+
+def pack(message: Message) -> bytes:
+    r"""Return a message as a frame.
+
+    >>> pack(proto.GetRequest(key="ada"))
+    b'\x00\x00\x00\x02\x00\x00\x00\x05\n\x03ada'
+    """
+    return frame(NUMBERS[type(message)], message.SerializeToString())
+
+
+def unpack(number: int, data: bytes) -> Any:
+    """Return the message of a frame; raises `ValueError` if its type is unknown or its bytes are invalid."""
+    kind: Any = KINDS.get(number)
+    if kind is None:
+        raise ValueError(f"unknown type {number:,}")
+    try:
+        return kind.FromString(data)
+    except DecodeError as error:
+        raise ValueError(f"type {number} is not a valid {kind.__name__}: {error}") from None
+
+
+def text_field(number: int, text: str) -> bytes:
+    r"""Return a field of a message: a sixth of the time of a whole message, for the first clients, which poll.
+
+    >>> text_field(1, "ada") == proto.GetRequest(key="ada").SerializeToString()
+    True
+    """
+    if not text:
+        return b""
+    data = text.encode()
+    length = len(data)
+    if length < 0x80:
+        return bytes((number << 3 | 2, length)) + data
+    sizes = [number << 3 | 2]
+    while length >= 0x80:
+        sizes.append(length & 0x7F | 0x80)
+        length >>= 7
+    return bytes((*sizes, length)) + data

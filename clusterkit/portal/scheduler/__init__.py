@@ -1,0 +1,11 @@
+"""A scheduler for worker processes on many hosts, on top of a Portal.
+
+An `Agent` on each host runs the workers that are for it, and a `Transfer` creates them and gives them hosts. docs/scheduler.md
+shows how to use them.
+"""
+
+from clusterkit.portal.scheduler.agent import Agent as Agent
+from clusterkit.portal.scheduler.tasks import Task as Task
+from clusterkit.portal.scheduler.tasks import read_tasks as read_tasks
+from clusterkit.portal.scheduler.transfer import Created as Created
+from clusterkit.portal.scheduler.transfer import Transfer as Transfer

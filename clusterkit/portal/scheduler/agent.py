@@ -1,0 +1,305 @@
+"""The agent of one host: runs the workers that the Portal gives it, and reports them.
+
+While it has the `lease` on the name of its host, nobody else runs these workers. When the lease ends, because the agent is cut
+off from all Portals, hangs or was killed, `guard` kills them.
+
+When the disk is full, no worker can start. Then the agent reports no tasks, and only the workers that run, so that other hosts
+get the rest. Later it takes another id and reports its tasks before it accepts workers again: so none starts here that has
+moved.
+
+`roster` and `lifecycle` decide what to do.
+"""
+
+import asyncio
+import logging
+import os
+import signal
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from math import inf
+from pathlib import Path
+from typing import Any, Self, TypeVar
+
+from clusterkit.core.identity import check_name
+from clusterkit.errors import ClusterError, ConfigError, Conflict, NameConflict, PortalDown, UsageError
+from clusterkit.portal.client import PortalClient
+from clusterkit.portal.keys import Keys
+from clusterkit.portal.scheduler.lease import Lease
+from clusterkit.portal.scheduler.mirror import Mirror, wait
+from clusterkit.portal.scheduler.processes import Processes
+from clusterkit.portal.scheduler.records import WORKERS, Host, Worker
+from clusterkit.portal.scheduler.roster import Roster
+from clusterkit.portal.scheduler.tasks import Task
+from clusterkit.runtime import Shielded, Tasks, Threads, now, until, wall_time
+
+T = TypeVar("T")
+LEASE = 3.0  # seconds
+LEFT_RUNNING = 60.0  # seconds that workers go on without an agent, for the next one to take over
+_LOOK = 0.2  # seconds between two looks at the processes: those of a former agent do not report their end
+_REPORT = 2.0  # seconds between two reports, or a quarter of the lease
+_QUICKLY = 0.1  # seconds between two reports when something changes
+_RETRY = 0.25  # seconds
+_STOPPED = 5.0  # seconds more than the longest stop_timeout, for all workers to end
+_MOST_WRITES = 32  # at once
+_NEXT = {"waiting": "starts again", "done": "is done"}
+logger = logging.getLogger("clusterkit.scheduler")
+
+
+class Agent:
+    """Runs workers on this host: ``async with Agent("one", tasks, keys, folder) as agent: await agent.wait()``.
+
+    ``tasks`` is what may run here. ``folder`` is for this agent alone; the next one finds the workers there that still run.
+    When the block ends, all workers are stopped first. With ``leave_running`` they go on for a minute, in which another agent
+    with the same name and folder takes them over.
+
+    ``lease`` is how long the agent may be away from all Portals, in seconds, before its workers are killed here and started
+    elsewhere. ``spare`` is another way to the same keys, through another Portal: one that hangs then costs no lease.
+    """
+
+    def __init__(
+        self,
+        host: str,
+        tasks: Mapping[str, Task],
+        keys: Keys,
+        folder: str | os.PathLike[str],
+        *,
+        lease: float = LEASE,
+        leave_running: bool = False,
+        spare: Keys | None = None,
+        processes: Processes | None = None,
+    ) -> None:
+        if not 1 <= lease < inf:
+            raise ConfigError(f"lease is {lease!r}: it must be 1 second or more")
+        self.host = check_name(host, "the name of a host")
+        self.leave_running = leave_running
+        self._keys = keys
+        self._ways = [keys] if spare is None else [keys, spare]
+        self._duration = lease
+        self._roster = Roster(host, tasks)
+        self._processes = processes or Processes(Path(folder))
+        self._threads = Threads(1, "clusterkit/agent", idle=10.0)
+        self._lease: Lease | None = None
+        self._mirror: Mirror[Worker] = Mirror(keys, WORKERS, Worker.read, self._wake)
+        self._loads: dict[str, dict[str, Any]] = {}
+        self._facts: dict[str, Any] = {}
+        self._is_connected: bool | None = None  # before the first answer
+        self._is_stopping = False
+        self._killed: set[str] = set()  # workers whose lease ended
+        self._may_start = self._reports_tasks = True  # False while the folder cannot be written
+        self._to_look, self._to_write, self._to_report = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    async def __aenter__(self) -> Self:
+        """Find the workers that still run, and begin. Raises `StateError` if the folder cannot be used."""
+        if self._lease is not None:
+            raise UsageError("an Agent is used once: create a new one")
+        await self._do(self._processes.open)
+        for name, each in self._processes.running.items():
+            self._roster.adopt(name, each.task, now())
+        former = self._processes.agent
+        self._lease = Lease(self._ways, self.host, self._duration, former, self._extend, self._kill_all)
+        self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._tasks = Tasks("agent")
+        self._tasks.spawn(self._guarded(self._mirror.run()), "mirror")
+        self._tasks.spawn(self._guarded(self._keep_lease(self._lease)), "lease")
+        self._tasks.spawn(self._guarded(self._write_records(self._lease)), "records")
+        self._worked = self._tasks.spawn(self._guarded(self._run_workers(self._lease)), "workers")
+        return self
+
+    async def _guarded(self, work: Awaitable[object]) -> None:
+        """Let `wait` raise the error that ends the work."""
+        try:
+            await work
+        except Exception as error:  # noqa: BLE001 - it is raised where the program waits
+            if not self._failed.done():
+                self._failed.set_exception(error)
+
+    async def wait(self) -> None:
+        """Wait until the agent fails, and raise why: `NameConflict` if another one runs under the name of this host."""
+        await Shielded(self._failed)
+
+    @property
+    def count(self) -> int:
+        """How many workers run."""
+        return len(self._processes.running)
+
+    def _wake(self) -> None:
+        self._to_look.set()
+        self._to_write.set()
+
+    async def _do(self, work: Callable[[], T]) -> T:
+        """Do something with processes, in the thread that does one thing after the other."""
+        return await self._threads.run(work)
+
+    # -- the lease
+
+    async def _extend(self, agent: str, end: float) -> None:
+        await self._do(partial(self._processes.extend, agent, end))
+
+    async def _kill_all(self) -> None:
+        self._killed |= self._roster.processes
+        for name in list(self._processes.running):
+            await self._do(partial(self._processes.signal, name, signal.SIGKILL))
+
+    async def _keep_lease(self, lease: Lease) -> None:
+        while True:
+            self._to_report.clear()
+            self._loads, self._facts = await self._do(self._processes.measure)
+            if not (self._reports_tasks or self._processes.failure):
+                lease.begin_again()
+                self._reports_tasks = True
+            try:
+                is_renewed = await lease.renew(self._describe)
+            except NameConflict:
+                raise
+            except (ClusterError, OSError) as error:
+                is_renewed = False
+                self._note_connection(lease, f"no Portal answers {self._explain(error)}")
+            if is_renewed:
+                self._may_start = self._reports_tasks
+                self._note_connection(lease, "")
+                self._wake()
+                await asyncio.sleep(_QUICKLY)
+                await wait(self._to_report, min(_REPORT, self._duration / 4) - _QUICKLY)
+            else:
+                await asyncio.sleep(_RETRY)
+
+    def _explain(self, error: Exception) -> str:
+        if isinstance(self._keys, PortalClient) and (isinstance(error, PortalDown) or not str(error)):
+            return f"at {self._keys.portals}"
+        return f"({str(error) or 'timeout'})"
+
+    def _note_connection(self, lease: Lease, failure: str) -> None:
+        """Log that the Portal can be reached, or no longer."""
+        if bool(failure) == self._is_connected or self._is_connected is None:
+            if not failure:
+                logger.info("host %s is connected", self.host)
+            elif lease.is_held:
+                left = lease.end - now()
+                logger.warning("%s: the workers of host %s are killed in %.1f s (`--lease`)", failure, self.host, left)
+            else:
+                logger.warning("%s: host %s runs no workers until one does", failure, self.host)
+        self._is_connected = not failure
+
+    def _describe(self, agent: str) -> Host:
+        tasks, workers = frozenset(self._roster.tasks), self._roster.report()
+        if not self._reports_tasks:
+            tasks, workers = frozenset(), {name: each for name, each in workers.items() if each["state"] != "waiting"}
+        for name, each in self._processes.running.items():
+            if name in workers:
+                workers[name] |= {"pid": each.pid, "since": each.since, **self._loads.get(name, {})}
+        return Host(agent, tasks, os.cpu_count() or 1, workers, self._facts)
+
+    # -- the records
+
+    async def _write_records(self, lease: Lease) -> None:
+        """Accept the workers that are for this host, and note which are done."""
+        while True:
+            await self._to_write.wait()
+            self._to_write.clear()
+            if not lease.is_held or self._is_stopping:
+                continue
+            records = self._roster.records_to_write(self._mirror.values, lease.agent)
+            changes = [(name, each) for name, each in records.items() if each.done or self._may_start]
+            for at in range(0, len(changes), _MOST_WRITES):
+                await asyncio.gather(*(self._write(*change) for change in changes[at : at + _MOST_WRITES]))
+
+    async def _write(self, name: str, record: Worker) -> None:
+        version = self._mirror.versions.get(name)
+        if version is None:
+            return
+        try:
+            write = self._keys.set(WORKERS + name, record.pack(), version=version)
+            await until(now() + self._duration / 2, write)
+        except Conflict:
+            pass  # the mirror brings what is there now
+        except (ClusterError, OSError) as error:
+            logger.debug("worker %s is not accepted yet: %s", name, error)  # the next renewal of the lease wakes us
+
+    # -- the workers
+
+    async def _run_workers(self, lease: Lease) -> None:
+        while not (self._is_stopping or (lease.is_held and self._mirror.is_complete)):
+            await wait(self._to_look, _LOOK)  # the guard of the former agent knows how long its workers may run
+        while self._processes.running or not self._is_stopping:
+            await self._look(lease)
+            await wait(self._to_look, min(_LOOK, max(0.0, self._roster.due - now())) if self._may_start else _LOOK)
+
+    async def _look(self, lease: Lease) -> None:
+        if not lease.is_held:
+            self._killed |= self._roster.processes  # by the guard
+        for name, code in (await self._do(self._processes.take_ended)).items():
+            is_over = name in self._killed and code in (None, -signal.SIGKILL)
+            why = f"killed: the lease of {self._duration:g} s was over (`--lease`)" if is_over else ""
+            self._roster.ended(name, now(), code, why)
+            self._log_end(name, why)
+        self._killed &= self._roster.processes
+        if self._processes.failure:
+            self._may_start = self._reports_tasks = False
+        is_held, may_start = lease.is_held, self._may_start  # of this moment, as the orders are
+        records = self._mirror.values if is_held and not self._is_stopping else {}
+        before = self._roster.report()
+        orders = self._roster.step(now(), records, lease.agent)
+        if not is_held:
+            await self._kill_all()
+        for name, number in orders.signals.items():
+            await self._do(partial(self._processes.signal, name, number))
+        if orders.start and may_start:
+            await self._start(orders.start)
+        if self._roster.report() != before:
+            self._to_report.set()
+            self._to_write.set()
+
+    def _log_end(self, name: str, why: str) -> None:
+        found = self._roster.report().get(name)
+        if found is None:
+            logger.info("worker %s has stopped%s", name, why and f": {why}")
+        elif found["state"] == "failed":
+            logger.warning("worker %s has failed: %s", name, found["why"])
+        else:
+            logger.info("worker %s %s: %s", name, _NEXT.get(found["state"], "has ended"), found["why"])
+
+    async def _start(self, workers: Mapping[str, tuple[str, Task]]) -> None:
+        variables = {"CLUSTERKIT_AGENT": self.host}
+        errors = await self._do(partial(self._processes.start, workers, variables, wall_time()))
+        for name, (task, _) in workers.items():
+            if name in errors:
+                logger.warning("worker %s cannot start: %s", name, errors[name])
+                self._roster.not_started(name, now(), errors[name])
+            else:
+                logger.info("worker %s of task %s has started", name, task)
+                self._roster.started(name, now())
+
+    # -- the end
+
+    async def __aexit__(self, *_: object) -> None:
+        assert self._lease is not None
+        try:
+            with suppress(ClusterError, OSError):
+                if self.leave_running:
+                    await self._leave(self._lease)
+                else:
+                    await self._stop(self._lease)
+        finally:
+            await self._tasks.aclose()
+            await self._do(self._processes.close)
+            self._threads.close()
+            if self._failed.done():
+                self._failed.exception()  # raised already, or nobody waits
+
+    async def _leave(self, lease: Lease) -> None:
+        """Let the workers go on without an agent."""
+        await self._tasks.aclose()
+        if not await lease.renew(self._describe, LEFT_RUNNING):
+            await lease.renew(self._describe, LEFT_RUNNING)
+
+    async def _stop(self, lease: Lease) -> None:
+        """Stop all workers, then let others have them."""
+        self._is_stopping = True
+        longest = max((each.stop_timeout for each in self._roster.tasks.values()), default=0.0)
+        self._wake()
+        await asyncio.wait({self._worked}, timeout=longest + _STOPPED)
+        await self._tasks.aclose()
+        await self._kill_all()
+        await self._do(self._processes.take_ended)
+        await lease.release()

@@ -1,0 +1,101 @@
+"""The lease of an agent on the name of its host: the value ``hosts/NAME``, which expires unless the agent writes it again.
+
+Rules:
+
+- The agent counts the lease from before it sends the value, and ends it an eighth earlier than the Portal does. So its
+  workers have ended when others may start them.
+- Each value is written over the one before, so that of two agents with one name only one gets on.
+- After a lease has ended the agent has another id. What it had accepted before, it must accept again. `begin_again` does
+  the same for an agent that has given up workers.
+- A Portal that does not answer within a third of the lease is not waited for, if there is another way to the keys.
+"""
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from math import inf
+
+from clusterkit.errors import ClusterError, Conflict, NameConflict
+from clusterkit.portal.items import Item
+from clusterkit.portal.keys import Keys
+from clusterkit.portal.scheduler.records import HOSTS, Host
+from clusterkit.runtime import entropy, now, until
+
+_SAFE = 7 / 8  # of the lease
+
+
+class Lease:
+    """The lease of one agent, whose predecessor had the id ``former``. ``ways`` lead to the same keys.
+
+    ``extend(agent, end)`` is called before each new end counts, and ``kill()`` after the end, before there is a new lease.
+    """
+
+    def __init__(
+        self,
+        ways: Sequence[Keys],
+        host: str,
+        duration: float,
+        former: str,
+        extend: Callable[[str, float], Awaitable[object]],
+        kill: Callable[[], Awaitable[object]],
+    ) -> None:
+        self.agent = entropy(8).hex()
+        """The id of this agent, until its lease ends."""
+        self.end = -inf
+        self._ways = deque(ways)
+        self._host = host
+        self._duration = duration
+        self._extend = extend
+        self._kill = kill
+        self._version = ""  # of the value that is to be replaced; empty for none
+        self._own = {self.agent, former}
+        self._rival = ""  # the version of another agent's value
+
+    @property
+    def is_held(self) -> bool:
+        """Whether workers may run on this host now."""
+        return now() < self.end
+
+    async def renew(self, describe: Callable[[str], Host], duration: float | None = None) -> bool:
+        """Write what ``describe`` returns for the id of this agent. Return False if it must be tried again at once or soon.
+
+        Raises `NameConflict` if another agent holds the name, and what the Portal raises.
+        """
+        if self.end != -inf and not self.is_held:
+            await self._kill()
+            self.end = -inf
+            self.begin_again()
+        agent, duration, sent = self.agent, duration or self._duration, now()
+        write = self._ways[0].set(HOSTS + self._host, describe(agent).pack(), ttl=duration, version=self._version)
+        try:
+            self._version = await until(sent + self._duration / 3, write)
+        except Conflict as conflict:
+            self._learn(conflict.current)
+            return False
+        except (ClusterError, OSError):
+            self._ways.rotate(-1)
+            raise
+        self._rival = ""
+        await self._extend(agent, sent + duration * _SAFE)
+        self.end = sent + duration * _SAFE
+        return self.is_held
+
+    def begin_again(self) -> None:
+        """Take another id, so that no worker may start here that was accepted before."""
+        self.agent = entropy(8).hex()
+        self._own.add(self.agent)
+
+    def _learn(self, current: Item | None) -> None:
+        """Take over a value of this agent, or of the one before; wait for the end of another one's."""
+        found = Host.read(current.value) if current else None
+        if current is None:
+            self._version = ""
+        elif found is None or found.agent in self._own:
+            self._version = current.version
+        elif self._rival in ("", current.version):
+            self._version, self._rival = "", current.version
+        else:
+            raise NameConflict(f"another agent runs as host {self._host!r}: give each host a name of its own")
+
+    async def release(self) -> None:
+        """Delete the value, so that others get the workers at once."""
+        await until(now() + self._duration / 2, self._ways[0].delete(HOSTS + self._host, version=self._version))

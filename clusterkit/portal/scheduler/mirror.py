@@ -1,0 +1,67 @@
+"""A copy of the keys below one prefix, kept up to date by a watch."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Generic, TypeVar
+
+from clusterkit.errors import ClusterError
+from clusterkit.portal.keys import Keys
+from clusterkit.runtime import now, until
+from clusterkit.store.changes import KeyDeleted, KeyPut, Synced
+
+T = TypeVar("T")
+_RETRY = 0.5  # seconds
+logger = logging.getLogger("clusterkit.scheduler")
+
+
+class Mirror(Generic[T]):
+    """The values below a prefix, by the rest of their key. ``read`` returns None for a value that is to be ignored."""
+
+    def __init__(self, keys: Keys, prefix: str, read: Callable[[str], T | None], changed: Callable[[], object]) -> None:
+        self._keys = keys
+        self._prefix = prefix
+        self._read = read
+        self._changed = changed
+        self.values: dict[str, T] = {}
+        self.versions: dict[str, str] = {}
+        self.is_complete = False
+        """Whether all that was there when it began has come."""
+
+    async def run(self) -> None:
+        """Follow the changes until cancelled."""
+        while True:
+            try:
+                await self._follow()
+            except (ClusterError, OSError) as error:
+                logger.debug("the watch of %s* ended: %s", self._prefix, error)
+            await asyncio.sleep(_RETRY)
+
+    async def _follow(self) -> None:
+        values: dict[str, T] = {}
+        versions: dict[str, str] = {}
+        async with self._keys.watch(self._prefix) as changes:
+            async for change in changes:
+                match change:
+                    case KeyPut(key, text, version):
+                        name, value = key.removeprefix(self._prefix), self._read(text)
+                        versions[name] = version
+                        if value is None:
+                            values.pop(name, None)
+                        else:
+                            values[name] = value
+                    case KeyDeleted(key):
+                        values.pop(key.removeprefix(self._prefix), None)
+                        versions.pop(key.removeprefix(self._prefix), None)
+                    case Synced():  # what was known before stays until here
+                        self.values, self.versions, self.is_complete = values, versions, True
+                if self.values is values:
+                    self._changed()
+
+
+async def wait(event: asyncio.Event, timeout: float) -> None:
+    """Wait for an event, at most some seconds, and clear it."""
+    with suppress(TimeoutError):
+        await until(now() + timeout, event.wait())
+    event.clear()

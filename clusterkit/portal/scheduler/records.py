@@ -1,0 +1,103 @@
+"""What the scheduler keeps in the Portal, as JSON. Pure.
+
+===================  ==========================================================  ===============================
+key                  value                                                       written by
+===================  ==========================================================  ===============================
+``workers/ID``       `Worker`: what should run, and where                        Transfer; the agent of its host
+``hosts/NAME``       `Host`: what a host can run, and what runs there; expires   the agent, again and again
+``requests/KEY``     a request that was sent with a key; expires after a day     Transfer
+===================  ==========================================================  ===============================
+
+Anybody who reaches the Portal can write to it, so a value that cannot be read counts as missing.
+"""
+
+import json
+from collections.abc import Mapping
+from dataclasses import field
+from typing import Any
+
+from clusterkit.core.dataclass import dataclass
+
+WORKERS, HOSTS, REQUESTS = "workers/", "hosts/", "requests/"
+
+
+@dataclass(frozen=True, slots=True)
+class Worker:
+    """A worker that should run.
+
+    >>> Worker("resize", "one").pack()
+    '{"task":"resize","host":"one"}'
+    """
+
+    task: str
+    host: str = ""
+    """The host that runs it; empty while no host can."""
+    agent: str = ""
+    """The run of the agent that has accepted it. No other one may start it."""
+    done: bool = False
+    """Whether it has ended for good."""
+
+    def pack(self) -> str:
+        """Return the JSON text, without fields that have their default."""
+        fields = {"task": self.task, "host": self.host, "agent": self.agent, "done": self.done}
+        return to_json({name: value for name, value in fields.items() if value})
+
+    @classmethod
+    def read(cls, text: str) -> "Worker | None":
+        """Read the JSON text; None if it is not of a worker."""
+        found = read_object(text)
+        task, host, agent = found.get("task"), found.get("host", ""), found.get("agent", "")
+        if not (isinstance(task, str) and task and isinstance(host, str) and isinstance(agent, str)):
+            return None
+        return cls(task, host, agent, done=found.get("done") is True)
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """A host with a running agent."""
+
+    agent: str
+    """The run of the agent: another one after each of its starts, and after each time that it was cut off."""
+    tasks: frozenset[str] = frozenset()
+    """The names of the tasks in its file."""
+    cores: int = 1
+    workers: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    """By id what the agent says of each worker that it runs or has not stopped yet."""
+    facts: Mapping[str, Any] = field(default_factory=dict)
+    """The load of the machine, for people."""
+
+    def pack(self) -> str:
+        """Return the JSON text."""
+        named = {"agent": self.agent, "tasks": sorted(self.tasks), "cores": self.cores}
+        return to_json({**self.facts, **named, "workers": self.workers})
+
+    @classmethod
+    def read(cls, text: str) -> "Host | None":
+        """Read the JSON text; None if it is not of a host."""
+        found = read_object(text)
+        agent, tasks = found.pop("agent", None), found.pop("tasks", None)
+        cores, workers = found.pop("cores", 1), found.pop("workers", {})
+        if not isinstance(agent, str) or not isinstance(tasks, list) or not isinstance(workers, dict):
+            return None
+        if type(cores) is not int or cores < 1:
+            return None
+        known = {name: each for name, each in workers.items() if isinstance(each, dict)}
+        return cls(agent, frozenset(each for each in tasks if isinstance(each, str)), cores, known, found)
+
+
+def to_json(value: Any) -> str:
+    """Return a value as JSON, without spaces."""
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+
+
+def read_object(text: str) -> dict[str, Any]:
+    """Read a JSON object; return an empty one for any other text.
+
+    >>> read_object('{"task": "resize"}'), read_object("[1]"), read_object("{")
+    ({'task': 'resize'}, {}, {})
+    """
+    try:
+        found = json.loads(text)
+    except (ValueError, RecursionError):
+        return {}
+    return found if isinstance(found, dict) else {}

@@ -1,0 +1,114 @@
+"""Requests for workers, and how one that is sent again makes no second set. Pure.
+
+There are two kinds:
+
+- Without a key, a request says how many workers of a task there should be: ``resize-1`` to ``resize-3``. It creates those
+  that are missing.
+- With a key, each new key creates a set of its own: ``resize-monday.1`` to ``resize-monday.3``. A record under the key says
+  whether that has been done, so that a late copy of the request does not bring back workers that were stopped since.
+
+The ids follow from the request alone. So whoever finishes a request that another one has begun creates the same workers.
+"""
+
+import re
+from collections.abc import Mapping
+from enum import Enum, auto
+from hashlib import sha256
+from typing import Any
+
+from clusterkit.core.dataclass import dataclass
+from clusterkit.core.identity import check_name
+from clusterkit.errors import ConfigError
+from clusterkit.portal.scheduler.records import read_object, to_json
+
+MAX_WORKERS = 1_000  # of one request
+REMEMBERED = 86_400.0  # seconds that a key is remembered
+_SHOWN = 40  # characters of a wrong value
+_PLAIN_KEY = re.compile(r"[a-z0-9]{1,12}")
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A request for ``count`` workers of a task.
+
+    >>> Request("resize", 2).workers, Request("resize", 2, "monday").workers
+    (('resize-1', 'resize-2'), ('resize-monday.1', 'resize-monday.2'))
+    """
+
+    task: str
+    count: int
+    key: str = ""
+
+    @property
+    def workers(self) -> tuple[str, ...]:
+        """The ids of its workers. Requests for different sets have no id in common: neither suffix has a dash in it."""
+        suffix = f"{self._short_key}." if self.key else ""
+        return tuple(f"{self.task}-{suffix}{number}" for number in range(1, self.count + 1))
+
+    @property
+    def _short_key(self) -> str:
+        return self.key if _PLAIN_KEY.fullmatch(self.key) else self.digest[:8]
+
+    @property
+    def digest(self) -> str:
+        """What stands for the key where its length and characters matter."""
+        return sha256(self.key.encode("utf-8", "surrogatepass")).hexdigest()[:32]
+
+    def pack(self, *, done: bool) -> str:
+        """Return the record of this request, for `Progress`."""
+        return to_json({"task": self.task, "count": self.count, "done": done})
+
+
+class Progress(Enum):
+    """What has become of a request with a key."""
+
+    NEW = auto()
+    BEGUN = auto()  # some of its workers may be missing
+    DONE = auto()
+    OTHER = auto()  # the key was used for another request
+
+
+def progress_of(request: Request, record: str | None) -> Progress:
+    """Return what the record under its key says of a request.
+
+    >>> request = Request("resize", 2, "monday")
+    >>> progress_of(request, None), progress_of(request, request.pack(done=False))
+    (<Progress.NEW: 1>, <Progress.BEGUN: 2>)
+    """
+    if record is None:
+        return Progress.NEW
+    found = read_object(record)
+    if (found.get("task"), found.get("count")) != (request.task, request.count):
+        return Progress.OTHER
+    return Progress.DONE if found.get("done") else Progress.BEGUN
+
+
+def read_request(data: object, key: str = "") -> Request:
+    """Read ``{"taskName": ..., "threadCount": ...}``, where the number may be text; raises `ConfigError`.
+
+    >>> read_request({"taskName": "testTask", "threadCount": "222"})
+    Request(task='testTask', count=222, key='')
+    """
+    if not isinstance(data, Mapping):
+        raise ConfigError('the request must be a JSON object, such as {"taskName": "resize", "threadCount": 3}')
+    for name in ("taskName", "threadCount"):
+        if data.get(name) is None:
+            raise ConfigError(f"{name} is missing")
+    return Request(check_name(data["taskName"], "taskName"), _read_count(data["threadCount"]), key)
+
+
+def _read_count(value: Any) -> int:
+    text = value.strip() if isinstance(value, str) else value
+    if isinstance(text, str) and re.fullmatch("[0-9]{1,9}", text):
+        text = int(text)
+    if isinstance(text, float) and text.is_integer():
+        text = int(text)
+    if type(text) is not int:
+        raise ConfigError(f"threadCount is {_shorten(repr(value))}: it must be a whole number from 1 to {MAX_WORKERS}")
+    if not 1 <= text <= MAX_WORKERS:
+        raise ConfigError(f"threadCount is {_shorten(str(text))}: it must be from 1 to {MAX_WORKERS}")
+    return text
+
+
+def _shorten(text: str) -> str:
+    return text if len(text) <= _SHOWN else f"{text[:_SHOWN]}..."

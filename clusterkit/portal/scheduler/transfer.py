@@ -1,0 +1,250 @@
+"""Transfer: creates and stops workers, and gives each of them a host.
+
+Several Transfers may run at once, one beside each Portal. They agree because each writes only over what it has read: none of
+them leads.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Any, Self
+
+from clusterkit.core.dataclass import dataclass
+from clusterkit.errors import ClusterError, ConfigError, Conflict, NoOffer, UsageError
+from clusterkit.portal.keys import Keys
+from clusterkit.portal.scheduler.mirror import Mirror, wait
+from clusterkit.portal.scheduler.overview import describe_hosts, describe_workers
+from clusterkit.portal.scheduler.placement import may_leave, place
+from clusterkit.portal.scheduler.records import HOSTS, REQUESTS, WORKERS, Host, Worker, read_object
+from clusterkit.portal.scheduler.requests import REMEMBERED, Progress, Request, progress_of, read_request
+from clusterkit.runtime import Tasks, now, until
+from clusterkit.store.changes import KeyPut
+
+CREATE_WORKER = "CreateWorker"
+"""The key that older clients set to create workers."""
+
+_LAST_ORDER = REQUESTS + CREATE_WORKER  # the version of that key whose workers were created last
+_SETTLED = 5.0  # seconds from the start until workers of missing hosts move: all agents may be starting too
+_PAUSE = 1.0  # seconds until what has failed is tried again
+_TIMEOUT = 5.0  # seconds for one request to the Portal
+_AT_ONCE = 32  # writes
+logger = logging.getLogger("clusterkit.scheduler")
+
+
+@dataclass(frozen=True, slots=True)
+class Created:
+    """What a request for workers has led to."""
+
+    workers: tuple[str, ...]
+    """All workers of the request."""
+    created: tuple[str, ...]
+    """Those that it has created; the others were there."""
+
+
+class Transfer:
+    """Creates, lists and stops workers: ``async with Transfer(keys) as transfer: await transfer.create("resize", 3)``."""
+
+    def __init__(self, keys: Keys) -> None:
+        self._keys = keys
+        self._workers: Mirror[Worker] = Mirror(keys, WORKERS, Worker.read, self._changed)
+        self._hosts: Mirror[Host] = Mirror(keys, HOSTS, Host.read, self._changed)
+        self._tasks: Tasks | None = None
+        self._to_place, self._has_changed = asyncio.Event(), asyncio.Event()
+        self.changes = 0
+        """How often something has changed."""
+        self.is_ending = False
+
+    async def __aenter__(self) -> Self:
+        """Begin to give hosts to workers."""
+        if self._tasks is not None:
+            raise UsageError("a Transfer is used once: create a new one")
+        self._tasks = Tasks("transfer")
+        self._began = now()
+        self._tasks.spawn(self._workers.run(), "workers")
+        self._tasks.spawn(self._hosts.run(), "hosts")
+        self._tasks.spawn(self._place_workers(), "placement")
+        self._tasks.spawn(self._take_orders(), "orders")
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        assert self._tasks is not None
+        await self._tasks.aclose()
+
+    # -- reading
+
+    def workers(self) -> list[dict[str, Any]]:
+        """Describe all workers, as JSON can have it."""
+        return describe_workers(self._workers.values, self._hosts.values)
+
+    def hosts(self) -> list[dict[str, Any]]:
+        """Describe all hosts with a running agent, as JSON can have it."""
+        return describe_hosts(self._workers.values, self._hosts.values)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the workers and hosts are known."""
+        return self._workers.is_complete and self._hosts.is_complete
+
+    async def wait_for_change(self, seen: int, timeout: float) -> None:
+        """Wait until `changes` is not ``seen``, at most ``timeout`` seconds."""
+        if self.changes == seen and not self.is_ending:
+            with suppress(TimeoutError):
+                await until(now() + timeout, self._has_changed.wait())
+
+    def end_streams(self) -> None:
+        """End the responses that follow the changes, since a server waits for them when it stops."""
+        self.is_ending = True
+        self._has_changed.set()
+
+    def _changed(self) -> None:
+        self.changes += 1
+        self._to_place.set()
+        self._has_changed.set()  # for all who wait now
+        if not self.is_ending:
+            self._has_changed = asyncio.Event()
+
+    # -- changing
+
+    async def create(self, task: str, count: int, *, key: str = "") -> Created:
+        """Create workers of a task, and return when their records are in the Portal.
+
+        Without a key there are ``count`` workers afterwards: those that are missing are created, and none is stopped. Each new
+        key creates ``count`` more; with the same key again, nothing happens for a day.
+
+        Raises `NoOffer` if no live host has the task, and `ConfigError` if the key was used for another request.
+        """
+        return await self._create(read_request({"taskName": task, "threadCount": count}, key), self._check_offer)
+
+    def _check_offer(self, task: str) -> None:
+        offered = {each for host in self._hosts.values.values() for each in host.tasks}
+        if task not in offered:
+            hint = "no agent is connected"
+            if self._hosts.values:
+                hint = f"the tasks are {', '.join(sorted(offered))}" if offered else "see the output of the agents"
+            raise NoOffer(f"no host has a task {task!r}: {hint}")
+
+    async def _create(self, request: Request, check: Callable[[str], None]) -> Created:
+        """Create what is missing. ``check`` may refuse the task of a new request."""
+        if not request.key:
+            check(request.task)
+            return Created(request.workers, await self._create_missing(request))
+        name = REQUESTS + request.digest
+        while True:
+            item = await self._do(self._keys.get(name))
+            match progress_of(request, item and item.value):
+                case Progress.OTHER:
+                    raise ConfigError(
+                        f"the key {request.key!r} was used for another request: give each one a key of its own"
+                    )
+                case Progress.DONE:
+                    return Created(request.workers, ())
+                case Progress.NEW:
+                    check(request.task)
+                    try:
+                        await self._do(self._keys.set(name, request.pack(done=False), ttl=REMEMBERED, version=""))
+                    except Conflict:
+                        continue  # somebody has sent the same request
+            created = await self._create_missing(request)
+            await self._do(self._keys.set(name, request.pack(done=True), ttl=REMEMBERED))
+            return Created(request.workers, created)
+
+    async def _create_missing(self, request: Request) -> tuple[str, ...]:
+        records = {name: Worker(request.task) for name in request.workers}
+        hosts = place({**records, **self._workers.values}, self._hosts.values)
+        new = {name: Worker(request.task, hosts.get(name, "")) for name in records}
+        return await self._write({name: (record, "") for name, record in new.items()})
+
+    async def stop(self, workers: Iterable[str]) -> list[str]:
+        """Stop workers for good, and return those that there were. Their hosts have a moment to do so.
+
+        A worker that is still being stopped is among them.
+        """
+        names = list(dict.fromkeys(workers))
+        stopping = {row["id"] for row in self.workers() if row["state"] == "stopping"}
+        known = [name for name in names if name in self._workers.versions]
+        found = stopping.union(known)
+        for at in range(0, len(known), _AT_ONCE):
+            await asyncio.gather(*(self._do(self._keys.delete(WORKERS + name)) for name in known[at : at + _AT_ONCE]))
+        return [name for name in names if name in found]
+
+    async def _write(self, records: Mapping[str, tuple[Worker, str]]) -> tuple[str, ...]:
+        """Write records, each over a version, and return the workers for which that succeeded."""
+
+        async def write(name: str, record: Worker, version: str) -> str:
+            try:
+                await self._do(self._keys.set(WORKERS + name, record.pack(), version=version))
+            except Conflict:
+                return ""
+            return name
+
+        written: list[str] = []
+        items = [(name, *each) for name, each in records.items()]
+        for at in range(0, len(items), _AT_ONCE):
+            written += await asyncio.gather(*(write(*each) for each in items[at : at + _AT_ONCE]))
+        return tuple(filter(None, written))
+
+    async def _do(self, request: Any) -> Any:
+        return await until(now() + _TIMEOUT, request)
+
+    # -- hosts for workers
+
+    async def _place_workers(self) -> None:
+        while True:
+            await wait(self._to_place, _PAUSE)
+            if self.is_ready:
+                try:
+                    await self._place()
+                except (ClusterError, OSError) as error:
+                    logger.debug("workers have no host yet: %r", error)
+                    await asyncio.sleep(_PAUSE)
+
+    async def _place(self) -> None:
+        """Move the workers that need another host. Their records must be older than the present report of the former one."""
+        workers, versions = dict(self._workers.values), dict(self._workers.versions)
+        moves = place(workers, self._hosts.values)
+        reports: dict[str, Host | None] = {"": None}
+        for host in {workers[name].host for name in moves} - {""}:
+            if host in self._hosts.values or now() >= self._began + _SETTLED:
+                item = await self._do(self._keys.get(HOSTS + host))
+                report = Host.read(item.value) if item else None
+                if item is None or report is not None:
+                    reports[host] = report
+        new = {
+            name: (Worker(workers[name].task, host), versions[name])
+            for name, host in moves.items()
+            if (former := workers[name].host) in reports and may_leave(name, workers[name], reports[former])
+        }
+        for name in await self._write(new):
+            logger.info("worker %s moves from %s to %s", name, workers[name].host or "no host", new[name][0].host)
+
+    # -- requests of older clients
+
+    async def _take_orders(self) -> None:
+        """Create the workers that older clients ask for by setting a key."""
+        while True:
+            with suppress(ClusterError, OSError):
+                async with self._keys.watch(CREATE_WORKER) as changes:
+                    async for change in changes:
+                        if isinstance(change, KeyPut) and change.key == CREATE_WORKER:
+                            await self._take_order(change.value, change.version)
+            await asyncio.sleep(_PAUSE)
+
+    async def _take_order(self, text: str, version: str) -> None:
+        """Create the workers of one write, once: the key stays, and other Transfers see it too."""
+        while True:
+            try:
+                last = await self._do(self._keys.get(_LAST_ORDER))
+                if last is None or last.value != version:
+                    request = read_request(read_object(text), f"{CREATE_WORKER} {version}")
+                    await self._create(request, lambda _: None)  # without a host that has the task, they wait for one
+                    await self._do(self._keys.set(_LAST_ORDER, version, version=last.version if last else ""))
+                return
+            except Conflict:
+                return  # another Transfer has created them, too
+            except ConfigError as error:
+                logger.warning("the value of the key %s creates no workers: %s: %.200r", CREATE_WORKER, error, text)
+                return
+            except (ClusterError, OSError) as error:
+                logger.warning("the workers of the key %s are not created yet: %r", CREATE_WORKER, error)
+            await asyncio.sleep(_PAUSE)

@@ -1,0 +1,262 @@
+"""Workers over HTTP: an ASGI app on a `Transfer`, with a page for people. It needs the extra ``web``.
+
+Rules: an error is a small JSON object. What people have written stays text. A page of another site can neither change nor read
+anything: see `_check_origin`.
+"""
+
+import asyncio
+import json
+import logging
+import platform
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from http import HTTPStatus
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any, TypeAlias
+from urllib.parse import urlsplit
+
+from clusterkit.errors import ClusterError, ConfigError, NoOffer
+from clusterkit.portal.scheduler.requests import read_request
+from clusterkit.portal.scheduler.transfer import Transfer
+
+try:
+    from starlette.applications import Starlette
+    from starlette.exceptions import HTTPException
+    from starlette.requests import Request
+    from starlette.responses import JSONResponse, Response, StreamingResponse
+    from starlette.routing import Route
+except ModuleNotFoundError as error:
+    missing = str(error.name).partition(".")[0]
+    raise ModuleNotFoundError(f"transfer_app needs {missing}: pip install starlette", name=missing) from None
+
+Handler: TypeAlias = Callable[[Request], Awaitable[Response]]
+logger = logging.getLogger("clusterkit.scheduler")
+
+_PAGES = Path(__file__).parent / "pages"
+_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".json": "application/json"}
+_MAX_BODY = 64 << 10  # bytes
+_MOST_DIGITS = 100
+_HEARTBEAT = 15.0  # seconds without a change until an event stream gets a comment
+_EVERY = 0.3  # seconds between two events
+_HEADERS = {
+    "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; "
+    "form-action 'none'; base-uri 'none'; frame-ancestors 'none'",
+    "X-Content-Type-Options": "nosniff",
+    "Referrer-Policy": "no-referrer",
+    "Cache-Control": "no-store",
+}
+
+
+def transfer_app(transfer: Transfer, *, names: Collection[str] = ()) -> Starlette:
+    """Return an ASGI app that creates, lists and stops workers; docs/scheduler.md has its paths.
+
+    It answers requests for an IP address, for ``localhost``, for the name of this machine, and for ``names``: give the names under
+    which browsers reach it otherwise. There are no passwords: whoever reaches the app can start and stop workers.
+
+    Before the server stops, call `Transfer.end_streams`: it waits for open responses.
+    """
+    front = _Front(transfer, frozenset(name.lower() for name in names))
+    routes = [
+        *(Route(path, front.page(file)) for path, file in _FILES.items()),
+        Route("/manage/workers", front.checked(front.workers)),
+        Route("/manage/hosts", front.checked(front.hosts)),
+        Route("/manage/events", front.checked(front.events)),
+        Route("/manage/create", front.checked(front.create), methods=["POST"]),
+        Route("/manage/stop", front.checked(front.stop), methods=["POST"]),
+    ]
+    return Starlette(routes=routes, exception_handlers={HTTPException: _unknown_path})
+
+
+_FILES = {
+    "/": "workers.html",
+    "/workers.js": "workers.js",
+    "/style.css": "style.css",
+    "/docs": "api.html",
+    "/api.js": "api.js",
+    "/openapi.json": "openapi.json",
+}
+
+
+class _HttpError(Exception):
+    """A request is answered with an error."""
+
+    def __init__(self, status: HTTPStatus, code: str, message: str) -> None:
+        super().__init__(message)
+        self.status = status
+        self.code = code
+
+    def response(self) -> Response:
+        headers = {"Retry-After": "1"} if self.status is HTTPStatus.SERVICE_UNAVAILABLE else {}
+        return JSONResponse({"code": self.code, "message": str(self)}, self.status, {**_HEADERS, **headers})
+
+
+async def _unknown_path(request: Request, error: Exception) -> Response:
+    """Answer what no route takes: an unknown path, or another method."""
+    assert isinstance(error, HTTPException)
+    code, message = "unknown-path", "unknown path: /docs lists them"
+    if error.status_code != HTTPStatus.NOT_FOUND:
+        allowed = sorted((error.headers or {}).get("Allow", "").split(", "))
+        code, message = "method", f"{request.method} is not possible here: use {' or '.join(allowed)}"
+    return JSONResponse({"code": code, "message": message}, error.status_code, {**_HEADERS, **(error.headers or {})})
+
+
+class _Front:
+    """Answers the requests of the app."""
+
+    def __init__(self, transfer: Transfer, names: Collection[str]) -> None:
+        self._transfer = transfer
+        self._names = names
+
+    def page(self, file: str) -> Handler:
+        """Serve a file of this package."""
+        path = _PAGES / file
+        content, kind = path.read_bytes(), f"{_TYPES[path.suffix]}; charset=utf-8"
+
+        async def serve(request: Request) -> Response:  # noqa: ARG001
+            return Response(content, headers={**_HEADERS, "Content-Type": kind})
+
+        return serve
+
+    def checked(self, handle: Handler) -> Handler:
+        """Refuse what other sites send, and answer errors."""
+
+        async def answer(request: Request) -> Response:
+            try:
+                _check_host(request, self._names)
+                if request.method == "POST":
+                    _check_origin(request, self._names)
+                if not self._transfer.is_ready:
+                    raise _HttpError(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", "the Portal has not answered yet")
+                return await handle(request)
+            except _HttpError as error:
+                return error.response()
+            except NoOffer as error:
+                return _HttpError(HTTPStatus.NOT_FOUND, "unknown-task", str(error)).response()
+            except ConfigError as error:
+                return _HttpError(HTTPStatus.UNPROCESSABLE_ENTITY, "bad-request", str(error)).response()
+            except (ClusterError, OSError) as error:
+                logger.warning("a request over HTTP failed: %r", error)
+                message = "the Portal does not answer; send the request again"
+                return _HttpError(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", message).response()
+
+        return answer
+
+    # -- reading
+
+    async def workers(self, _: Request) -> Response:
+        """List the workers."""
+        return JSONResponse({"workers": self._transfer.workers()}, headers=_HEADERS)
+
+    async def hosts(self, _: Request) -> Response:
+        """List the hosts."""
+        return JSONResponse({"hosts": self._transfer.hosts()}, headers=_HEADERS)
+
+    async def events(self, _: Request) -> Response:
+        """Send all hosts and workers as a server-sent event, now and after each change."""
+        return StreamingResponse(self._stream(), headers=_HEADERS, media_type="text/event-stream")
+
+    async def _stream(self) -> AsyncIterator[str]:
+        transfer = self._transfer
+        yield "retry: 1000\n\n"
+        while not transfer.is_ending:
+            seen = transfer.changes
+            yield f"data: {json.dumps({'hosts': transfer.hosts(), 'workers': transfer.workers()})}\n\n"
+            await asyncio.sleep(_EVERY)
+            while transfer.changes == seen and not transfer.is_ending:
+                await transfer.wait_for_change(seen, _HEARTBEAT)
+                yield ":\n\n"
+
+    # -- changing
+
+    async def create(self, request: Request) -> Response:
+        """Create workers."""
+        asked = read_request(await _read_json(request), request.headers.get("idempotency-key", ""))
+        done = await self._transfer.create(asked.task, asked.count, key=asked.key)
+        status = HTTPStatus.CREATED if done.created else HTTPStatus.OK
+        return JSONResponse({"workers": done.workers, "created": done.created}, status, _HEADERS)
+
+    async def stop(self, request: Request) -> Response:
+        """Stop workers, by their ids or by the name of their task."""
+        data = await _read_json(request)
+        match data:
+            case {"workers": _, "taskName": _}:
+                raise ConfigError("give either workers or taskName, not both")
+            case {"workers": [*names]} if names and all(isinstance(name, str) for name in names):
+                wanted = [str(name) for name in names]
+            case {"taskName": str(task)}:
+                wanted = [row["id"] for row in self._transfer.workers() if row["taskName"] == task]
+            case _:
+                message = (
+                    'name the workers, as in {"workers": ["resize-1"]}, or their task, as in {"taskName": "resize"}'
+                )
+                raise ConfigError(message)
+        stopped = await self._transfer.stop(wanted)
+        found = frozenset(stopped)
+        unknown = [_to_utf8(name) for name in dict.fromkeys(wanted) if name not in found]
+        if not stopped:
+            message = (
+                f"unknown workers: {', '.join(unknown)}" if unknown else f"no worker has the task {data['taskName']!r}"
+            )
+            raise _HttpError(HTTPStatus.NOT_FOUND, "unknown-worker", message)
+        return JSONResponse({"stopped": stopped} | ({"unknown": unknown} if unknown else {}), headers=_HEADERS)
+
+
+async def _read_json(request: Request) -> Any:
+    """Read a body of limited size."""
+    if request.headers.get("content-type", "").partition(";")[0].strip().lower() != "application/json":
+        message = "send JSON, with the header Content-Type: application/json"
+        raise _HttpError(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "media-type", message)
+    body = b""
+    async for part in request.stream():
+        body += part
+        if len(body) > _MAX_BODY:
+            raise _HttpError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too-large", f"the maximum is {_MAX_BODY:,} bytes")
+    try:
+        return json.loads(body, parse_int=_read_integer)
+    except (ValueError, RecursionError) as error:
+        raise _HttpError(HTTPStatus.BAD_REQUEST, "bad-json", f"invalid JSON: {error}") from None
+
+
+def _to_utf8(text: str) -> str:
+    """Escape what JSON can have, and an answer cannot: halves of characters."""
+    return text.encode("utf-8", "backslashreplace").decode()
+
+
+def _read_integer(digits: str) -> int | str:
+    """Leave a number as text that is too long for Python, so that the error names its field."""
+    return int(digits) if len(digits) <= _MOST_DIGITS else digits
+
+
+def _check_host(request: Request, names: Collection[str]) -> None:
+    """Refuse requests for an unknown name: another site may let its own name lead to this address."""
+    name = _split(f"//{request.headers.get('host', '')}")[0]
+    if not (_is_address(name) or name in names or name in ("localhost", platform.node().lower())):
+        message = f"unknown host name {name!r}: the program that serves this must list it"
+        raise _HttpError(HTTPStatus.MISDIRECTED_REQUEST, "unknown-host", message)
+
+
+def _check_origin(request: Request, names: Collection[str]) -> None:
+    """Refuse a request that a browser sends for a page of another site, which it names in one of two headers."""
+    site, origin = request.headers.get("sec-fetch-site", "none"), request.headers.get("origin")
+    name, place = _split(origin or "")
+    is_same = origin is None or place == request.headers.get("host", "").lower() or name in names
+    if site not in ("same-origin", "none") or not is_same:
+        raise _HttpError(HTTPStatus.FORBIDDEN, "other-site", "a page of another site has sent this request")
+
+
+def _split(url: str) -> tuple[str, str]:
+    """Return the host of a URL, without and with its port."""
+    try:
+        found = urlsplit(url)
+        return (found.hostname or "").lower(), found.netloc.lower()
+    except ValueError:
+        return "", ""
+
+
+def _is_address(name: str) -> bool:
+    try:
+        ip_address(re.sub("%.*", "", name))
+    except ValueError:
+        return False
+    return True

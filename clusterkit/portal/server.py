@@ -1,0 +1,105 @@
+"""`Portal`: serves the keys of a store over TCP.
+
+The protocol knows no passwords: whoever can connect can read and change all keys. So a Portal listens on loopback, unless it is told
+otherwise, and with TLS only clients with a certificate of its authority can connect.
+"""
+
+import logging
+from contextlib import suppress
+from typing import Self
+
+from clusterkit.core.identity import format_host_port, parse_host_port
+from clusterkit.errors import ConfigError, ListenError, UsageError
+from clusterkit.portal.keys import AnyStore
+from clusterkit.portal.session import Session, answer_all
+from clusterkit.runtime import Tasks, is_simulated, now, until
+from clusterkit.transport.base import Listener, Network, Stream
+from clusterkit.transport.crowd import AVAILABLE, Crowd
+from clusterkit.transport.tcp import TcpNetwork
+from clusterkit.transport.tls import TLS
+
+logger = logging.getLogger("clusterkit.portal")
+
+DEFAULT = "127.0.0.1:7777"
+"""Where a Portal listens, and its clients look for it."""
+
+_HANDSHAKE = 10.0  # seconds
+_CLOSE = 1.0  # seconds for a client to take its last answers
+_MAX_CLIENTS = 10_000
+
+
+class Portal:
+    """Serves the keys of an open store: ``async with LocalStore() as store, Portal(store) as portal``.
+
+    On each member of a ring, ``Portal(node.store("portal"))`` serves the same keys. ``listen`` is ``HOST:PORT``; port 0 chooses a free
+    one, and `address` says which. Without ``tls`` there is no authentication. ``network`` is another way to listen than TCP, for
+    tests; it excludes ``tls``.
+    """
+
+    def __init__(
+        self, store: AnyStore, listen: str = DEFAULT, *, tls: TLS | None = None, network: Network | None = None
+    ) -> None:
+        if tls is not None and network is not None:
+            raise ConfigError("tls and network exclude each other: give the TLS settings to the network")
+        self._store = store
+        self._host, self._port = parse_host_port(listen)
+        self._network = network or TcpNetwork(tls)
+        self._listener: Listener | None = None
+        self._clients: dict[Stream, Session] = {}
+        self._crowd: Crowd[Session] | None = None
+
+    def __repr__(self) -> str:
+        return f"<Portal {self.address}: {len(self._clients)} clients>"
+
+    @property
+    def address(self) -> str:
+        """``HOST:PORT``, with the bound port once it listens."""
+        return format_host_port(self._host, self._port)
+
+    async def __aenter__(self) -> Self:
+        """Listen. Raises `ListenError`."""
+        if self._listener is not None:
+            raise UsageError("a Portal is opened once: create a new one")
+        self._tasks = Tasks("portal")
+        try:
+            self._listener = await self._network.listen(self._host, self._port, self._accepted)
+        except OSError as error:
+            raise ListenError(f"cannot listen on {self.address}: {error.strerror or error}") from None
+        self._port = self._listener.port
+        if AVAILABLE and not is_simulated():
+            self._crowd = Crowd(answer_all)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    async def aclose(self) -> None:
+        """Stop listening, and close all connections. May be called twice."""
+        if self._listener is not None:
+            await self._listener.aclose()
+            await self._tasks.aclose()
+            if self._crowd is not None:
+                self._crowd.close()
+
+    def _accepted(self, stream: Stream) -> None:
+        if len(self._clients) < _MAX_CLIENTS:
+            self._tasks.spawn(self._serve(stream), stream.remote)
+        else:
+            logger.warning("refused a client at %s: %d are connected", stream.remote, _MAX_CLIENTS)
+            stream.abort()
+
+    async def _serve(self, stream: Stream) -> None:
+        session = self._clients[stream] = Session(stream, self._store, self._crowd)
+        try:
+            await until(now() + _HANDSHAKE, stream.established())
+            await stream.proven()
+            await session.run()
+        except OSError as error:  # also a timeout
+            logger.debug("lost a client at %s: %r", stream.remote, error)
+        finally:
+            del self._clients[stream]
+            try:
+                await session.aclose()
+            finally:  # also if the Portal closes in the meantime
+                with suppress(TimeoutError):
+                    await until(now() + _CLOSE, stream.aclose())

@@ -1,0 +1,413 @@
+"""One client of a Portal: takes its bytes, and answers.
+
+Rules:
+
+- Messages without an id (Set and Get) are answered in their order, and nothing behind them is read before. Those with an id run
+  side by side, up to 100 of them.
+- All answers that are there at once leave in one write.
+- A client that reads slowly gets no further answers until it has read: the rest waits in the network, in its own memory.
+- After a frame that is too long nothing is read any more. The client has a second to read the error.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from functools import partial
+from typing import Any, TypeAlias
+
+from clusterkit.errors import ClusterError, ConfigError, MessageTooLarge, NoQuorum, ProtocolError
+from clusterkit.portal.failures import CLOSING, pack_item, response_of
+from clusterkit.portal.frames import HEADER, MAX_LENGTH, Frames, frame
+from clusterkit.portal.items import item_of, text_of
+from clusterkit.portal.keys import AnyStore
+from clusterkit.portal.messages import KINDS, NUMBERS, DecodeError, Kind, Message, pack, proto, text_field, unpack
+from clusterkit.runtime import Tasks, now, until
+from clusterkit.store.changes import KeyDeleted, KeyPut, Resynced, StoreEvent, Synced
+from clusterkit.store.local import LocalStore
+from clusterkit.transport.base import PouringStream, Stream
+from clusterkit.transport.crowd import Crowd
+from clusterkit.transport.tcp import TcpStream
+
+logger = logging.getLogger("clusterkit.portal")
+
+_READ = 64 << 10  # bytes
+_MAX_RUNNING = 100  # requests of one client
+_MAX_WATCHES = 100
+_MAX_UNSENT = 1 << 20  # bytes, apart from one answer
+_TURN = 100  # events of a watch until others have their turn
+_LINGER = 1.0  # seconds for a client to read the last error
+_FINISH = 10.0  # seconds for running requests after the client has sent its last one
+_MAX_ONCE = 64  # bytes
+_SET, _GET = NUMBERS[proto.SetRequest], NUMBERS[proto.GetRequest]
+
+Handler: TypeAlias = Callable[[AnyStore, Any], Coroutine[Any, Any, Message]]
+
+
+def answer_all(requests: "list[tuple[Session, bytes]]") -> None:
+    """Answer what several clients have sent. All answers are made before the first is written: see `Crowd`."""
+    answers = [session.answer_to(data) for session, data in requests]
+    for (session, data), answer in zip(requests, answers, strict=True):
+        if answer is not None:
+            session.write(answer)
+            continue
+        try:
+            session.receive(data)
+        except Exception:  # the others must get their answers
+            logger.exception("an internal error ends the connection of a client")
+            session.abort()
+
+
+class Session:
+    """The requests and answers of one connection."""
+
+    def __init__(self, stream: Stream, store: AnyStore, crowd: "Crowd[Session] | None" = None) -> None:
+        self._stream = stream
+        self._crowd = crowd
+        self._tcp = stream if isinstance(stream, TcpStream) else None  # what can be in a crowd
+        self._is_new = True  # many clients send a single request
+        self._pouring = stream if isinstance(stream, PouringStream) else None
+        self._store = store
+        self._begin = self._step if isinstance(store, LocalStore) else self._spawn
+        self._quick = _quick_requests(store)
+        self._frames = Frames()
+        self._tasks = Tasks("portal client")
+        self._loop = asyncio.get_running_loop()
+        self._out: list[bytes] = []
+        self._size = 0  # bytes in it
+        self._unchecked = 0  # bytes written since the last look at what the network has not taken
+        self._running = 0
+        self._watches = 0
+        self._in_order = False  # an answer without an id is due
+        self._draining = False
+        self._over = False  # nothing more is read
+        self._held = False  # for any of these reasons
+        self._paused = False
+        self._room = asyncio.Event()
+
+    async def run(self) -> None:
+        """Answer until the client closes the connection; raises `OSError` if it is lost."""
+        if self._pouring is not None:
+            await self._pouring.pour(self._receive)
+        else:
+            while data := await self._stream.read(_READ):
+                self._receive(data)
+                await self._until(lambda: not self._held or self._over)
+        await until(now() + _FINISH, self._until(lambda: not (self._running or self._draining)))
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        """Wait until a condition holds, which the end of a request may change."""
+        while not condition():
+            self._room.clear()
+            await self._room.wait()
+
+    def abort(self) -> None:
+        """Drop the connection."""
+        self._over = self._held = True
+        self._stream.abort()
+
+    async def aclose(self) -> None:
+        """End all watches, and the requests that still run."""
+        self._over = self._held = True
+        self._leave()
+        await self._tasks.aclose()
+
+    # -- reading
+
+    def _receive(self, data: bytes) -> None:
+        """Take bytes that asyncio has read."""
+        if (answer := self.answer_to(data)) is not None:
+            self.write(answer)
+        else:
+            self.receive(data)
+        if self._is_new:
+            self._is_new = False
+        elif self._crowd is not None and self._tcp is not None and not (self._held or self._tcp in self._crowd):
+            self._crowd.add(self._tcp, self)
+
+    def _leave(self) -> None:
+        if self._crowd is not None and self._tcp is not None:
+            self._crowd.discard(self._tcp)
+
+    def receive(self, data: bytes) -> None:
+        """Take bytes of any kind."""
+        if self._over:
+            return
+        self._frames.feed(data)
+        if not self._held:
+            self._answer()
+        elif self._pouring is not None and not self._paused:
+            self._paused = True
+            self._leave()
+            self._pouring.pause()
+
+    def answer_to(self, data: bytes) -> bytes | None:
+        """Return the answer if this is a single request that has nothing to wait for, as nearly all of those that poll."""
+        quick = self._quick.get(self._frames.whole(data))
+        if quick is None or self._held or self._out:
+            return None
+        try:
+            return quick(self._store, data[HEADER.size :])
+        except Exception:  # noqa: BLE001 - the client gets it in the usual way
+            return None
+
+    def write(self, answer: bytes) -> None:
+        """Write such an answer."""
+        self._stream.write(answer)
+        self._unchecked += len(answer)
+        if self._unchecked > _READ:
+            self._check_unsent()
+
+    def _answer(self) -> None:
+        """Answer the frames that are there, as far as there is room."""
+        take = self._frames.take
+        try:
+            while not self._held and (frame := take()) is not None:
+                self._take(*frame)
+                if self._size > _MAX_UNSENT:
+                    self._flush()
+        except ProtocolError as error:
+            self._over = self._held = True
+            self._send(response_of(error))
+            self._tasks.spawn(self._end(), "end")
+        self._flush()
+
+    def _go_on(self) -> None:
+        """Answer further frames, now that something has ended that may have held them."""
+        self._hold()
+        self._room.set()
+        self._answer()
+        if self._paused and not self._held and self._pouring is not None:
+            self._paused = False
+            self._pouring.resume()
+
+    def _hold(self) -> None:
+        self._held = self._over or self._in_order or self._draining or self._running >= _MAX_RUNNING
+
+    async def _end(self) -> None:
+        await asyncio.sleep(_LINGER)
+        self._stream.abort()
+
+    def _take(self, number: int, data: bytes) -> None:
+        if (quick := self._quick.get(number)) is not None:
+            try:
+                self._add(quick(self._store, data))
+            except (ClusterError, DecodeError):
+                pass  # the client gets it in the usual way
+            else:
+                return
+        try:
+            request = unpack(number, data)
+        except ValueError as error:
+            self._send(response_of(ProtocolError(str(error))))
+            return
+        kind = type(request)
+        if kind is proto.PingRequest:
+            self._send(proto.PingResponse(id=request.id))
+        elif kind is proto.WatchRequest:
+            self._begin_watch(request)
+        elif (handler := _HANDLERS.get(kind)) is not None:
+            is_ordered = kind in _ORDERED
+            self._running += 1
+            self._in_order = is_ordered
+            self._hold()
+            self._begin(self._do(handler, request), is_ordered)
+        else:
+            self._send(response_of(ProtocolError(f"{KINDS[number].__name__} is not a request")))
+
+    # -- requests
+
+    async def _do(self, handler: Handler, request: Any) -> Message:
+        try:
+            return await handler(self._store, request)
+        except Exception as error:
+            if not isinstance(error, ClusterError):
+                logger.exception("an internal error answers a client at %s", self._stream.remote)
+            return response_of(error, getattr(request, "id", 0), request.key)
+
+    def _step(self, work: Coroutine[Any, Any, Message], is_ordered: bool, waited: Any = None) -> None:
+        """Run a request on a `LocalStore`, which waits for futures only: that costs half as much as a task."""
+        try:
+            future = work.send(None)
+        except StopIteration as end:
+            self._end_request(end.value, is_ordered)
+            if waited is not None:
+                self._go_on()
+        else:
+            future._asyncio_future_blocking = False  # noqa: SLF001 - as a task does
+            future.add_done_callback(partial(self._step, work, is_ordered))
+
+    def _spawn(self, work: Coroutine[Any, Any, Message], is_ordered: bool) -> None:
+        self._tasks.spawn(self._run(work, is_ordered), "request")
+
+    async def _run(self, work: Awaitable[Message], is_ordered: bool) -> None:
+        self._end_request(await work, is_ordered)
+        self._go_on()
+
+    def _end_request(self, answer: Message, is_ordered: bool) -> None:
+        self._running -= 1
+        if is_ordered:
+            self._in_order = False
+        self._hold()
+        self._send(answer)
+
+    # -- writing
+
+    def _send(self, message: Message) -> None:
+        data = pack(message)
+        if len(data) > MAX_LENGTH:  # a value of another type, which is longer as JSON
+            text = f"the answer has {len(data):,} bytes; the maximum is {MAX_LENGTH:,}"
+            data = pack(response_of(MessageTooLarge(text), getattr(message, "id", 0)))
+        self._add(data)
+
+    def _add(self, data: bytes) -> None:
+        self._out.append(data)
+        self._size += len(data)
+
+    def _flush(self) -> None:
+        if not self._out:
+            return
+        self._stream.write(b"".join(self._out))
+        self._out.clear()
+        self._unchecked += self._size
+        self._size = 0
+        if self._unchecked > _READ:
+            self._check_unsent()
+
+    def _check_unsent(self) -> None:
+        """Read nothing more while the client does not read."""
+        self._unchecked = 0
+        if self._stream.unsent > _MAX_UNSENT and not self._draining:
+            self._draining = self._held = True
+            self._tasks.spawn(self._drain(), "drain")
+
+    async def _drain(self) -> None:
+        try:
+            await self._stream.drain()
+        except OSError:
+            self._over = True  # the connection is lost
+        self._draining = False
+        self._go_on()
+
+    # -- watches
+
+    def _begin_watch(self, request: Any) -> None:
+        if self._watches < _MAX_WATCHES:
+            self._watches += 1
+            self._tasks.spawn(self._watch(request.id, request.prefix), "watch")
+        else:
+            text = f"a connection has up to {_MAX_WATCHES} watches: open another one, or watch a shorter prefix"
+            self._send(response_of(ConfigError(text), request.id))
+
+    async def _watch(self, request: int, prefix: str) -> None:
+        taken = 0
+        try:
+            async with self._store.watch(prefix) as changes:
+                async for event in changes:
+                    self._send_soon(_event(request, event))
+                    taken += 1
+                    if taken % _TURN == 0 or self._size + self._stream.unsent > _READ:
+                        await asyncio.sleep(0)
+                        await self._stream.drain()
+            self._send_soon(proto.ErrorResponse(id=request, reason=CLOSING, text="this Portal is closing"))
+        except ClusterError as error:
+            self._send_soon(response_of(error, request))
+        except OSError:
+            pass  # the connection is lost: `run` ends too
+        finally:
+            self._watches -= 1
+
+    def _send_soon(self, message: Message) -> None:
+        """Send a message together with all others of this iteration of the loop."""
+        if not self._out:
+            self._loop.call_soon(self._flush)
+        self._send(message)
+
+
+# -- what the requests do
+
+
+async def _set(store: AnyStore, request: Any) -> Message:
+    await store.put(request.key, request.value)
+    return proto.SetResponse(key=request.key)
+
+
+async def _get(store: AnyStore, request: Any) -> Message:
+    return proto.GetResponse(key=request.key, value=text_of(await store.get(request.key, "")))
+
+
+async def _item(store: AnyStore, request: Any) -> Message:
+    response = proto.ItemResponse(id=request.id)
+    if (item := item_of(request.key, await store.item(request.key))) is not None:
+        response.item.CopyFrom(pack_item(item))
+    return response
+
+
+async def _put(store: AnyStore, request: Any) -> Message:
+    version = request.version if request.HasField("version") else None
+    ttl = request.ttl or None
+    if isinstance(store, LocalStore):
+        written = await store.put(request.key, request.value, version=version, ttl=ttl)
+    else:
+        written = await store.put(request.key, request.value, version=version, ttl=ttl, retry=_once(request))
+    return proto.PutResponse(id=request.id, version=written)
+
+
+async def _delete(store: AnyStore, request: Any) -> Message:
+    version = request.version if request.HasField("version") else None
+    if isinstance(store, LocalStore):
+        await store.delete(request.key, version=version)
+    else:
+        await store.delete(request.key, version=version, retry=_once(request))
+    return proto.DeleteResponse(id=request.id)
+
+
+def _once(request: Any) -> NoQuorum | None:
+    """Return what lets a ring do a request once, however often it comes."""
+    if len(request.once) > _MAX_ONCE:
+        raise ConfigError(f"once has {len(request.once):,} bytes; the maximum is {_MAX_ONCE}")
+    return NoQuorum("sent again", request=request.once) if request.once else None
+
+
+def _quick_requests(store: AnyStore) -> Mapping[int, Callable[[Any, bytes], bytes]]:
+    """Return what answers requests of the first clients, by type, where nothing has to be waited for."""
+    if not isinstance(store, LocalStore):
+        return {}
+    return {_GET: _get_now, _SET: _set_now} if store.is_in_memory else {_GET: _get_now}
+
+
+def _get_now(store: LocalStore, data: bytes) -> bytes:
+    key = proto.GetRequest.FromString(data).key
+    answer = text_field(1, key) + text_field(2, text_of(store.get_now(key, "")))
+    if len(answer) > MAX_LENGTH:
+        raise MessageTooLarge("a value of another type is too long as JSON")
+    return frame(_GET + 1, answer)
+
+
+def _set_now(store: LocalStore, data: bytes) -> bytes:
+    request = proto.SetRequest.FromString(data)
+    key = request.key
+    store.put_now(key, request.value)
+    return frame(_SET + 1, text_field(1, key))
+
+
+_HANDLERS: Mapping[Kind, Handler] = {
+    proto.SetRequest: _set,
+    proto.GetRequest: _get,
+    proto.ItemRequest: _item,
+    proto.PutRequest: _put,
+    proto.DeleteRequest: _delete,
+}
+_ORDERED = frozenset({proto.SetRequest, proto.GetRequest})
+
+
+def _event(request: int, event: StoreEvent) -> Message:
+    kinds = proto.WatchResponse
+    match event:
+        case KeyPut(key, value, version):
+            return kinds(id=request, event=kinds.PUT, item=proto.Item(key=key, value=text_of(value), version=version))
+        case KeyDeleted(key, expired):
+            return kinds(id=request, event=kinds.EXPIRED if expired else kinds.DELETED, item=proto.Item(key=key))
+        case Synced():
+            return kinds(id=request, event=kinds.SYNCED)
+        case Resynced():
+            return kinds(id=request, event=kinds.RESYNCED)
