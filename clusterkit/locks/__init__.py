@@ -1,0 +1,1 @@
+"""Locks, elections and jobs that run once in the whole cluster; `clusterkit.locks.client` has the rules."""

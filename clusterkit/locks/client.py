@@ -1,0 +1,412 @@
+"""`LockClient`: how one node takes locks, waits for them and gives them back.
+
+A request is added at the end of the lock's `LockRecord`, and holds the lock as soon as it is among the first. Rules:
+
+- **Whoever holds a lock has a valid session.** A node removes the requests of another one only after it has ended that
+  session, and it ends a session only after the whole lease without a renewal: see `clusterkit.locks.lease`.
+- **A request that is given up leaves no trace.** The outcome of a change may be unknown, and it may be made late. So a request
+  is removed by another change of the same register, after which the late one fails. This is repeated until it succeeds or the
+  session ends.
+- **Whoever removes a request notifies the next one.** That only saves time: a node that waits also looks for itself.
+- **Whoever waits for a lock also waits for its place.** An attempt is repeated with the same request, so a change that is made
+  late adds no second one.
+"""
+
+import asyncio
+import logging
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from enum import Enum, auto
+from functools import partial
+from itertools import count
+from math import inf
+from typing import TypeVar
+
+from clusterkit.errors import LockTimeout, NoQuorum
+from clusterkit.locks.lease import Observer
+from clusterkit.locks.record import Entry, LockRecord, node_of
+from clusterkit.locks.registers import Registers, Seen
+from clusterkit.locks.session import FAILURES, Session, lease_of, register_of
+from clusterkit.runtime import Tasks, now, until, wall_time
+
+T = TypeVar("T")
+_LOOK = 0.05  # of a lease, between two looks at a lock that is waited for
+_LOOK_MOST = 0.5  # seconds
+_RETRY = 0.02  # of a lease, after a failure
+_END = 1.0  # seconds
+_MOST_FREE = 1_000  # locks of which the version is remembered
+_SILENT = 5.0  # seconds until a warning that the locks cannot be reached
+logger = logging.getLogger("clusterkit.locks")
+
+
+class Ticket:
+    """One request for a lock, which holds it from when `LockClient.enter` returns it."""
+
+    def __init__(self, key: str, number: int, session: Session) -> None:
+        self.key = key
+        self.number = number
+        self.session = session
+        self.token = 0
+        """Higher than the token of each earlier holder."""
+        self.lost = ""
+        """Why the lock was lost; empty while it is held."""
+        self.on_loss: Callable[[], object] | None = None
+        """Called when the lock is lost."""
+        self.seen = Seen(0, None)  # the latest that is known of the register
+        self.news = asyncio.Event()
+        self.is_recorded = False  # it may be in the record
+        self.is_waiting = True
+
+    @property
+    def is_held(self) -> bool:
+        """Whether no other node can have taken the lock over yet."""
+        return not self.lost and self.session.is_valid
+
+    def look(self, seen: Seen) -> None:
+        """Take in what the register had at some time."""
+        if seen.version > self.seen.version:
+            self.seen = seen
+            self.news.set()
+
+    def lose(self, reason: str) -> None:
+        """Lose the lock, or the place in the queue."""
+        if not self.lost:
+            self.lost = reason
+            self.news.set()
+            if self.on_loss is not None:
+                self.on_loss()
+
+
+class _Outcome(Enum):
+    HELD = auto()
+    DONE = auto()
+    AGAIN = auto()
+
+
+class LockClient:
+    """The locks of one node. ``notify(node, key, seen)`` sends another node what a register has, for its `look`.
+
+    ``lease`` is in seconds. No operation on a register takes longer than ``timeout`` seconds.
+    """
+
+    def __init__(
+        self,
+        node: str,
+        registers: Registers,
+        notify: Callable[[str, str, Seen], object],
+        *,
+        lease: float,
+        timeout: float = 5.0,
+    ) -> None:
+        self.registers = registers
+        self._node = node
+        self._notify = notify
+        self._lease = lease
+        self._timeout = timeout
+        self._tasks = Tasks(f"locks/{node}")
+        self._numbers = count(1)
+        self._tickets: dict[str, dict[int, Ticket]] = {}  # by key and number
+        self._watched: dict[str, asyncio.Task[None]] = {}
+        self._free: OrderedDict[str, Seen] = OrderedDict()  # locks that nobody used when they were last seen
+        self._observer = Observer()
+        self._session: Session | None = None
+        self._beginning = asyncio.Lock()
+        self._warn_at: float | None = None  # None while the place of the locks answers
+        self._is_closed = False
+
+    # -- one lock
+
+    async def enter(self, key: str, size: int, deadline: float, *, once: bool = False) -> Ticket | None:
+        """Wait until a new request holds a lock, with up to ``size`` others at once; ``leave`` it later.
+
+        With ``once``, return None if the job of this name is done. Raises `LockTimeout` at the deadline, or `NoQuorum` if
+        the place of the locks does not answer then.
+        """
+        while True:
+            ticket = Ticket(key, next(self._numbers), await self._repeat(self._begin_session, deadline))
+            self._tickets.setdefault(key, {})[ticket.number] = ticket
+            ticket.session.use()
+            try:
+                outcome = await self._repeat(partial(self._wait, ticket, size, deadline, once=once), deadline)
+                self._warn_at = None
+            except LockTimeout:  # the next attempt of this node must not find this request
+                await asyncio.wait({self._give_up(ticket)}, timeout=self._timeout)
+                raise
+            except BaseException:
+                self._give_up(ticket)
+                raise
+            if outcome is _Outcome.HELD:
+                ticket.is_waiting = False
+                return ticket
+            self._give_up(ticket)
+            if outcome is _Outcome.DONE:
+                return None
+
+    def _give_up(self, ticket: Ticket) -> asyncio.Task[None]:
+        return self._tasks.spawn(self._remove(ticket), "give up")
+
+    async def leave(self, ticket: Ticket) -> None:
+        """Give a lock back. If the caller is cancelled, this goes on."""
+        await asyncio.wait({self._tasks.spawn(self._remove(ticket), "leave")})
+
+    async def finish(self, ticket: Ticket) -> bool:
+        """Remember that the job of this name is done. Return False if the lock was lost before."""
+        while ticket.is_held:
+            try:
+                record = LockRecord.unpack(ticket.seen.value)
+                if record.place(ticket.session.id, ticket.number) is None:
+                    return record.done is not None  # by an earlier attempt, whose answer was lost
+                done, seen = await self._change(ticket.key, ticket.seen, record.finish(wall_time()), durable=True)
+            except FAILURES:
+                await asyncio.sleep(min(self._lease * _RETRY, _LOOK_MOST))
+                continue
+            ticket.look(seen)
+            if done:
+                ticket.is_recorded = False
+                self._report(ticket.key, seen, record.queue)
+                return True
+        return False
+
+    # -- waiting
+
+    async def _repeat(self, attempt: Callable[[], Awaitable[T]], deadline: float) -> T:
+        """Repeat an attempt until the place of the locks answers. Raises `NoQuorum` after the deadline."""
+        while True:
+            try:
+                return await attempt()
+            except NoQuorum as error:
+                if now() >= deadline:
+                    raise
+                if self._warn_at is None:
+                    self._warn_at = now() + _SILENT
+                elif now() >= self._warn_at:
+                    self._warn_at = inf
+                    logger.warning("node %s waits until it can take locks again: %s", self._node, error)
+                await asyncio.sleep(min(self._lease * _LOOK, _LOOK_MOST, deadline - now()))
+                if self._is_closed:
+                    raise
+
+    async def _wait(self, ticket: Ticket, size: int, deadline: float, *, once: bool) -> _Outcome:
+        known = None if once else self._free.pop(ticket.key, None)
+        ticket.seen = known or await self._read(ticket.key)
+        while ticket.is_held:
+            record = LockRecord.unpack(ticket.seen.value)
+            if (place := record.place(ticket.session.id, ticket.number)) is not None:
+                ticket.token = record.entries[place].token  # the change that added it seemed to fail
+                break
+            if once and record.done is not None:
+                return _Outcome.DONE
+            if len(record.entries) >= size and now() >= deadline:
+                if not await self._clear(ticket):
+                    raise _timeout(record, ticket)
+                continue  # others have changed it too: the job may be done by now
+            ticket.token = ticket.seen.version + 1
+            entry = Entry(ticket.token, ticket.session.id, ticket.number, wall_time())
+            joined = record.join(entry, size)
+            ticket.is_recorded = True
+            changed, seen = await self._change(ticket.key, ticket.seen, joined, durable=False)
+            ticket.look(seen)
+            if changed:
+                break
+        while ticket.is_held:
+            record = LockRecord.unpack(ticket.seen.value)
+            place = record.place(ticket.session.id, ticket.number)
+            if place is None:
+                break
+            if place < record.size:
+                return _Outcome.HELD
+            if now() >= deadline:
+                raise _timeout(record, ticket)
+            await self._wait_for_news(ticket, deadline)
+        return _Outcome.AGAIN
+
+    async def _wait_for_news(self, ticket: Ticket, deadline: float) -> None:
+        if ticket.key not in self._watched:
+            self._watched[ticket.key] = self._tasks.spawn(self._watch(ticket.key), "watch")
+        try:
+            await until(deadline if deadline < inf else now() + 3_600.0, ticket.news.wait())
+        except TimeoutError:
+            return
+        ticket.news.clear()
+
+    async def _watch(self, key: str) -> None:
+        """Look at a lock while requests of this node wait for it."""
+        try:
+            while waiting := [each for each in self._tickets.get(key, {}).values() if each.is_waiting]:
+                ticket = max(waiting, key=lambda each: each.seen.version)
+                try:
+                    if not await self._clear(ticket):
+                        await asyncio.sleep(min(self._lease * _LOOK, _LOOK_MOST))
+                        self.look(key, await self._read(key))
+                except FAILURES:
+                    await asyncio.sleep(min(self._lease * _RETRY, _LOOK_MOST))
+        finally:
+            del self._watched[key]
+
+    async def _clear(self, ticket: Ticket) -> bool:
+        """Remove the requests of sessions that have ended from a record; return whether there were any."""
+        seen = ticket.seen
+        record = LockRecord.unpack(seen.value)
+        sessions = dict.fromkeys(each.session for each in record.entries)
+        valid = self._session.id if self._session is not None and self._session.is_valid else ""
+        ended = [each for each in sessions if each != valid and await self._has_ended(each)]
+        if not ended:
+            return False
+        left = record.drop(ended, wall_time())
+        changed, now_seen = await self._change(ticket.key, seen, left, durable=False)
+        ticket.look(now_seen)
+        self.look(ticket.key, now_seen)
+        if changed:
+            self._report(ticket.key, now_seen, _new_holders(record, left))
+        return True
+
+    async def _has_ended(self, session: str) -> bool:
+        """Return whether a session has ended; end it if it was silent for its lease, or its process is gone."""
+        key = register_of(session)
+        seen = await self._read(key)
+        if seen.value is not None and (
+            self._observer.is_silent(session, seen.version, lease_of(seen.value), now())
+            or self.registers.has_ended(session)
+        ):
+            _, seen = await self._within(self.registers.change(key, seen, None, durable=False))
+        if seen.value is not None:
+            return False
+        self._observer.forget(session)
+        return True
+
+    # -- giving back
+
+    async def _remove(self, ticket: Ticket) -> None:
+        """Remove a request from its record, also one that may be added late."""
+        try:
+            while ticket.is_recorded and ticket.session.is_valid:
+                try:
+                    record = LockRecord.unpack(ticket.seen.value)
+                    left = record.leave(ticket.session.id, ticket.number, wall_time())
+                    changed, seen = await self._change(ticket.key, ticket.seen, left, durable=False)
+                except FAILURES:
+                    await asyncio.sleep(min(self._lease * _RETRY, _LOOK_MOST))
+                    continue
+                ticket.look(seen)
+                if changed:
+                    self._keep_free(ticket.key, seen)
+                    self._report(ticket.key, seen, _new_holders(record, left))
+                    break
+        finally:
+            same = self._tickets[ticket.key]
+            del same[ticket.number]
+            if not same:
+                del self._tickets[ticket.key]
+            ticket.session.unuse()
+        if ticket.session.lost and not ticket.session.uses:
+            self._tasks.spawn(self._release(ticket.session), "release")
+
+    async def _release(self, session: Session) -> None:
+        """Let others know that a session has ended, also when they answer again later: else they wait for its lease."""
+        while True:
+            if await session.release():
+                return
+            await asyncio.sleep(min(self._lease * _LOOK, _LOOK_MOST))
+
+    def _keep_free(self, key: str, seen: Seen) -> None:
+        """Remember the version of a free lock: taking it again needs no look at it."""
+        if seen.value is None:
+            self._free[key] = seen
+            if len(self._free) > _MOST_FREE:
+                self._free.popitem(last=False)
+
+    def _report(self, key: str, seen: Seen, entries: tuple[Entry, ...]) -> None:
+        """Notify the nodes of some requests."""
+        for node in dict.fromkeys(node_of(each.session) for each in entries):
+            if node == self._node:
+                self.look(key, seen)
+            else:
+                self._notify(node, key, seen)
+
+    def look(self, key: str, seen: Seen) -> None:
+        """Take in what a register had at some time, from this node or another one."""
+        for ticket in self._tickets.get(key, {}).values():
+            ticket.look(seen)
+        if seen.value is not None:
+            self._free.pop(key, None)
+
+    # -- registers and the session
+
+    async def _read(self, key: str) -> Seen:
+        return await self._within(self.registers.read(key))
+
+    async def _change(self, key: str, seen: Seen, record: LockRecord, *, durable: bool) -> tuple[bool, Seen]:
+        return await self._within(self.registers.change(key, seen, record.pack(), durable=durable))
+
+    async def _within(self, operation: Awaitable[T]) -> T:
+        try:
+            return await until(now() + self._timeout, operation)
+        except NoQuorum:
+            raise
+        except TimeoutError:
+            raise NoQuorum(f"where the locks are kept, nothing answered within {self._timeout:g} s") from None
+
+    async def _begin_session(self) -> Session:
+        async with self._beginning:
+            if self._session is None or not self._session.is_valid:
+                former = self._session.id if self._session is not None and self._session.is_reusable else ""
+                session = Session(self._node, self.registers, self._lease, self._session_ended, former)
+                try:
+                    await session.begin(self._tasks)
+                except NoQuorum:
+                    raise
+                except TimeoutError:
+                    raise NoQuorum(f"where the locks are kept, nothing answered within {self._lease:g} s") from None
+                self._session = session
+            return self._session
+
+    def _session_ended(self, session: Session) -> None:
+        for ticket in self._all():
+            if ticket.session is session:
+                ticket.lose(session.lost)
+
+    def _all(self) -> list[Ticket]:
+        return [ticket for same in self._tickets.values() for ticket in same.values()]
+
+    # -- for people
+
+    @property
+    def held(self) -> int:
+        """How many locks this node holds."""
+        return sum(not ticket.is_waiting for ticket in self._all())
+
+    @property
+    def waiting(self) -> int:
+        """How many requests of this node wait."""
+        return sum(ticket.is_waiting for ticket in self._all())
+
+    def free(self, key: str, reason: str) -> int:
+        """Take a lock away from all requests of this node that hold it; return how many there were."""
+        held = [each for each in self._tickets.get(key, {}).values() if not each.is_waiting]
+        for ticket in held:
+            ticket.lose(reason)
+        return len(held)
+
+    async def aclose(self) -> None:
+        """Lose all locks, and end the session: at once if the programs that held them end within a second."""
+        self._is_closed = True
+        if (session := self._session) is not None:
+            session.end("its node is closing")
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_END):
+                    await session.unused.wait()
+                    await session.release()
+        await self._tasks.aclose()
+        await self.registers.aclose()
+
+
+def _new_holders(before: LockRecord, after: LockRecord) -> tuple[Entry, ...]:
+    had = {(each.session, each.number) for each in before.holders}
+    return tuple(each for each in after.holders if (each.session, each.number) not in had)
+
+
+def _timeout(record: LockRecord, ticket: Ticket) -> LockTimeout:
+    holders = ", ".join(f"{each.node} (token {each.token})" for each in record.holders) or "nobody"
+    others = len(record.queue) - (record.place(ticket.session.id, ticket.number) is not None)
+    return LockTimeout(f"it was not free in time: held by {holders}, and {others} others wait for it")

@@ -1,0 +1,103 @@
+"""How the sqlite files of locks are created and opened, by several processes at once, and what their errors mean."""
+
+import os
+import sqlite3
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from clusterkit.core.dataclass import dataclass
+from clusterkit.errors import StateError
+from clusterkit.forks import no_fork
+from clusterkit.storage.sqlite import connect, find_fault, sync_directory
+
+_PATIENCE = 4_000  # milliseconds to wait for other processes that write
+
+
+@dataclass(frozen=True, slots=True)
+class Kind:
+    """A kind of file: the application and format in its header, the tables, and the first row of one of them."""
+
+    name: str
+    application: int
+    format: int
+    schema: str
+    first: tuple[str, tuple[Any, ...]] = ("SELECT 1", ())
+
+
+def open_file(path: Path, kind: Kind) -> sqlite3.Connection:
+    """Open a file, or create it complete. All that is committed is on disk. Raises `StateError`."""
+    if not path.exists():
+        _create(path, kind)
+    db = connect(path)
+    try:
+        db.execute(f"PRAGMA busy_timeout = {_PATIENCE}")
+        db.execute("PRAGMA synchronous = FULL")
+        db.execute("PRAGMA fullfsync = ON")
+        if (application := db.execute("PRAGMA application_id").fetchone()[0]) != kind.application:
+            raise StateError(f"{path} is not a file of {kind.name} (application {application:#x}): choose another path")
+        if (version := db.execute("PRAGMA user_version").fetchone()[0]) != kind.format:
+            raise StateError(
+                f"{path} has format {version}, and this clusterkit reads format {kind.format}: upgrade clusterkit"
+            )
+    except BaseException:
+        db.close()
+        raise
+    return db
+
+
+def _create(path: Path, kind: Kind) -> None:
+    descriptor, name = tempfile.mkstemp(".new", f"{path.name}.", path.parent)  # mode 0600
+    os.close(descriptor)
+    try:
+        with closing(connect(Path(name))) as db:
+            db.execute("PRAGMA journal_mode = WAL")
+            db.executescript(kind.schema)
+            db.execute(f"PRAGMA application_id = {kind.application}")
+            db.execute(f"PRAGMA user_version = {kind.format}")
+            db.execute(*kind.first)
+        with suppress(FileExistsError):  # another process was faster
+            os.link(name, path)
+    finally:
+        Path(name).unlink(missing_ok=True)
+    sync_directory(path.parent)
+
+
+@contextmanager
+def transaction(db: sqlite3.Connection) -> Iterator[None]:
+    """Keep other processes from writing, and write all that the block does, or nothing."""
+    db.execute("BEGIN IMMEDIATE")
+    try:
+        yield
+    except BaseException:
+        db.execute("ROLLBACK")
+        raise
+    db.execute("COMMIT")
+
+
+@contextmanager
+def explained(path: Path) -> Iterator[None]:
+    """Raise errors of sqlite and of the system as `StateError`, and delay forks."""
+    try:
+        with no_fork:
+            yield
+    except sqlite3.Error as error:
+        raise StateError(_explanation(path, error)) from error
+    except OSError as error:
+        where = error.filename or path
+        raise StateError(
+            f"cannot use {where}: {error.strerror or error}; choose a folder that this user can write"
+        ) from error
+
+
+def _explanation(path: Path, error: sqlite3.Error) -> str:
+    match find_fault(error):
+        case "in use":
+            return (
+                f"a process has locked {path} for over {_PATIENCE / 1_000:g} s: if it is stopped, continue or kill it"
+            )
+        case "damaged":
+            return f"{path} is damaged ({error}): stop the processes that use it, and put a copy back, or move it away"
+    return f"cannot use {path}: {error}; check the disk and the file's permissions"

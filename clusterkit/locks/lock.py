@@ -1,0 +1,144 @@
+"""`Lock`: what ``async with node.lock(...)`` enters.
+
+When the lock is lost, the task that runs the block is cancelled, and the cancellation leaves the block as `LockLost`, as
+`asyncio.timeout` turns one into `TimeoutError`.
+"""
+
+import asyncio
+from collections import Counter
+from math import inf
+from types import TracebackType
+from typing import Any, Protocol, Self
+
+from clusterkit.errors import ConfigError, LockLost, LockTimeout, UsageError
+from clusterkit.locks.client import LockClient, Ticket
+from clusterkit.runtime import now
+
+
+class LockOwner(Protocol):
+    """The locks of a node."""
+
+    entered: dict[tuple[asyncio.Task[Any] | None, str], "Lock"]
+    """The locks that tasks hold or wait for."""
+
+    async def client(self) -> LockClient:
+        """Return what takes locks; raises `ConfigError` if this cluster cannot have any."""
+
+    def key(self, name: str) -> str:
+        """Return the register of a lock."""
+
+    counters: Counter[str]
+    """How many locks were ``entered`` and ``lost``."""
+
+
+class Lock:
+    """One use of a lock: ``async with node.lock("invoice:7") as lock``.
+
+    While the block runs, no other node is in a block of this name. If this node can no longer prove that, because its process
+    was stopped, its event loop was blocked or it was cut off, the block is cancelled and ends with `LockLost`. Code that does
+    not wait cannot be cancelled: protect what it writes by `token`, see `Fence`.
+    """
+
+    def __init__(self, locks: LockOwner, name: str, size: int = 1, wait: float | None = None) -> None:
+        self.name = name
+        self._locks = locks
+        self._size = size
+        self._wait = wait
+        self._client: LockClient | None = None
+        self._ticket: Ticket | None = None
+        self._task: asyncio.Task[Any] | None = None
+        self._place: tuple[asyncio.Task[Any] | None, str] = None, name
+        self._cancelling = 0
+        self._is_cancelled = False
+
+    def __repr__(self) -> str:
+        state = "not held" if self._ticket is None else f"token {self.token}"
+        return f"<Lock {self.name!r} {state}>"
+
+    @property
+    def token(self) -> int:
+        """The fencing token: a number above those of all earlier holders, for ever."""
+        return self._held().token
+
+    def check(self) -> None:
+        """Raise `LockLost` unless this node still holds the lock now. Costs no I/O."""
+        ticket = self._held()
+        if not ticket.is_held:
+            raise self._loss(ticket)
+
+    def _held(self) -> Ticket:
+        if self._ticket is None:
+            raise UsageError(f"lock {self.name!r} is not held: use it inside of `async with`")
+        return self._ticket
+
+    def _loss(self, ticket: Ticket) -> LockLost:
+        reason = ticket.lost or ticket.session.lost or "its lease is over"
+        return LockLost(f"lock {self.name!r} (token {ticket.token}) was lost: {reason}")
+
+    async def __aenter__(self) -> Self:
+        await self.enter()
+        return self
+
+    async def enter(self, *, once: bool = False) -> bool:
+        """Wait for the lock; return False if the job of this name was done already, with ``once``."""
+        me = asyncio.current_task()
+        if (me, self.name) in self._locks.entered:
+            raise UsageError(
+                f"this task holds lock {self.name!r} already, and would wait for itself: pass the lock on, or take another name"
+            )
+        if self._ticket is not None:
+            raise UsageError(f"this {self!r} is in use: call node.lock({self.name!r}) for each block")
+        self._place = me, self.name
+        self._locks.entered[self._place] = self
+        ticket = None
+        try:
+            deadline = inf if self._wait is None else now() + self._wait
+            self._client = await self._locks.client()
+            ticket = await self._client.enter(self._locks.key(self.name), self._size, deadline, once=once)
+        except LockTimeout as error:
+            raise LockTimeout(f"lock {self.name!r}: {error}") from None
+        except ConfigError as error:
+            raise ConfigError(f"lock {self.name!r}: {error}") from None
+        finally:
+            if ticket is None:
+                del self._locks.entered[self._place]
+        if ticket is None:
+            return False
+        self._locks.counters["entered"] += 1
+        self._ticket, self._task, self._is_cancelled = ticket, me, False
+        self._cancelling = me.cancelling() if me is not None else 0
+        ticket.on_loss = self._lost
+        return True
+
+    async def finish(self) -> None:
+        """Remember that the job of this name is done; raises `LockLost` if another node may do it again."""
+        ticket = self._held()
+        assert self._client is not None
+        if not await self._client.finish(ticket):
+            raise self._loss(ticket)
+
+    def _lost(self) -> None:
+        """Cancel the block."""
+        self._locks.counters["lost"] += 1
+        if self._task is not None and not self._task.done():
+            self._is_cancelled = True
+            self._task.cancel()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        ticket, client = self._held(), self._client
+        assert client is not None
+        loss = self._loss(ticket) if kind is None and not ticket.is_held else None
+        if self._is_cancelled and self._task is not None:
+            is_ours = self._task.uncancel() <= self._cancelling
+            if is_ours and kind is asyncio.CancelledError:
+                loss = self._loss(ticket)
+        ticket.on_loss = None
+        try:
+            await client.leave(ticket)
+        finally:
+            self._ticket = None
+            del self._locks.entered[self._place]
+        if loss is not None:
+            raise loss from error

@@ -1,0 +1,264 @@
+"""`Locks`: what happens once in the whole cluster, for one node.
+
+::
+
+    lock, semaphore, elected, once    `Lock`: the task that runs the block
+    `LockClient`                      requests, and taking over from the dead
+    `Registers`                       where the truth is kept: `clusterkit.locks.places` chooses
+"""
+
+import asyncio
+import inspect
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, suppress
+from typing import Any, Literal, TypeAlias
+
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.handlers import call, cast
+from clusterkit.actors.host import Host
+from clusterkit.actors.process import Process
+from clusterkit.errors import ClusterError, ConfigError, UsageError
+from clusterkit.kernel.address import Address
+from clusterkit.locks.client import LockClient
+from clusterkit.locks.lock import Lock
+from clusterkit.locks.places import Place
+from clusterkit.locks.record import LockRecord
+from clusterkit.locks.registers import Seen
+from clusterkit.runtime import Tasks
+
+Job: TypeAlias = Callable[[], Awaitable[object]] | Callable[[Lock], Awaitable[object]]
+"""An async function without arguments, or one that takes the lock."""
+
+SERVER = "clusterkit.locks"
+MAX_NAME = 256  # bytes
+MAX_SIZE = 1_000
+MOST_LISTED = 1_000
+_TELL = 1.0  # seconds to send another node a notice
+
+
+class LockServer(GenServer):
+    """Takes notices of other nodes. It stops after the actors of the program, and their locks end with it."""
+
+    def __init__(self, locks: "Locks") -> None:
+        self._locks = locks
+
+    @cast
+    async def look(self, key: str, version: int, value: bytes | None) -> None:
+        """Take in what the register of a lock had when another node changed it."""
+        self._locks.look(key, Seen(version, value))
+
+    @call
+    async def free(self, key: str) -> int:
+        """Take a lock away from the programs of this node; return from how many."""
+        return self._locks.free_here(key)
+
+    async def terminate(self, reason: object) -> None:  # noqa: ARG002 - one end is as the other
+        """Give all locks back."""
+        await self._locks.end()
+
+
+class Locks:
+    """The locks of a node. All members share them by name: one name is one lock, whichever method uses it."""
+
+    def __init__(self, node: Host) -> None:
+        self._node = node
+        self._kernel = node.kernel
+        self._place = Place(node)
+        self._tasks = Tasks(f"locks/{self._kernel.id.name}")
+        self._client: LockClient | None = None
+        self._server: Process | None = None
+        self._is_closed = False
+        self._opening = asyncio.Lock()
+        self.entered: dict[tuple[asyncio.Task[Any] | None, str], Lock] = {}
+        """The locks that tasks of this node hold or wait for."""
+        self.counters: Counter[str] = Counter(entered=0, lost=0)
+        """How many blocks have held a lock here, and how many have lost it."""
+
+    # -- for programs
+
+    def lock(self, name: str, *, wait: float | None = None) -> Lock:
+        """Hold a lock while a block runs: ``async with node.lock("invoice:7", wait=10) as lock``.
+
+        Only one block in the cluster holds a name at a time, in the order of asking. `Lock.token` protects what the block
+        writes. After ``wait`` seconds `LockTimeout` is raised, or `NoQuorum` if the voters do not answer; 0 tries once, None
+        waits until it is free.
+
+        If the lock is lost, the block is cancelled, and `LockLost` is raised after it. Raises `ConfigError` if this cluster
+        has no place where locks are safe, and `UsageError` if the same task holds the name already.
+        """
+        return Lock(self, _check_name(name), 1, _check_wait(wait))
+
+    def semaphore(self, name: str, size: int, *, wait: float | None = None) -> Lock:
+        """Hold one of ``size`` places while a block runs: ``async with node.semaphore("gpu", 4)``. Otherwise as `lock`."""
+        if isinstance(size, bool) or not isinstance(size, int) or not 1 <= size <= MAX_SIZE:
+            raise ConfigError(f"the size of a semaphore is {size!r:.80}: it must be a number from 1 to {MAX_SIZE:,}")
+        return Lock(self, _check_name(name), size, _check_wait(wait))
+
+    def elected(self, name: str) -> Lock:
+        """Run a block on one member at a time: ``async with node.elected("scheduler")``. It is a `lock` without a limit.
+
+        The others wait. When that member dies or is cut off, its block is cancelled with `LockLost`, and the next one is in.
+        """
+        return self.lock(name)
+
+    async def once(self, name: str, job: Job, *, wait: float | None = None) -> bool:
+        """Do a job once in the whole cluster: ``await node.once("nightly:2026-12-19", make_report)``.
+
+        Return True if this call did it, and False if it was done before, by any member, in this run or an earlier one. While
+        another member is at it, wait. If that one fails or crashes, do it here. ``job`` is an async function; if it takes an
+        argument, it gets the `Lock`, whose token protects what it writes.
+
+        Raises what the job raised, `LockLost` if another member may do it again, and `LockTimeout` after ``wait`` seconds.
+        """
+        lock = self.lock(name, wait=wait)
+        arguments = _arguments(job, lock)
+        if not await lock.enter(once=True):
+            return False
+        async with AsyncExitStack() as stack:
+            stack.push_async_exit(lock)
+            await job(*arguments)
+            await lock.finish()
+        return True
+
+    # -- for locks
+
+    async def client(self) -> LockClient:
+        """Return what takes locks; raises `ConfigError` if this cluster cannot have any."""
+        self._kernel.check_loop()
+        if self._is_closed:
+            raise UsageError(f"node {self._kernel.id.name} is closing or closed: it takes no locks")
+        self._place.check()
+        if self._client is None:
+            async with self._opening:
+                if self._client is None:
+                    await self._open()
+        assert self._client is not None
+        return self._client
+
+    async def _open(self) -> None:
+        config = self._kernel.config
+        registers = await self._place.open()
+        self._client = LockClient(
+            self._kernel.id.name, registers, self._notify, lease=config.lock_lease, timeout=config.call_timeout
+        )
+        self._server = self._node.spawn(LockServer(self), SERVER)
+        await self._server.started
+
+    def key(self, name: str) -> str:
+        """Return the register of a lock: each ring has its own."""
+        return f"lock/{self._node.ring.id}/{name}"
+
+    # -- between nodes
+
+    def _notify(self, node: str, key: str, seen: Seen) -> None:
+        if (member := self._node.ring.get(node)) is not None:
+            self._tasks.spawn(self._send(Address(member, SERVER), (key, *seen)), "notice")
+
+    async def _send(self, address: Address, arguments: tuple[Any, ...]) -> None:
+        with suppress(ClusterError):  # the other node looks for itself
+            await self._kernel.cast(address, "look", arguments, {}, _TELL)
+
+    def look(self, key: str, seen: Seen) -> None:
+        """Take in what a register had when another node changed it."""
+        if self._client is not None:
+            self._client.look(key, seen)
+
+    # -- for people
+
+    async def list(self) -> list[dict[str, Any]]:
+        """Describe the locks that are held and the jobs that are done, by name, up to 1,000."""
+        registers = (await self.client()).registers
+        prefix, found = self.key(""), []
+        for key in await registers.keys(prefix, MOST_LISTED):
+            record = LockRecord.unpack((await registers.read(key)).value)
+            if record.entries or record.done is not None:
+                found.append({"name": key.removeprefix(prefix), **record.describe()})
+        return found
+
+    async def state(self, name: str) -> Literal["held", "done", "free"]:
+        """Return whether a lock is held, its job is done, or neither."""
+        registers = (await self.client()).registers
+        record = LockRecord.unpack((await registers.read(self.key(_check_name(name)))).value)
+        return "held" if record.entries else "free" if record.done is None else "done"
+
+    async def free(self, name: str) -> int:
+        """Take a lock away from its holders, or forget that a job is done; return how many holders had it.
+
+        Their blocks are cancelled with `LockLost`, and the next one gets the lock when they have ended. A holder that cannot
+        be reached loses it when its lease is over.
+        """
+        registers, key = (await self.client()).registers, self.key(_check_name(name))
+        seen = await registers.read(key)
+        record = LockRecord.unpack(seen.value)
+        if not record.entries and record.done is not None:
+            await registers.change(key, seen, None, durable=True)
+        freed = 0
+        for node in dict.fromkeys(holder.node for holder in record.holders):
+            if node == self._kernel.id.name:
+                freed += self.free_here(key)
+            elif (member := self._node.ring.get(node)) is not None:
+                with suppress(ClusterError):  # it loses the lock when its lease is over
+                    timeout = self._kernel.config.call_timeout
+                    freed += await self._kernel.call(Address(member, SERVER), "free", (key,), {}, timeout)
+        return freed
+
+    async def admit(self, voter: str) -> bool:
+        """Let a voter in that has lost its file, and return whether it was out. It takes what it lacks from the other voters.
+
+        Safe at any time: see `clusterkit.locks.voter`. Raises `NoQuorum` if too few of the others run.
+        """
+        return await self._place.admit(voter)
+
+    def free_here(self, key: str) -> int:
+        """Take a lock away from the programs of this node."""
+        return self._client.free(key, "it was freed by hand") if self._client is not None else 0
+
+    @property
+    def held(self) -> int:
+        """How many locks this node holds."""
+        return self._client.held if self._client is not None else 0
+
+    @property
+    def waiting(self) -> int:
+        """How many blocks of this node wait for a lock."""
+        return self._client.waiting if self._client is not None else 0
+
+    # -- the end
+
+    async def aclose(self) -> None:
+        """Leave the locks to the server, which stops after all other actors: they may use some until then."""
+        if self._server is None:
+            await self.end()
+
+    async def end(self) -> None:
+        """Give all locks back, and take none any more."""
+        self._is_closed = True
+        if self._client is not None:
+            await self._client.aclose()
+        await self._tasks.aclose()
+
+
+def _check_name(name: str) -> str:
+    if not isinstance(name, str) or not 1 <= len(name.encode(errors="replace")) <= MAX_NAME or not name.isprintable():
+        raise ConfigError(f"invalid name of a lock {name!r:.80}: it must have 1 to {MAX_NAME} bytes of printable text")
+    return name
+
+
+def _check_wait(wait: float | None) -> float | None:
+    if wait is not None and (isinstance(wait, bool) or not isinstance(wait, int | float) or not wait >= 0):
+        raise ConfigError(f"wait is {wait!r:.80}: it must be a number of seconds, 0 to try once, or None")
+    return wait
+
+
+def _arguments(job: Job, lock: Lock) -> tuple[Any, ...]:
+    """Return what a job is called with: the lock, if it takes an argument."""
+    if not callable(job):
+        raise UsageError(f"{job!r} is not a function: give the async function itself, not the result of a call")
+    try:
+        inspect.signature(job).bind()
+    except TypeError:
+        return (lock,)
+    except ValueError:  # a function without a signature
+        return ()
+    return ()

@@ -1,0 +1,140 @@
+"""What the register of a lock has: a list of those who hold it and those who wait, in the order in which they came.
+
+Rules:
+
+- The first ``size`` entries hold the lock. So whoever removes an entry hands the lock over, without another step.
+- An entry's token is above the version of the register that it was added to. Versions only grow, so each holder has a higher
+  token than all before it.
+- Only its own session removes an entry, unless that session has ended.
+"""
+
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Any, NamedTuple, Self
+
+import msgpack
+
+from clusterkit.core.dataclass import dataclass
+from clusterkit.errors import ConfigError, LockTimeout, StateError
+
+MOST_ENTRIES = 1_000
+"""The maximum number of those who hold a lock and wait for it."""
+_FORMAT = 1
+
+
+class Entry(NamedTuple):
+    """One who holds a lock or waits for it: the ``number``-th request of a session.
+
+    ``since`` is Unix time in seconds, for people: when it began to wait, or to hold the lock.
+    """
+
+    token: int
+    session: str
+    number: int
+    since: float
+
+    @property
+    def node(self) -> str:
+        """The name of the node."""
+        return node_of(self.session)
+
+
+def node_of(session: str) -> str:
+    """Return the name of the node of a session.
+
+    >>> node_of("chat-2/5f3a")
+    'chat-2'
+    """
+    return session.partition("/")[0]
+
+
+@dataclass(frozen=True, slots=True)
+class LockRecord:
+    """The state of one lock. ``done`` is Unix time in seconds: when the job of this name was done.
+
+    >>> record = LockRecord().join(Entry(1, "a/5f", 1, 0.0), 1).join(Entry(2, "b/07", 1, 0.0), 1)
+    >>> [entry.node for entry in record.holders], [entry.node for entry in record.queue]
+    (['a'], ['b'])
+    >>> [entry.node for entry in record.leave("a/5f", 1, 3.0).holders]
+    ['b']
+    """
+
+    size: int = 1
+    entries: tuple[Entry, ...] = ()
+    done: float | None = None
+
+    @classmethod
+    def unpack(cls, value: bytes | None) -> Self:
+        """Read the value of a register. Raises `StateError` for one of a later release, or damage."""
+        if value is None:
+            return cls()
+        try:
+            kind, size, entries, done = msgpack.unpackb(value)
+            if kind == _FORMAT:
+                return cls(size, tuple(Entry(*entry) for entry in entries), done)
+        except (ValueError, TypeError, msgpack.UnpackException):
+            kind = "unknown"
+        raise StateError(f"a lock has format {kind}, and this clusterkit reads format {_FORMAT}: upgrade clusterkit")
+
+    def pack(self) -> bytes | None:
+        """Return the value of the register; None if there is nothing to remember."""
+        if not self.entries and self.done is None:
+            return None
+        packed: bytes = msgpack.packb((_FORMAT, self.size, self.entries, self.done))
+        return packed
+
+    @property
+    def holders(self) -> tuple[Entry, ...]:
+        """Those who hold the lock."""
+        return self.entries[: self.size]
+
+    @property
+    def queue(self) -> tuple[Entry, ...]:
+        """Those who wait, in order."""
+        return self.entries[self.size :]
+
+    def place(self, session: str, number: int) -> int | None:
+        """Return how many came before a request; None if it is not there."""
+        for place, entry in enumerate(self.entries):
+            if entry.number == number and entry.session == session:
+                return place
+        return None
+
+    def join(self, entry: Entry, size: int) -> Self:
+        """Add a request at the end. A lock that nobody uses takes the ``size`` of the first.
+
+        Raises `ConfigError` if it is in use with another size, and `LockTimeout` if too many wait.
+        """
+        if self.entries and size != self.size:
+            raise ConfigError(
+                f"it is in use with {self.size} holders at once, not {size}: give the same number everywhere; it can change"
+                " when nobody holds it or waits for it"
+            )
+        if len(self.entries) >= MOST_ENTRIES:
+            raise LockTimeout(f"{MOST_ENTRIES:,} requests hold it or wait for it already, which is the maximum")
+        return replace(self, size=size, entries=(*self.entries, entry))
+
+    def leave(self, session: str, number: int, now: float) -> Self:
+        """Remove a request. ``now`` is Unix time, for those who hold the lock from now on."""
+        return self._keep([entry for entry in self.entries if (entry.session, entry.number) != (session, number)], now)
+
+    def drop(self, sessions: Collection[str], now: float) -> Self:
+        """Remove all requests of some sessions, which have ended."""
+        return self._keep([entry for entry in self.entries if entry.session not in sessions], now)
+
+    def finish(self, now: float) -> Self:
+        """Remember that the job of this name was done. Whoever waits asks again."""
+        return replace(self, entries=(), done=now)
+
+    def _keep(self, kept: list[Entry], now: float) -> Self:
+        before = self.holders
+        entries = (
+            entry._replace(since=now) if place < self.size and entry not in before else entry
+            for place, entry in enumerate(kept)
+        )
+        return replace(self, entries=tuple(entries))
+
+    def describe(self) -> dict[str, Any]:
+        """Return the state as plain data, for people."""
+        rows = [{"node": each.node, "since": each.since, "token": each.token} for each in self.entries]
+        return {"size": self.size, "holders": rows[: self.size], "queue": rows[self.size :], "done": self.done}

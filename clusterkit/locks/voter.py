@@ -1,0 +1,202 @@
+"""`Voter`: a member that `Config.voters` names. It keeps its promises on disk, and answers the others.
+
+A voter that has lost its file must not vote: it would accept what it had promised to refuse. So each file has an id. When all
+voters meet for the first time, each writes down the ids of all files. Whenever a voter starts, it asks the others, and votes only
+when a majority, with itself, knows its file. A new file is out, until `Voter.admit` lets it in:
+
+1. A majority of the others begins a new epoch, in which they refuse all that was proposed before, and know the new file.
+2. They hand over what they have accepted; the new file takes the newest of each register.
+3. The new file votes.
+
+What the lost file had promised was proposed in an earlier epoch. What it had accepted was chosen only if another voter has it.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.handlers import call
+from clusterkit.errors import ClusterError, NoQuorum, StateError
+from clusterkit.gossip.state_directory import StateDirectory
+from clusterkit.locks.registers import Seen
+from clusterkit.locks.session import FAILURES
+from clusterkit.locks.voter_file import FILE, Row, VoterFile
+from clusterkit.locks.voting import Ballot, Slot
+from clusterkit.runtime import Threads, entropy
+
+T = TypeVar("T")
+SERVER = "clusterkit.voter"
+_AGAIN = 0.2  # seconds until the other voters are asked again
+logger = logging.getLogger("clusterkit.locks")
+
+Introduction = tuple[str, int, Mapping[str, str]]  # the id of a file, its epoch, and the ids of all that vote in it
+AskVoter = Callable[..., Awaitable[Any]]
+"""``ask(voter, handler, *arguments)`` calls the actor of another voter."""
+
+
+class Voter(GenServer):
+    """Answers as a voter. It stops after the actors of the program."""
+
+    def __init__(self, name: str, voters: Sequence[str], directory: StateDirectory, ask: AskVoter) -> None:
+        self._name = name
+        self._others = [voter for voter in voters if voter != name]
+        self._majority = len(voters) // 2 + 1
+        self._directory = directory
+        self._ask = ask
+        self._threads = Threads(1, f"clusterkit/voter/{name}", idle=1.0)
+        self._admitting = asyncio.Lock()
+        self._votes = False
+        self._why = f"voter {name} has not met the others yet"  # it does not vote
+
+    async def init(self) -> None:
+        """Open the file, and meet the others. Raises `StateError`."""
+        self._file = await self._open()
+        self.create_task(self.meet())
+
+    async def _open(self) -> VoterFile:
+        path = self._directory.path
+        assert path is not None
+        file = await self._run(partial(VoterFile.open, path, entropy(8).hex()))
+        if not await self._directory.is_latest(f"{FILE} {file.id}", file.opened):
+            await self._run(file.close)
+            raise StateError(
+                f"{file.path} is an older copy of the file that this voter used last: it lacks promises on which others"
+                f" rely. Move it away, start the node, and let it in again: clusterkit locks --admit {self._name}"
+            )
+        return file
+
+    async def _run(self, work: Callable[[], T]) -> T:
+        return await self._threads.run(work)
+
+    # -- meeting the others
+
+    async def meet(self) -> None:
+        """Find out whether this file votes."""
+        while not self._votes:
+            answers = {voter: found for voter in self._others if (found := await self._introduction_of(voter))}
+            if (files := self._decide(answers)) is not None:
+                epoch, names = files
+                if names.get(self._name) != self._file.id:
+                    logger.error(
+                        "voter %s has lost its file, and does not vote: clusterkit locks --admit %s lets it in again",
+                        *(self._name, self._name),
+                    )
+                    self._why = f"voter {self._name} has lost its file: clusterkit locks --admit {self._name}"
+                    return
+                if epoch > self._file.epoch:
+                    await self._run(partial(self._file.enter, epoch, names))
+                self._votes = True
+            else:
+                missing = ", ".join(voter for voter in self._others if voter not in answers)
+                has_voted = any((self._file.epoch, *(epoch for _, epoch, _ in answers.values())))
+                if answers and not has_voted:
+                    self._why = f"the voters start for the first time: waiting for {missing}"
+                else:
+                    self._why = f"voter {self._name} has not met the others yet: waiting for {missing}"
+                await asyncio.sleep(_AGAIN)
+
+    def _decide(self, answers: Mapping[str, Introduction]) -> tuple[int, Mapping[str, str]] | None:
+        """Return the epoch, and the ids of the files that vote in it; None if too few have answered."""
+        has_all = len(answers) == len(self._others)
+        known = [(epoch, files) for _, epoch, files in answers.values() if epoch]
+        epoch, files = max([*known, (self._file.epoch, self._file.files)], key=lambda each: each[0])
+        if not epoch:  # nobody has voted yet
+            ids = {voter: answer[0] for voter, answer in answers.items()}
+            return (1, {**ids, self._name: self._file.id}) if has_all else None
+        if not has_all and len(known) + 1 < self._majority:
+            return None
+        if not self._file.epoch:  # it has never voted
+            if epoch > 1 or any(each.get(self._name) != self._file.id for _, each in known):
+                return epoch, {}  # `admit` has not ended, or another file voted before
+            if not has_all:  # the one that is missing may know another file
+                return None
+        return epoch, files
+
+    async def _introduction_of(self, voter: str) -> Introduction | None:
+        try:
+            name, epoch, files = await self._ask(voter, "introduce")
+        except FAILURES:
+            return None
+        return name, epoch, files
+
+    @call
+    async def introduce(self) -> list[Any]:
+        """Return the id of this voter's file, its epoch, and the ids of all files that vote."""
+        return [self._file.id, self._file.epoch, dict(self._file.files)]
+
+    # -- votes
+
+    @call(concurrent=True)
+    async def vote(self, kind: str, key: str, ballot: list[Any], version: int, value: bytes | None) -> list[Any]:
+        """Answer a question of `VoterRegisters`."""
+        if not self._votes:
+            raise StateError(self._why)
+        agrees, slot = await self._run(partial(self._file.answer, kind, key, Ballot(*ballot), Seen(version, value)))
+        return [agrees, *slot]
+
+    @call(concurrent=True)
+    async def keys(self, prefix: str, most: int) -> list[str]:
+        """List registers that have a value."""
+        return await self._run(partial(self._file.keys, prefix, most))
+
+    # -- a new file
+
+    @call(timeout=60.0, concurrent=True)
+    async def admit(self) -> bool:
+        """Let this voter's new file vote; return False if it does already. Raises `NoQuorum` without a majority of others."""
+        async with self._admitting:
+            if self._votes:
+                return False
+            answers = [found for voter in self._others if (found := await self._introduction_of(voter))]
+            if len(answers) < self._majority:  # an epoch that has begun would be missed
+                raise NoQuorum(f"{len(answers)} other voters answer, and {self._majority} are needed: try again")
+            _, last, known = max(answers, key=lambda answer: answer[1])
+            if not last:
+                raise NoQuorum(f"no other voter votes, so {self._name} cannot be let in: start all of them")
+            epoch, files = max(last, self._file.epoch) + 1, {**known, self._name: self._file.id}
+            rows: list[Row] = []
+            handed = 0
+            for voter in self._others:
+                try:
+                    rows += await self._fetch(voter, epoch, files)
+                    handed += 1
+                except FAILURES as error:
+                    logger.warning("voter %s hands nothing over to %s: %s", voter, self._name, error)
+            if handed < self._majority:
+                raise NoQuorum(
+                    f"{handed} voters have handed over what they have, and {self._majority} are needed: try again"
+                )
+            await self._run(partial(self._file.enter, epoch, files, rows))
+            self._votes = True
+            return True
+
+    async def _fetch(self, voter: str, epoch: int, files: Mapping[str, str]) -> list[Row]:
+        rows: list[Row] = []
+        while page := await self._ask(voter, "hand_over", epoch, files, rows[-1][0] if rows else ""):
+            rows += [tuple(row) for row in page]
+        return rows
+
+    @call(concurrent=True)
+    async def hand_over(self, epoch: int, files: dict[str, str], after: str) -> list[Any]:
+        """Begin an epoch, and return the next slots."""
+        if not self._votes:
+            raise StateError(f"voter {self._name} does not vote itself")
+        if epoch > self._file.epoch:
+            await self._run(partial(self._file.enter, epoch, files))
+        if epoch != self._file.epoch or files != self._file.files:  # each epoch lets one file in
+            raise ClusterError(f"voter {self._name} is in epoch {self._file.epoch} already: try again")
+        return await self._run(partial(self._file.rows, after))
+
+    async def terminate(self, reason: object) -> None:  # noqa: ARG002 - one end is as the other
+        """Close the file."""
+        await self._run(self._file.close)
+        self._threads.close()
+
+
+def answer_of(packed: Sequence[Any]) -> tuple[bool, Slot]:
+    """Read what `Voter.vote` returned."""
+    agrees, promised, accepted, seen = packed
+    return agrees, Slot(Ballot(*promised), Ballot(*accepted), Seen(*seen))

@@ -1,0 +1,178 @@
+"""`VoterRegisters`: registers on which a majority of some named members agrees; the rules are in `clusterkit.locks.voting`."""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import count
+from typing import NamedTuple, Protocol
+
+from clusterkit.errors import NoQuorum, StateError
+from clusterkit.locks.registers import Seen
+from clusterkit.locks.session import FAILURES
+from clusterkit.locks.voting import Ballot, Slot, is_chosen, newest
+from clusterkit.runtime import Tasks, entropy, rng
+
+_PAUSE = 0.002  # seconds, at most, after the first refusal; it doubles
+_MOST_PAUSE = 0.2
+_PATIENCE = 0.05  # seconds to wait for a majority before all are asked
+_MOST_PROMISED = 1_000  # registers whose next ballot is remembered
+
+
+class Answer(NamedTuple):
+    """What a voter answers: whether it agrees, and its slot."""
+
+    agrees: bool
+    slot: Slot
+
+
+class Ask(Protocol):
+    """Sends a question to a voter; raises what `FAILURES` lists if it does not vote."""
+
+    def __call__(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Seen) -> Awaitable[Answer]:
+        """Ask to ``peek``, ``promise`` or ``accept``."""
+
+
+class VoterRegisters:
+    """Registers that work while a majority of the voters does. ``keys`` lists those that a voter has."""
+
+    def __init__(
+        self, node: str, voters: Sequence[str], ask: Ask, keys: Callable[[str, str, int], Awaitable[list[str]]]
+    ) -> None:
+        self._voters = voters
+        self._order = sorted(voters, key=lambda voter: voter != node)  # in which they are asked
+        self._majority = len(voters) // 2 + 1
+        self._ask = ask
+        self._keys = keys
+        self._name = f"{node}/{entropy(6).hex()}"
+        self._numbers = count(1)
+        self._tasks = Tasks(f"voters/{node}")
+        self._chance = rng(f"voters:{node}")
+        self._promised: OrderedDict[str, tuple[Ballot, Seen]] = OrderedDict()  # to this node, with its last change
+        self._reasons: dict[str, str] = {}  # why a voter that answered last did not vote
+
+    async def read(self, key: str) -> Seen:
+        """Return what a register has."""
+        agreed, slots = await self._question("peek", key, Ballot(), Seen(0, None))
+        if agreed and is_chosen(slots):
+            return slots[0].seen
+        return (await self._propose(key, None, None))[1]
+
+    async def change(self, key: str, seen: Seen, value: bytes | None, *, durable: bool) -> tuple[bool, Seen]:  # noqa: ARG002 - voters write everything to disk
+        """Replace a value if its version is still the one that was seen."""
+        return await self._propose(key, seen, value)
+
+    async def _propose(self, key: str, expected: Seen | None, value: bytes | None) -> tuple[bool, Seen]:
+        """Change a register, or only make sure that a majority has what it has."""
+        highest, pause = Ballot(), _PAUSE
+        ballot, current = self._promised.pop(key, (None, Seen(0, None)))
+        if expected is None or current.version != expected.version:
+            ballot = None
+        while True:
+            if ballot is None:
+                ballot = highest.above(f"{self._name}/{next(self._numbers)}")
+                agreed, slots = await self._question("promise", key, ballot, Seen(0, None))
+                current = newest(slots).seen
+                if agreed and is_chosen(slots) and (expected is None or current.version != expected.version):
+                    return False, current
+            else:
+                agreed = True
+            if agreed:
+                is_expected = expected is not None and current.version == expected.version
+                new = Seen(current.version + 1, value) if is_expected else current
+                agreed, slots = await self._question("accept", key, ballot, new)
+                if agreed:
+                    self._remember(key, ballot.above(ballot.proposer), new)
+                    return is_expected, new
+            highest, ballot = max(slot.promised for slot in slots), None
+            await asyncio.sleep(self._chance.uniform(0, pause))
+            pause = min(2 * pause, _MOST_PAUSE)
+
+    def _remember(self, key: str, ballot: Ballot, seen: Seen) -> None:
+        self._promised[key] = ballot, seen
+        if len(self._promised) > _MOST_PROMISED:
+            self._promised.popitem(last=False)
+
+    async def _question(self, kind: str, key: str, ballot: Ballot, seen: Seen) -> tuple[bool, list[Slot]]:
+        """Ask a majority, and soon the others if it does not answer. Return whether a majority agrees, with their slots.
+
+        If one refuses, return the slots of those that do. Raises `NoQuorum` if too many do not vote.
+        """
+        asked = {voter: self._begin(voter, kind, key, ballot, seen) for voter in self._order[: self._majority]}
+        agreeing: list[Slot] = []
+        waiting = set(asked.values())
+        while len(agreeing) < self._majority:
+            is_complete = len(asked) == len(self._voters)
+            if not waiting and is_complete:
+                raise self._no_quorum([voter for voter, task in asked.items() if not _has_answered(task)])
+            done: set[asyncio.Task[Answer | None]] = set()
+            if waiting:
+                limit = None if is_complete else _PATIENCE
+                done, waiting = await asyncio.wait(waiting, timeout=limit, return_when=asyncio.FIRST_COMPLETED)
+            answers = [answer for task in done if (answer := task.result()) is not None]
+            if refusing := [answer.slot for answer in answers if not answer.agrees]:
+                return False, refusing
+            agreeing += [answer.slot for answer in answers]
+            if not is_complete and len(answers) < max(1, len(done)):
+                self._order.sort(
+                    key=lambda voter: voter in asked and not _has_answered(asked[voter])
+                )  # the slow ones last
+                for voter in self._voters:
+                    if voter not in asked:
+                        asked[voter] = self._begin(voter, kind, key, ballot, seen)
+                        waiting.add(asked[voter])
+        return True, agreeing
+
+    def _begin(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Seen) -> asyncio.Task[Answer | None]:
+        return self._tasks.spawn(self._try(voter, kind, key, ballot, seen), kind)
+
+    async def _try(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Seen) -> Answer | None:
+        self._reasons.pop(voter, None)
+        try:
+            return await self._ask(voter, kind, key, ballot, seen)
+        except StateError as error:
+            self._reasons[voter] = str(error)
+        except FAILURES:
+            pass
+        return None
+
+    def _no_quorum(self, missing: Sequence[str]) -> NoQuorum:
+        """Return the error that says why some voters do not vote."""
+        silent = tuple(sorted(voter for voter in missing if voter not in self._reasons))
+        reasons = sorted({self._reasons[voter] for voter in missing if voter in self._reasons})
+        if silent:
+            reasons.append(f"no answer from {', '.join(silent)}")
+        message = f"fewer than {self._majority} of the voters {', '.join(self._voters)} vote: {'; '.join(reasons)}"
+        return NoQuorum(message, silent=silent, executed="maybe")
+
+    async def keys(self, prefix: str, most: int) -> list[str]:
+        """List the registers that have a value."""
+
+        async def ask(voter: str) -> list[str] | None:
+            try:
+                return await self._keys(voter, prefix, most)
+            except FAILURES:
+                return None
+
+        lists = await asyncio.gather(*(ask(voter) for voter in self._voters))
+        answers = [each for each in lists if each is not None]
+        if len(answers) < self._majority:
+            raise self._no_quorum([voter for voter, each in zip(self._voters, lists, strict=True) if each is None])
+        return sorted({key for each in answers for key in each})[:most]
+
+    def has_ended(self, session: str) -> bool:  # noqa: ARG002
+        """Return False: no voter knows the processes of other machines."""
+        return False
+
+    async def begin(self, session: str) -> None:
+        """Do nothing."""
+
+    async def end(self, session: str) -> None:
+        """Do nothing."""
+
+    async def aclose(self) -> None:
+        """End the questions that are still on their way."""
+        await self._tasks.aclose()
+
+
+def _has_answered(task: asyncio.Task[Answer | None]) -> bool:
+    return task.done() and task.result() is not None
