@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from clusterkit.actors.child import Child as Child
     from clusterkit.actors.child import ChildInfo as ChildInfo
     from clusterkit.actors.gen_server import NOREPLY as NOREPLY
-    from clusterkit.actors.gen_server import GenServer as GenServer
     from clusterkit.actors.gen_server import NoReply as NoReply
     from clusterkit.actors.gen_server import Stop as Stop
     from clusterkit.actors.handlers import call as call
@@ -30,7 +29,6 @@ if TYPE_CHECKING:
     from clusterkit.actors.signals import Down as Down
     from clusterkit.actors.signals import Exit as Exit
     from clusterkit.actors.signals import TimerFired as TimerFired
-    from clusterkit.actors.supervisor import Supervisor as Supervisor
     from clusterkit.actors.threads import on_loop as on_loop
     from clusterkit.actors.timers import Timer as Timer
     from clusterkit.cache.group import CacheGroup as CacheGroup
@@ -46,8 +44,8 @@ if TYPE_CHECKING:
     from clusterkit.clocks.vector import VectorClock as VectorClock
     from clusterkit.command.client import Client as Client
     from clusterkit.config import Config as Config
+    from clusterkit.config import Timers as Timers
     from clusterkit.core.identity import NodeId as NodeId
-    from clusterkit.core.liveness_timers import Timers as Timers
     from clusterkit.errors import AddressError as AddressError
     from clusterkit.errors import AlreadyInRing as AlreadyInRing
     from clusterkit.errors import AuthFailed as AuthFailed
@@ -56,6 +54,7 @@ if TYPE_CHECKING:
     from clusterkit.errors import CallTimeout as CallTimeout
     from clusterkit.errors import ClusterError as ClusterError
     from clusterkit.errors import ConfigError as ConfigError
+    from clusterkit.errors import Conflict as Conflict
     from clusterkit.errors import CrossedDials as CrossedDials
     from clusterkit.errors import DialledSelf as DialledSelf
     from clusterkit.errors import EmptyRing as EmptyRing
@@ -65,12 +64,15 @@ if TYPE_CHECKING:
     from clusterkit.errors import LinkFull as LinkFull
     from clusterkit.errors import ListenError as ListenError
     from clusterkit.errors import LoadFailed as LoadFailed
+    from clusterkit.errors import LockLost as LockLost
+    from clusterkit.errors import LockTimeout as LockTimeout
     from clusterkit.errors import MailboxFull as MailboxFull
     from clusterkit.errors import MessageTooLarge as MessageTooLarge
     from clusterkit.errors import NameConflict as NameConflict
     from clusterkit.errors import NameInUse as NameInUse
     from clusterkit.errors import NodeDown as NodeDown
     from clusterkit.errors import NoOffer as NoOffer
+    from clusterkit.errors import NoQuorum as NoQuorum
     from clusterkit.errors import NoSuchMethod as NoSuchMethod
     from clusterkit.errors import NoSuchServer as NoSuchServer
     from clusterkit.errors import NotConverged as NotConverged
@@ -79,10 +81,14 @@ if TYPE_CHECKING:
     from clusterkit.errors import OldIncarnation as OldIncarnation
     from clusterkit.errors import PeerFull as PeerFull
     from clusterkit.errors import PeerLeaving as PeerLeaving
+    from clusterkit.errors import PortalDown as PortalDown
     from clusterkit.errors import ProtocolError as ProtocolError
     from clusterkit.errors import RemoteError as RemoteError
     from clusterkit.errors import ServerDown as ServerDown
+    from clusterkit.errors import StaleToken as StaleToken
     from clusterkit.errors import StateError as StateError
+    from clusterkit.errors import StoreError as StoreError
+    from clusterkit.errors import SubscriberTooSlow as SubscriberTooSlow
     from clusterkit.errors import UnknownKey as UnknownKey
     from clusterkit.errors import UnknownNode as UnknownNode
     from clusterkit.errors import UnsupportedPayload as UnsupportedPayload
@@ -103,7 +109,6 @@ if TYPE_CHECKING:
     from clusterkit.gossip.members import RingChanged as RingChanged
     from clusterkit.gossip.members import State as State
     from clusterkit.gossip.ring import GossipRing as GossipRing
-    from clusterkit.gossip.subscribers import EventStream as EventStream
     from clusterkit.hashring.bounded_load import BoundedLoad as BoundedLoad
     from clusterkit.hashring.diff import RingDiff as RingDiff
     from clusterkit.hashring.ketama import ketama_ring as ketama_ring
@@ -114,12 +119,18 @@ if TYPE_CHECKING:
     from clusterkit.kernel.events import LinkDown as LinkDown
     from clusterkit.kernel.events import LinkUp as LinkUp
     from clusterkit.kernel.events import Refused as Refused
+    from clusterkit.kernel.events import StoreConflict as StoreConflict
+    from clusterkit.kernel.listeners import EventStream as EventStream
     from clusterkit.kernel.mailbox import From as From
     from clusterkit.kernel.mailbox import Mailbox as Mailbox
     from clusterkit.kernel.monitors import Monitor as Monitor
     from clusterkit.kernel.telemetry import Telemetry as Telemetry
     from clusterkit.kernel.turns import deadline as deadline
+    from clusterkit.locks.fence import Fence as Fence
+    from clusterkit.locks.lock import Lock as Lock
+    from clusterkit.node import GenServer as GenServer
     from clusterkit.node import Node as Node
+    from clusterkit.node import Supervisor as Supervisor
     from clusterkit.registry.offers import Offer as Offer
     from clusterkit.registry.offers import ServiceChanged as ServiceChanged
     from clusterkit.registry.offers import ServiceNode as ServiceNode
@@ -127,8 +138,21 @@ if TYPE_CHECKING:
     from clusterkit.registry.offers import ServiceOnline as ServiceOnline
     from clusterkit.registry.services import Registration as Registration
     from clusterkit.registry.services import Services as Services
+    from clusterkit.store.changes import KeyDeleted as KeyDeleted
+    from clusterkit.store.changes import KeyPut as KeyPut
+    from clusterkit.store.changes import Resynced as Resynced
+    from clusterkit.store.changes import Synced as Synced
+    from clusterkit.store.local import LocalStore as LocalStore
+    from clusterkit.store.ring_store import Store as Store
+    from clusterkit.store.status import StoreStatus as StoreStatus
+    from clusterkit.store.table import Item as Item
+    from clusterkit.topics.delivery import Sent as Sent
+    from clusterkit.topics.interest import Subscriber as Subscriber
+    from clusterkit.topics.subscription import Subscription as Subscription
+    from clusterkit.topics.subscription import TopicMessage as TopicMessage
+    from clusterkit.topics.topic import Topic as Topic
     from clusterkit.transport.tls import TLS as TLS
-    from clusterkit.wire.form_objects import register_type as register_type
+    from clusterkit.wire.codec_objects import register_type as register_type
     from clusterkit.wire.message_types import message as message
 
 # All but `cache_app`, which needs the extra [web]: a star import works without it.
@@ -153,6 +177,7 @@ __all__ = [
     "ClusterError",
     "Config",
     "ConfigError",
+    "Conflict",
     "CrossedDials",
     "DeadLetter",
     "DialledSelf",
@@ -161,6 +186,7 @@ __all__ = [
     "EmptyRing",
     "EventStream",
     "Exit",
+    "Fence",
     "Fetched",
     "Found",
     "From",
@@ -170,14 +196,21 @@ __all__ = [
     "HybridClock",
     "InvalidChecksum",
     "Invalidated",
+    "Item",
     "JoinError",
     "JoinTimeout",
+    "KeyDeleted",
+    "KeyPut",
     "Lagged",
     "LinkDown",
     "LinkFull",
     "LinkUp",
     "ListenError",
     "LoadFailed",
+    "LocalStore",
+    "Lock",
+    "LockLost",
+    "LockTimeout",
     "Mailbox",
     "MailboxFull",
     "Member",
@@ -193,6 +226,7 @@ __all__ = [
     "NameConflict",
     "NameInUse",
     "NoOffer",
+    "NoQuorum",
     "NoReply",
     "NoSuchMethod",
     "NoSuchServer",
@@ -207,29 +241,43 @@ __all__ = [
     "PeerFull",
     "PeerLeaving",
     "PeerPicker",
+    "PortalDown",
     "ProtocolError",
     "Ref",
     "Refused",
     "Registration",
     "RemoteError",
     "Replies",
+    "Resynced",
     "RingChanged",
     "RingDiff",
+    "Sent",
     "ServerDown",
     "ServiceChanged",
     "ServiceNode",
     "ServiceOffline",
     "ServiceOnline",
     "Services",
+    "StaleToken",
     "State",
     "StateError",
     "Stop",
+    "Store",
+    "StoreConflict",
+    "StoreError",
+    "StoreStatus",
+    "Subscriber",
+    "SubscriberTooSlow",
+    "Subscription",
     "Supervisor",
+    "Synced",
     "Telemetry",
     "Timer",
     "TimerFired",
     "Timers",
     "TokenScheme",
+    "Topic",
+    "TopicMessage",
     "UnknownKey",
     "UnknownNode",
     "UnsupportedPayload",
@@ -260,7 +308,7 @@ _HOMES = {
     "clusterkit.actors.supervisor": ("Supervisor",),
     "clusterkit.actors.threads": ("on_loop",),
     "clusterkit.actors.timers": ("Timer",),
-    "clusterkit.config": ("Config",),
+    "clusterkit.config": ("Config", "Timers"),
     "clusterkit.hashring.bounded_load": ("BoundedLoad",),
     "clusterkit.clocks.dotted": ("DottedVersionVectorSet",),
     "clusterkit.hashring.ring": ("HashRing",),
@@ -273,8 +321,7 @@ _HOMES = {
         "VectorClock",
     ),
     "clusterkit.core.identity": ("NodeId",),
-    "clusterkit.core.liveness_timers": ("Timers",),
-    "clusterkit.wire.form_objects": ("register_type",),
+    "clusterkit.wire.codec_objects": ("register_type",),
     "clusterkit.wire.message_types": ("message",),
     "clusterkit.gossip.members": (
         "Lagged",
@@ -290,9 +337,16 @@ _HOMES = {
         "State",
     ),
     "clusterkit.errors": (
+        "Conflict",
+        "StoreError",
         "LoadFailed",
+        "LockLost",
+        "LockTimeout",
+        "StaleToken",
         "NoOffer",
+        "NoQuorum",
         "OfferTimeout",
+        "SubscriberTooSlow",
         "UnknownKey",
         "AddressError",
         "AlreadyInRing",
@@ -322,6 +376,7 @@ _HOMES = {
         "OldIncarnation",
         "PeerFull",
         "PeerLeaving",
+        "PortalDown",
         "ProtocolError",
         "RemoteError",
         "ServerDown",
@@ -334,14 +389,16 @@ _HOMES = {
         "WrongNode",
         "WrongRing",
     ),
-    "clusterkit.kernel.events": ("ActorStopped", "DeadLetter", "LinkDown", "LinkUp", "Refused"),
+    "clusterkit.kernel.events": ("ActorStopped", "DeadLetter", "LinkDown", "LinkUp", "Refused", "StoreConflict"),
     "clusterkit.kernel.mailbox": ("From", "Mailbox"),
     "clusterkit.kernel.monitors": ("Monitor",),
+    "clusterkit.kernel.listeners": ("EventStream",),
     "clusterkit.kernel.telemetry": ("Telemetry",),
     "clusterkit.kernel.turns": ("deadline",),
+    "clusterkit.locks.fence": ("Fence",),
+    "clusterkit.locks.lock": ("Lock",),
     "clusterkit.node": ("Node",),
     "clusterkit.gossip.ring": ("GossipRing",),
-    "clusterkit.gossip.subscribers": ("EventStream",),
     "clusterkit.command.client": ("Client",),
     "clusterkit.registry.offers": (
         "Offer",
@@ -363,6 +420,15 @@ _HOMES = {
         "Registration",
         "Services",
     ),
+    "clusterkit.store.changes": ("KeyDeleted", "KeyPut", "Resynced", "Synced"),
+    "clusterkit.store.local": ("LocalStore",),
+    "clusterkit.store.ring_store": ("Store",),
+    "clusterkit.store.status": ("StoreStatus",),
+    "clusterkit.store.table": ("Item",),
+    "clusterkit.topics.delivery": ("Sent",),
+    "clusterkit.topics.interest": ("Subscriber",),
+    "clusterkit.topics.subscription": ("Subscription", "TopicMessage"),
+    "clusterkit.topics.topic": ("Topic",),
     "clusterkit.transport.tls": ("TLS",),
 }
 _HOME = {name: module for module, names in _HOMES.items() for name in names}

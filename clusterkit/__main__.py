@@ -2,12 +2,39 @@
 
 import io
 import os
+import signal
 import sys
+import threading
 from typing import NoReturn
+
+_SOON = 0.01  # seconds
 
 
 def main() -> NoReturn:
     """Run the command line and end the process with its exit code."""
+    repeat_lost_interrupts()
+    try:
+        _main()
+    except KeyboardInterrupt:  # while modules are loaded
+        sys.exit(128 + signal.SIGINT)
+
+
+def repeat_lost_interrupts() -> None:
+    """Let a Ctrl-C come again if Python has dropped its `KeyboardInterrupt`, as it does in callbacks of an import."""
+    former = sys.unraisablehook
+
+    def hook(dropped: "sys.UnraisableHookArgs") -> None:
+        if issubclass(dropped.exc_type, KeyboardInterrupt):
+            again = threading.Timer(_SOON, os.kill, (os.getpid(), signal.SIGINT))
+            again.daemon = True
+            again.start()
+        else:
+            former(dropped)
+
+    sys.unraisablehook = hook
+
+
+def _main() -> NoReturn:
     try:
         import click  # noqa: F401, PLC0415 - the extra may be missing
     except ModuleNotFoundError:

@@ -1,13 +1,14 @@
-"""One frozen configuration: every field with its unit, its default and its reason.
+"""The settings of a node, each with its unit, its default and its reason.
 
-Seconds and bytes throughout. Most programs never touch it; tests shorten timers.
+All durations are in seconds (float), all sizes in bytes. Most programs keep the defaults; tests shorten the timers.
 """
 
-from dataclasses import dataclass, field, fields
+from collections.abc import Sequence
+from dataclasses import field, fields, replace
 from math import inf
 from typing import Self
 
-from clusterkit.core.liveness_timers import Timers
+from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 
 _ORDERED = (
@@ -18,9 +19,66 @@ _ORDERED = (
 )
 
 
+@dataclass(frozen=True, slots=True)
+class Timers:
+    """The durations (in seconds) and counts of the failure detector, for a local network.
+
+    They bound each other. A probe takes ``probe_timeout + indirect_timeout`` until it accuses a member, and a suspicion
+    lasts at least ``suspicion_least``. So a member is declared down no earlier than 0.3 + 0.4 + 2.5 = 3.2 s after its last
+    sign of life, and its event loop may stall for 3.0 s. No duration grows with the number of members: an accusation
+    reaches all within a few hops, and a refutation returns as fast.
+
+    >>> Timers().suspicion_least, Timers.wan().suspicion_least
+    (2.5, 10.0)
+    """
+
+    probe_interval: float = 0.5
+    """Seconds between two probes. This and the next two are multiplied by 1 + the local health score."""
+    probe_timeout: float = 0.3
+    """Seconds from a probe until other members are asked to probe too."""
+    indirect_timeout: float = 0.4
+    """Seconds from then until the target is accused; longer than ``probe_timeout``, so that a failed probe is reported."""
+    indirect: int = 3
+    """The number of members that are asked to probe."""
+    suspicion_least: float = 2.5
+    """Seconds that a suspicion lasts if ``confirmations`` other members confirm it."""
+    suspicion_most: float = 6.0
+    """Seconds that a suspicion lasts if no other member confirms it."""
+    confirmations: int = 3
+    """The number of confirmations that make a suspicion shortest; fewer in a small ring."""
+    ask: int = 5
+    """The number of members that an accuser asks to confirm."""
+    refused_window: float = 1.0
+    """Seconds within which refused dials of two members confirm each other."""
+    tellers: int = 5
+    """The number of members that report at once what all have seen; the others report only if it is still needed."""
+    tell_after: float = 0.25
+    """Seconds that the others wait at least; they report after one to two times as long."""
+    quiet: float = 2.5
+    """Seconds after a stall of its own loop in which a member accuses no other."""
+    stall: float = 1.0
+    """Seconds of delay from which an event loop counts as stalled."""
+    felt: float = 0.05
+    """Seconds of delay during a probe from which the local health gets worse."""
+    late: float = 0.02
+    """Seconds of delay from which a member waits for ``grace`` before it judges, because answers may be unread."""
+    grace: float = 0.05
+    """Seconds to read these answers."""
+    pulse: float = 0.1
+    """Maximum seconds between two ticks while a probe or suspicion is pending, so that short stalls are noticed."""
+
+    @classmethod
+    def wan(cls) -> "Timers":
+        """Return the profile for wide-area networks: all timeouts for other members are four times as long."""
+        lan = cls()
+        own = {"stall", "felt", "late", "grace", "pulse"}
+        durations = [field.name for field in fields(cls) if field.type is float and field.name not in own]
+        return replace(lan, **{name: 4 * getattr(lan, name) for name in durations})
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """The knobs of one node. All limits are on, and none can be off.
+    """The settings of one node. No limit can be switched off.
 
     >>> Config(call_timeout=1.0).call_timeout
     1.0
@@ -30,85 +88,96 @@ class Config:
     """
 
     call_timeout: float = 5.0
-    """Seconds that a call, or a send into a full outbox, waits when nothing else says how long. Never infinite."""
+    """Seconds that a call, or a send into a full outbox, waits without a timeout of its own. Never infinite."""
 
     mailbox: int = 1_000
-    """Messages that wait for one actor; past it senders get `MailboxFull`. An actor class may set its own."""
+    """Messages in the mailbox of one actor; past it senders get `MailboxFull`. An actor class may set its own limit."""
 
     message_limit: int = 1 << 20
-    """Bytes of one record that this node accepts, and so of one message, less 128; 64 KiB to 64 MiB. Larger
-    values delay what stands behind them; their MAC costs 0.6 us a KiB at each end."""
+    """Bytes of one record that this node accepts; one message may have 128 less. 64 KiB to 64 MiB. Large messages delay
+    those behind them, and their MAC costs 0.6 us a KiB at each end."""
 
     outbox_messages: int = 32_768
-    """Messages queued and unacknowledged to one peer; a full outbox holds the sender."""
+    """Messages to one peer that are queued or unacknowledged; with a full outbox senders wait."""
 
     outbox_size: int = 16 << 20
-    """The same in bytes; the memory that one silent peer can cost."""
+    """The same in bytes: the memory that one silent peer can cost."""
 
     connect_timeout: float = 3.0
-    """Seconds to open a connection: a black hole answers never."""
+    """Seconds to open a connection, because some addresses never answer."""
 
     handshake_timeout: float = 10.0
     """Seconds for the whole handshake."""
 
     proof_timeout: float = 5.0
-    """Seconds that a stranger may hold a connection without a proof."""
+    """Seconds that a connection may stay open without a proof of the cookie."""
 
     unproven_limit: int = 256
-    """Connections without a proof; past it the oldest of the busiest address is closed."""
+    """Connections without a proof of the cookie; past it the oldest one of the busiest address is closed."""
 
     proof_rate: float = 200.0
-    """Proofs checked a second for one address (IPv6: for one /64); more of them wait. A check costs some 10 us."""
+    """Proofs checked a second for one address (IPv6: for one /64); further ones wait. A check costs some 10 us."""
 
     proof_burst: int = 256
-    """Proofs that an address may save up: a cluster that restarts behind one address is not held up."""
+    """Proofs that one address may send at once, so that a cluster that restarts behind one address is not delayed."""
 
     link_limit: int = 1_024
-    """Links of this node; past it callers are told FULL."""
+    """Links of this node; past it callers are refused with FULL."""
 
     session_limit: int = 1_024
-    """Sessions that wait for their peer to come back; past it a client's is ended, or the oldest."""
+    """Sessions that wait for their peer to reconnect; past it a client's is ended, or the oldest."""
 
     client_linger: float = 60.0
-    """Seconds that a client's session waits for it: its answers are kept as long."""
+    """Seconds that the session of a client, and its answers, are kept after it has disconnected."""
 
     redial_first: float = 0.1
-    """Cap of the first delay before a peer is dialled again; it doubles each time."""
+    """Maximum seconds of the first delay before a peer is dialled again; it doubles each time."""
 
     redial_most: float = 5.0
-    """Cap of the later delays."""
+    """Maximum seconds of all later delays."""
 
     down_after: float = 3.0
-    """Seconds without a link after which a peer that the ring does not judge is down; a refused dial says so at once."""
+    """Seconds without a connection after which a peer outside the ring is down; after a refused dial it is down at once."""
 
     ping_after: float = 5.0
-    """Seconds of silence, while an answer is due, after which a link sends PING."""
+    """Seconds without an expected answer after which a link sends PING."""
 
     cut_after: float = 15.0
-    """Seconds of such silence after which a link is cut."""
+    """Seconds without an expected answer after which a connection is cut."""
 
     write_stall: float = 10.0
-    """Seconds without progress of a write after which a link is cut."""
+    """Seconds without progress of a write after which a connection is cut."""
 
     record_timeout: float = 30.0
-    """Seconds in which a record that has begun must end."""
+    """Seconds in which a record must arrive completely."""
 
     timers: Timers = field(default_factory=Timers)
-    """The durations of the failure detector; ``Timers.wan()`` for wide-area networks."""
+    """The timers of the failure detector; use ``Timers.wan()`` for wide-area networks."""
 
     auto_remove_after: float | None = None
-    """Seconds after which a member that is down is removed from the ring, by the side that has more than half
-    of all members; None: never by itself."""
+    """Seconds after which a down member is removed from the ring, if more than half of all members are on this side of a
+    partition; None: never automatically."""
+
+    lock_lease: float = 10.0
+    """Seconds after which others may take over the locks of a node that is silent. It gives them up itself after three
+    quarters of that; then the blocks that hold them are cancelled."""
+
+    voters: Sequence[str] = ()
+    """The names of three, five or seven members that agree on the locks; a majority of them must run. Each needs a
+    ``state_dir``. Without them, and without ``etcd``, locks need all members on one machine."""
+
+    etcd: str = ""
+    """The address of an etcd that keeps the locks, as "http://10.0.0.9:2379"."""
 
     drain_timeout: float = 10.0
-    """Seconds that a graceful stop gives to running handlers, mailboxes and unacknowledged messages."""
+    """Seconds that a graceful stop waits for running handlers, mailboxes and unacknowledged messages."""
 
     tracebacks: bool = True
-    """Whether an exception that goes to another member carries the text of its traceback. Clients never see it."""
+    """Whether exceptions are sent to other members with their traceback. Clients never get it."""
 
     watchdog: float | None = 1.0
-    """Seconds that the event loop may stand still before a thread names the handler that holds it; None: no thread.
-    After 3 s other members think that the node is down."""
+    """Seconds that the event loop may be blocked before a thread logs the handler that blocks it; None: no thread.
+    After 3 s other members consider the node down."""
 
     def __post_init__(self) -> None:
         for each in fields(self):
@@ -118,6 +187,8 @@ class Config:
             if each.name == "tracebacks":
                 if not isinstance(value, bool):
                     raise ConfigError(f"tracebacks is {value!r}: it must be True or False")
+                continue
+            if each.name in ("voters", "etcd"):
                 continue
             if each.name == "timers":
                 if not isinstance(value, Timers):
@@ -130,11 +201,31 @@ class Config:
                 )
         if not 1 << 16 <= self.message_limit <= 1 << 26:
             raise ConfigError(f"message_limit is {self.message_limit}: it must be 65,536 to 67,108,864 bytes")
+        self._check_locks()
         for less, more in _ORDERED:
             if not getattr(self, less) <= getattr(self, more):
                 raise ConfigError(f"{less} is {getattr(self, less)}, over {more}, which is {getattr(self, more)}")
 
+    def _check_locks(self) -> None:
+        voters, etcd = self.voters, self.etcd
+        if (
+            isinstance(voters, str)
+            or not isinstance(voters, Sequence)
+            or not all(isinstance(name, str) and name for name in voters)
+        ):
+            raise ConfigError(
+                f"voters is {voters!r}: it must be a list of names of members, for example ['a', 'b', 'c']"
+            )
+        if voters and (len(voters) not in (3, 5, 7) or len(set(voters)) < len(voters)):
+            raise ConfigError(
+                f"voters is {voters!r}: it must have 3, 5 or 7 different names, so that a majority decides"
+            )
+        if not isinstance(etcd, str) or (etcd and not etcd.startswith(("http://", "https://"))):
+            raise ConfigError(f"etcd is {etcd!r}: it must be an address, for example 'http://10.0.0.9:2379'")
+        if voters and etcd:
+            raise ConfigError("voters and etcd exclude each other: locks have one place")
+
     @classmethod
     def default(cls) -> Self:
-        """All defaults."""
+        """Return the default settings."""
         return cls()

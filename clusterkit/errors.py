@@ -1,93 +1,169 @@
-"""Every error that clusterkit raises, drawn as a tree.
+"""Every error that clusterkit raises.
 
-An error says who was wrong and what is known about the effect. The ones that a
-user catches have plain names, and a second base where users expect it::
+Errors that programs catch have plain names, and a second base class where users expect one: `CallTimeout` is a
+`TimeoutError`, `NodeDown` a `ConnectionError`. The right column says whose fault it is, or what happened::
 
     ClusterError
-    ├─ UsageError (RuntimeError)          you: the wrong moment, the wrong loop, a closed node
-    │  └─ NameInUse                       you: a second actor under one name
-    ├─ ConfigError (ValueError)           you: an option that cannot be, a cookie too short
-    │  └─ AddressError                    you: an address that cannot be read
-    ├─ ListenError (OSError)              the machine: the port cannot be had
+    ├─ UsageError (RuntimeError)          you: called at the wrong moment, on the wrong loop, or on a closed node
+    │  └─ NameInUse                       you: an actor of this name is running already
+    ├─ ConfigError (ValueError)           you: an invalid option, name or cookie
+    │  └─ AddressError                    you: an invalid address
+    ├─ ListenError (OSError)              the machine: the port is not available
     ├─ StateError                         the machine: the state directory cannot be used
+    ├─ StoreError                         the machine: the file of a store cannot be used; has .reason .executed
+    ├─ Conflict                           a value in a store has changed since it was read; has .current
+    ├─ NoQuorum (TimeoutError)            no majority of a key's copies answered; has .silent .executed
+    ├─ LockLost                           this node can no longer prove that it holds a lock
+    ├─ LockTimeout (TimeoutError)         a lock was not free in time
+    ├─ StaleToken                         a later holder of the lock has written already
     ├─ ProtocolError (ConnectionError)    the peer: bytes that break docs/wire.md
-    │  └─ InvalidChecksum                 the peer, or somebody between: a MAC that does not match
-    ├─ JoinError                          the ring did not take this node
-    │  ├─ JoinTimeout (TimeoutError)      no seed answered in time; dialling goes on
-    │  ├─ AlreadyInRing (RuntimeError)    you: leave() first
-    │  ├─ AuthFailed (PermissionError)    another cookie
-    │  │  └─ WrongCertificate             TLS: the certificate is not for the name that was proven
+    │  └─ InvalidChecksum                 the peer, or somebody between: a MAC does not match
+    ├─ JoinError                          a node refused this one; has .retryable
+    │  ├─ JoinTimeout (TimeoutError)      no seed answered in time; the node keeps dialling
+    │  ├─ AlreadyInRing (RuntimeError)    you: call leave() first
+    │  ├─ AuthFailed (PermissionError)    the cookies differ
+    │  │  └─ WrongCertificate             TLS: the certificate is for another name
     │  ├─ WrongRing                       the seed is in another ring
-    │  ├─ NotInRing                       the seed is in no ring yet
+    │  ├─ NotInRing                       the seed is not in a ring yet
     │  ├─ NameConflict                    another live node has this name
-    │  ├─ VersionMismatch                 the seed speaks another version
-    │  ├─ OldIncarnation                  a later run of this node is known there
+    │  ├─ VersionMismatch                 the seed speaks another wire version
+    │  ├─ OldIncarnation                  the seed knows a later run of this node
     │  ├─ DialledSelf                     the address is this node's own
-    │  ├─ WrongNode                       another name than the one dialled answers there
-    │  ├─ CrossedDials                    both dialled at once: the other dial goes on
+    │  ├─ WrongNode                       a node with another name answered
+    │  ├─ CrossedDials                    both nodes dialled at once: the other connection is used
     │  ├─ PeerLeaving                     the seed is stopping
-    │  └─ PeerFull                        the seed takes no more links
-    ├─ CallError                          a call or cast that failed; has .node .target .executed
-    │  ├─ CallTimeout (TimeoutError)      the deadline passed first
-    │  ├─ NodeDown (ConnectionError)      the other node is down, restarted or unknown; has .reason
-    │  ├─ NoSuchServer (LookupError)      nobody has that name there
-    │  ├─ NoSuchMethod (LookupError)      the server exports no such handler
-    │  ├─ ServerDown                      the server stopped before it answered
-    │  ├─ MailboxFull                     the server's mailbox is full
-    │  ├─ CallCycle                       the server waits, directly or not, for this very call; has .chain
-    │  ├─ LinkFull                        the outbox to that node is full, and stays so
-    │  ├─ MessageTooLarge (ValueError)    over the receiver's limit: never sent
-    │  └─ UnsupportedPayload (TypeError)  a value that msgpack cannot carry; has .path
-    ├─ RemoteError                        a handler raised a type that is unknown here
-    ├─ NotConverged (TimeoutError)        members still differ at the deadline
+    │  └─ PeerFull                        the seed accepts no more links
+    ├─ CallError                          a call or cast failed; has .node .target .executed
+    │  ├─ CallTimeout (TimeoutError)      no reply before the deadline
+    │  ├─ NodeDown (ConnectionError)      the node is down, restarted, leaving or unknown; has .reason
+    │  ├─ NoSuchServer (LookupError)      no actor has this name there, or the process has ended
+    │  ├─ NoSuchMethod (LookupError)      the actor has no such handler
+    │  ├─ ServerDown                      the actor stopped before it replied
+    │  ├─ MailboxFull                     the actor's mailbox is full
+    │  ├─ CallCycle                       the actor is itself waiting for this call; has .chain
+    │  ├─ LinkFull                        the outbox to the node is full
+    │  ├─ MessageTooLarge (ValueError)    the message is over the receiver's limit
+    │  └─ UnsupportedPayload (TypeError)  a value of a type that cannot be sent; has .path
+    ├─ RemoteError                        a handler raised an exception type that is unknown here
+    ├─ NotConverged (TimeoutError)        members still differed at the deadline
     ├─ NoOffer (LookupError)              no live, healthy node offers the resource; has .missing
-    │  └─ OfferTimeout (TimeoutError)     `wait_for` did not find all in time
+    │  └─ OfferTimeout (TimeoutError)     `wait_for` did not find every resource in time
+    ├─ PortalDown (ConnectionError)       no Portal answered in time; has .executed
+    ├─ SubscriberTooSlow                  the queue of a topic's subscriber is full; only with on_full="disconnect"
     ├─ UnknownKey (LookupError)           the source behind a cache has no such key
-    ├─ LoadFailed                         the loader of a cache raised; nothing was cached
-    ├─ EmptyRing (LookupError)            a look-up in a hash ring without nodes, or without one that is alive
-    └─ UnknownNode (LookupError)          you: a hash ring has no node of that id, a ring no such member
+    ├─ LoadFailed                         the loader of a cache failed; nothing was cached
+    ├─ EmptyRing (LookupError)            a lookup in a hash ring without nodes, or without a live one
+    └─ UnknownNode (LookupError)          you: no node or member of that name
 
-``executed`` is ``"no"`` when it is proven that no handler ran (the message never
-left, or was refused before a handler started), else ``"maybe"``.
+``executed`` is ``"no"`` when no handler can have run: the message never left this node, or was refused before a handler
+started. A retry is then harmless. Else it is ``"maybe"``: retry only what may safely happen twice.
 """
 
-from typing import Literal
+from typing import Any, Literal
 
 Executed = Literal["no", "maybe"]
 
 
 class ClusterError(Exception):
-    """The root of all errors of clusterkit."""
+    """The base class of all errors of clusterkit."""
 
 
 class UsageError(ClusterError, RuntimeError):
-    """The caller did something at the wrong moment: nothing was done."""
+    """The program called something at the wrong moment, on the wrong loop or on a closed node.
+
+    Nothing was done. Fix the program.
+    """
 
 
 class NameInUse(UsageError):
-    """An actor with this name runs on this node already: nothing was started."""
+    """An actor with this name runs on this node already. Nothing was started: choose another name, or stop that actor."""
 
 
 class ConfigError(ClusterError, ValueError):
-    """An option, cookie or name that cannot be; the message names the value."""
+    """An option, cookie or name is invalid; the message names the value. Nothing was started."""
 
 
 class AddressError(ConfigError):
-    """An address that cannot be read; the message says which part is wrong."""
+    """An address is invalid; the message names the part that is wrong."""
 
 
 class ListenError(ClusterError, OSError):
-    """The address could not be bound: in use, not of this machine, or not allowed."""
+    """The address could not be bound: the port is in use, not allowed, or the address is not one of this machine."""
 
 
 class StateError(ClusterError):
-    """The state directory is in use, damaged, of another node, or cannot be written; nothing in it was replaced."""
+    """The state directory is in use, damaged, of another node, or not writable; the message says which.
+
+    Nothing in it was replaced.
+    """
+
+
+class StoreError(ClusterError):
+    """A store cannot read or write its file. The message says why, and what to do; nothing in the file was lost.
+
+    ``reason`` is "in use", "full", "damaged", "unusable", or "format" for a file of a later release. ``executed`` is
+    "maybe" if the write may be there when the file is opened again, else "no".
+    """
+
+    def __init__(self, message: str, *, reason: str = "unusable", executed: Executed = "no") -> None:
+        super().__init__(message)
+        self.reason = reason
+        self.executed = executed
+
+
+class Conflict(ClusterError):
+    """The value in the store is not the version that the write was for. Nothing was written.
+
+    ``current`` is the `Item` that is there now: write again with its version, or give up. It is None where the error comes
+    from another node: read the item again.
+    """
+
+    current: Any = None  # for an error of another node, which is rebuilt without __init__
+
+    def __init__(self, message: str, current: Any = None) -> None:
+        super().__init__(message)
+        self.current = current
+
+
+class NoQuorum(ClusterError, TimeoutError):
+    """No majority of a key's copies answered in time.
+
+    ``silent`` has the members that did not. ``executed`` is "maybe" if the write may have happened, else "no": give this error
+    as ``retry`` to the next `put` or `delete` to do the same write, once.
+    """
+
+    silent: tuple[str, ...] = ()  # defaults for an error of another node, which is rebuilt without __init__
+    executed: Executed = "maybe"
+    request: bytes = b""
+
+    def __init__(
+        self, message: str, *, silent: tuple[str, ...] = (), executed: Executed = "no", request: bytes = b""
+    ) -> None:
+        super().__init__(message)
+        self.silent = silent
+        self.executed = executed
+        self.request = request
+
+
+class LockLost(ClusterError):
+    """This node can no longer prove that it holds a lock. The block that held it was cancelled, or has just ended.
+
+    Another node may be in it now. What the block wrote with its token, and a `Fence`, is right.
+    """
+
+
+class LockTimeout(ClusterError, TimeoutError):
+    """A lock was not free in time; the message names its holders. The block did not run."""
+
+
+class StaleToken(ClusterError):
+    """A `Fence` has seen a higher token: a later holder of the lock has written already. Nothing was written."""
 
 
 class ProtocolError(ClusterError, ConnectionError):
-    """The peer sent what the wire does not allow: the connection is closed.
+    """The peer sent bytes that the protocol does not allow. The connection is closed.
 
-    ``proven`` tells that a holder of the cookie sent it, not somebody between.
+    ``proven`` is True when the sender has the cookie; else the bytes may come from somebody between.
     """
 
     def __init__(self, message: str, *, proven: bool = False) -> None:
@@ -96,53 +172,59 @@ class ProtocolError(ClusterError, ConnectionError):
 
 
 class InvalidChecksum(ProtocolError):
-    """A MAC that does not match: another cookie, or bytes changed on the way."""
+    """A MAC does not match: the peer has another cookie, or bytes changed on the way."""
 
 
 class JoinError(ClusterError):
-    """A node did not take this one; ``retryable`` tells whether a later try may help."""
+    """Another node refused this one. Try again later only if ``retryable`` is True."""
 
     retryable = False
 
 
 class JoinTimeout(JoinError, TimeoutError):
-    """No seed accepted in time. The node is a ring of one and goes on dialling."""
+    """No seed accepted this node in time. It is a ring of one, and keeps dialling."""
 
     retryable = True
 
 
 class AlreadyInRing(JoinError, RuntimeError):
-    """The node is in a ring: ``leave()`` comes first."""
+    """The node is in a ring already: call ``leave()`` first."""
 
 
 class AuthFailed(JoinError, PermissionError):
-    """The seed closed after our proof, or failed its own: the cookies differ."""
+    """The nodes have different cookies: give all nodes the same one."""
 
 
 class WrongCertificate(AuthFailed):
-    """The other end proved the cookie and a name, and its certificate is not for that name."""
+    """The peer proved the cookie and its name, but its TLS certificate is for another name."""
 
 
 class WrongRing(JoinError):
-    """The seed is in another ring."""
+    """The seed is in another ring: check the ring id and the seeds."""
 
 
 class NotInRing(JoinError):
-    """The seed is in no ring yet."""
+    """The seed is not in a ring yet."""
 
     retryable = True
 
 
 class NameConflict(JoinError):
-    """Another live node of the ring has this name. Also the event that tells so (`GossipRing.on`)."""
+    """Another live node of the ring has this name: rename one.
+
+    Also an event of `GossipRing.on`, so that a program which must end can raise what it was given.
+    """
 
 
 class VersionMismatch(JoinError):
-    """The seed speaks another version of the wire."""
+    """The seed speaks another version of the wire protocol: upgrade the older node."""
 
 
 class OldIncarnation(JoinError):
-    """A later incarnation of this node is known there; ``known`` is its number."""
+    """The seed knows a later run of this node; ``known`` is its incarnation.
+
+    An older process of this name still runs, or the clock went back.
+    """
 
     def __init__(self, message: str, known: int = 0) -> None:
         super().__init__(message)
@@ -150,27 +232,27 @@ class OldIncarnation(JoinError):
 
 
 class DialledSelf(JoinError):
-    """The address that was dialled is this node's own."""
+    """The dialled address is this node's own."""
 
 
 class WrongNode(JoinError):
-    """Another node than the one that was named answers at that address."""
+    """A node with another name answered at the address."""
 
 
 class CrossedDials(JoinError):
-    """Both nodes dialled each other at once; the other dial goes on."""
+    """Both nodes dialled each other at once. Nothing is wrong: the other connection is used."""
 
     retryable = True
 
 
 class PeerLeaving(JoinError):
-    """The seed is stopping or leaving."""
+    """The seed is stopping or leaving: try another one."""
 
     retryable = True
 
 
 class PeerFull(JoinError):
-    """The seed has all the links that it takes."""
+    """The seed accepts no more links: try another one, or later."""
 
     retryable = True
 
@@ -178,11 +260,10 @@ class PeerFull(JoinError):
 class CallError(ClusterError):
     """A call or cast failed.
 
-    ``node`` is the node that was addressed, ``target`` the server and handler on
-    it, ``executed`` whether the handler may have run.
+    ``node`` is the addressed node, ``target`` the actor and its handler, ``executed`` whether the handler may have run.
     """
 
-    node: object = None  # defaults for one that another node raised and this one rebuilt
+    node: object = None  # defaults for an error of another node, which is rebuilt without __init__
     target: str = ""
     executed: Executed = "maybe"
 
@@ -194,11 +275,18 @@ class CallError(ClusterError):
 
 
 class CallTimeout(CallError, TimeoutError):
-    """The deadline passed before an answer came."""
+    """No reply came before the deadline.
+
+    ``executed`` is "no" while the message was still on this node and no handler had started, else "maybe".
+    """
 
 
 class NodeDown(CallError, ConnectionError):
-    """The other node is down, was restarted, or is no member; ``reason`` says which."""
+    """The other node cannot be reached; ``reason`` is "unknown", "leaving", "restarted", or why its link ended.
+
+    ``executed`` is "maybe" if the message had been sent, else "no". After "restarted", look the actor up again: its
+    reference is of the former process.
+    """
 
     def __init__(
         self, message: str, *, node: object = None, target: str = "", executed: Executed = "no", reason: str = "down"
@@ -208,25 +296,29 @@ class NodeDown(CallError, ConnectionError):
 
 
 class NoSuchServer(CallError, LookupError):
-    """No server has that name, or the one referred to has stopped."""
+    """No actor has this name on that node, or the process of the reference has ended. Nothing was executed."""
 
 
 class NoSuchMethod(CallError, LookupError):
-    """The server exports no handler of that name and has no ``handle_call``."""
+    """The actor exports no handler of this name and has no ``handle_call``. Nothing was executed."""
 
 
 class ServerDown(CallError):
-    """The server stopped, or was stopped, before it answered."""
+    """The actor stopped, or was stopped, before it replied.
+
+    ``executed`` is "maybe" if the handler had started, else "no".
+    """
 
 
 class MailboxFull(CallError):
-    """The server has as many messages waiting as its mailbox takes."""
+    """The actor's mailbox is full. Nothing was executed: try again later, or send less."""
 
 
 class CallCycle(CallError):
-    """The server waits, directly or not, for this very call, and could never answer it.
+    """The called actor is itself waiting, directly or through others, for this call to finish.
 
-    ``chain`` names the turns that wait, the first of them first, each as ``node/run/serial:turn/name``.
+    It could never reply, so nothing was executed. ``chain`` lists the waiting handlers, the first caller first, each as
+    ``node/run/serial:turn/name``. Make one of these calls a cast, or the called handler concurrent.
     """
 
     def __init__(
@@ -243,15 +335,21 @@ class CallCycle(CallError):
 
 
 class LinkFull(CallError):
-    """The outbox to the node stayed full until the deadline, or the node cannot be reached: then a cast does not wait."""
+    """The outbox to the node is full: until the deadline, or at once for a cast to a node that cannot be reached.
+
+    Nothing was executed: try again later, or send less.
+    """
 
 
 class MessageTooLarge(CallError, ValueError):
-    """The message is over the limit of its receiver: it was not sent."""
+    """The message is larger than its receiver accepts. It was not sent: split it."""
 
 
 class UnsupportedPayload(CallError, TypeError):
-    """A value that cannot cross the wire; ``path`` leads to it, as ``args[0]['x']``."""
+    """A value of a type that cannot be sent; ``path`` leads to it, for example ``args[0]['x']``.
+
+    ``executed`` is "no" for an argument and "maybe" for a result. docs/types.md lists the types.
+    """
 
     def __init__(self, message: str, *, path: str = "", node: object = None, target: str = "") -> None:
         super().__init__(message, node=node, target=target, executed="no")
@@ -259,7 +357,10 @@ class UnsupportedPayload(CallError, TypeError):
 
 
 class RemoteError(ClusterError):
-    """A handler raised an exception of a type that this process does not have."""
+    """A handler raised an exception of a type that this process does not have.
+
+    ``type_name``, ``text`` and ``traceback_text`` describe the original.
+    """
 
     def __init__(self, type_name: str, text: str, traceback_text: str = "") -> None:
         super().__init__(f"{type_name}: {text}" if text else type_name)
@@ -269,11 +370,11 @@ class RemoteError(ClusterError):
 
 
 class NotConverged(ClusterError, TimeoutError):
-    """Live members did not come to know the same in time; the message names them."""
+    """Live members did not agree in time; the message names those that differ."""
 
 
 class NoOffer(ClusterError, LookupError):
-    """No node that is up and healthy offers a resource, as seen from here; ``missing`` has what was looked for."""
+    """No live, healthy node offers a resource, as far as this node knows; ``missing`` lists what was looked for."""
 
     def __init__(self, message: str, missing: tuple[str, ...] = ()) -> None:
         super().__init__(message)
@@ -281,20 +382,38 @@ class NoOffer(ClusterError, LookupError):
 
 
 class OfferTimeout(NoOffer, TimeoutError):
-    """Not all resources were offered in time; ``missing`` has those that were not."""
+    """Some resources were not offered in time; ``missing`` lists them."""
+
+
+class PortalDown(ClusterError, ConnectionError):
+    """No Portal answered in time: none runs at these addresses, or it cannot be reached.
+
+    ``executed`` is "maybe" if a write may have happened, else "no".
+    """
+
+    def __init__(self, message: str, *, executed: Executed = "no") -> None:
+        super().__init__(message)
+        self.executed = executed
+
+
+class SubscriberTooSlow(ClusterError):
+    """The queue of a subscriber with ``on_full="disconnect"`` was full: its subscription has ended."""
 
 
 class UnknownKey(ClusterError, LookupError):
-    """The source behind a cache has no such key. A loader raises it, or `KeyError`."""
+    """The source behind a cache has no such key. A loader raises this error or `KeyError`."""
 
 
 class LoadFailed(ClusterError):
-    """The loader of a cache raised, here or at the key's owner; its own error is in the text, and here the cause."""
+    """The loader of a cache failed, here or on the node that owns the key. Nothing was cached: a later `get` loads again.
+
+    The text has the loader's error; on the node that loaded, that error is also the ``__cause__``.
+    """
 
 
 class EmptyRing(ClusterError, LookupError):
-    """A look-up in a hash ring that has no nodes, or of which no member is alive and ready, when that was asked for."""
+    """A lookup in a hash ring that has no nodes, or no live and ready one when that was asked for."""
 
 
 class UnknownNode(ClusterError, LookupError):
-    """The hash ring has no node of that id, the ring no member of that name: nothing was changed."""
+    """The hash ring has no such node, or the ring no such member. Nothing was changed."""

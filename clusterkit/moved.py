@@ -1,24 +1,30 @@
-"""The former paths of modules, which programs of earlier releases import.
+"""Former names, which programs of earlier releases use: the paths of modules, and the names of arguments.
 
-A finder behind all others answers for them: ``import clusterkit.core.hash_ring`` gives the module that is
+A finder behind all others answers for the modules: ``import clusterkit.core.hash_ring`` gives the module that is
 `clusterkit.hashring.ring` today, the same object. Nothing is loaded before somebody asks.
 """
 
+import functools
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from importlib import import_module
-from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
 from types import ModuleType
+from typing import Any, ParamSpec, TypeVar, cast
+
+P = ParamSpec("P")
+R = TypeVar("R")
 
 _ROOT = "clusterkit."
 _PACKAGES = frozenset({"ring", "services"})  # folders that are gone
 MOVED = {
     "actors.handling": "actors.dispatch",
     "actors.many": "actors.multicall",
+    "actors.retries": "actors.ref",
     "actors.side": "actors.background",
     "actors.supervising": "actors.supervisor_loop",
     "actors.ties": "actors.watching",
+    "cache.spread": "cache.propagation",
     "cli.cache": "cli.run.cache",
     "cli.certificate": "cli.run.certificate",
     "cli.commands": "cli.table",
@@ -53,6 +59,7 @@ MOVED = {
     "cli.prompt_watch": "cli.prompt.notices",
     "cli.prompt_words": "cli.prompt.words",
     "cli.question": "cli.ask.question",
+    "cli.run.end_signals": "signals",
     "cli.session": "cli.ask.session",
     "cli.settings": "cli.ask.settings",
     "cli.start": "cli.run.node",
@@ -66,9 +73,9 @@ MOVED = {
     "core.cache_store": "cache.store",
     "core.channel": "wire.channel",
     "core.detection": "gossip.detection",
-    "core.dissemination": "gossip.audience",
+    "core.dissemination": "gossip.fanout",
     "core.dotted_versions": "clocks.dotted",
-    "core.farewell": "gossip.farewell",
+    "core.farewell": "gossip.local_member",
     "core.field_checks": "wire.field_checks",
     "core.handshake": "wire.handshake",
     "core.hash_ring": "hashring.ring",
@@ -79,8 +86,9 @@ MOVED = {
     "core.ketama": "hashring.ketama",
     "core.liveness": "gossip.liveness.detector",
     "core.liveness_events": "gossip.liveness.events",
+    "core.liveness_timers": "config",
     "core.local_health": "gossip.liveness.health",
-    "core.loop_lag": "gossip.liveness.loop_lag",
+    "core.loop_lag": "gossip.liveness.health",
     "core.lru": "cache.lru",
     "core.member_view": "gossip.view",
     "core.members": "gossip.members",
@@ -96,11 +104,11 @@ MOVED = {
     "core.proof": "wire.proof",
     "core.reach": "transport.redial",
     "core.record": "wire.record",
-    "core.refusals": "gossip.liveness.refusals",
-    "core.repair": "gossip.repair",
-    "core.replica_walk": "hashring.replica_walk",
+    "core.refusals": "gossip.liveness.evidence",
+    "core.repair": "gossip.sync",
+    "core.replica_walk": "hashring.circle",
     "core.ring_diff": "hashring.diff",
-    "core.ring_entries": "hashring.entries",
+    "core.ring_entries": "hashring.nodes",
     "core.ring_entry": "gossip.replication.entry",
     "core.ring_frames": "gossip.replication.frames",
     "core.ring_history": "gossip.replication.history",
@@ -108,10 +116,10 @@ MOVED = {
     "core.ring_messages": "gossip.messages",
     "core.ring_nodes": "hashring.nodes",
     "core.ring_packing": "gossip.replication.packing",
-    "core.ring_parking": "gossip.replication.parking",
+    "core.ring_parking": "gossip.replication.replica",
     "core.ring_replica": "gossip.replication.replica",
     "core.ring_state": "gossip.replication.state",
-    "core.rotation": "gossip.liveness.rotation",
+    "core.rotation": "gossip.liveness.probes",
     "core.session": "wire.session",
     "core.supervision": "actors.supervision",
     "core.supervision_events": "actors.supervision_events",
@@ -120,7 +128,21 @@ MOVED = {
     "core.token_circle": "hashring.circle",
     "core.tokens": "hashring.tokens",
     "core.vector_clock": "clocks.vector",
-    "core.witnesses": "gossip.liveness.witnesses",
+    "core.witnesses": "gossip.liveness.evidence",
+    "gossip.audience": "gossip.fanout",
+    "gossip.farewell": "gossip.local_member",
+    "gossip.liveness.loop_lag": "gossip.liveness.health",
+    "gossip.liveness.refusals": "gossip.liveness.evidence",
+    "gossip.liveness.rotation": "gossip.liveness.probes",
+    "gossip.liveness.witnesses": "gossip.liveness.evidence",
+    "gossip.repair": "gossip.sync",
+    "gossip.replication.parking": "gossip.replication.replica",
+    "gossip.subscribers": "gossip.ring_events",
+    "hashring.entries": "hashring.nodes",
+    "hashring.replica_walk": "hashring.circle",
+    "kernel.deadlines": "kernel.calls",
+    "kernel.faults": "kernel.exceptions",
+    "registry.events": "registry.services",
     "ring.discovery": "gossip.discovery",
     "ring.driver": "gossip.driver",
     "ring.gossip_ring": "gossip.ring",
@@ -129,7 +151,7 @@ MOVED = {
     "ring.key_ring": "gossip.key_owners",
     "ring.presence": "gossip.metadata",
     "ring.seeker": "gossip.seeds",
-    "ring.subscribers": "gossip.subscribers",
+    "ring.subscribers": "gossip.ring_events",
     "services.cache": "cache.group",
     "services.cache_batches": "cache.batches",
     "services.cache_handover": "cache.handover",
@@ -138,7 +160,7 @@ MOVED = {
     "services.cache_questions": "cache.questions",
     "services.cache_results": "cache.results",
     "services.cache_server": "cache.server",
-    "services.cache_spread": "cache.spread",
+    "services.cache_spread": "cache.propagation",
     "services.cache_web": "cache.web",
     "services.chronicle": "command.event_log",
     "services.client": "command.client",
@@ -149,13 +171,21 @@ MOVED = {
     "services.command_questions": "command.questions",
     "services.command_ring": "command.ring",
     "services.command_views": "command.views",
-    "services.offer_events": "registry.events",
+    "services.offer_events": "registry.services",
     "services.registry": "registry.services",
+    "transport.upward": "transport.link_interfaces",
+    "wire.form": "wire.codec",
+    "wire.form_containers": "wire.codec_containers",
+    "wire.form_objects": "wire.codec_objects",
+    "wire.form_values": "wire.codec_values",
 }
 
 
-class FormerPaths(MetaPathFinder, Loader):
-    """Finds modules under the paths that they had."""
+class FormerPaths:
+    """Finds modules under the paths that they had.
+
+    It has no base class: `importlib.abc` would load twenty modules for everybody who imports clusterkit.
+    """
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
         """Answer for a former path, and for no other name."""
@@ -163,9 +193,35 @@ class FormerPaths(MetaPathFinder, Loader):
         former = name.removeprefix(_ROOT)
         if former == name or not (former in MOVED or former in _PACKAGES):
             return None
-        return ModuleSpec(name, self, is_package=former in _PACKAGES)
+        return ModuleSpec(name, cast("Any", self), is_package=former in _PACKAGES)
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        """Let Python make the empty module."""
 
     def exec_module(self, module: ModuleType) -> None:
         """Put today's module in the place of the empty one."""
         if (today := MOVED.get(module.__name__.removeprefix(_ROOT))) is not None:
             sys.modules[module.__name__] = import_module(_ROOT + today)
+
+
+def former_arguments(**names: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
+    """Let a function take arguments by their former names too: ``@former_arguments(old="new")``.
+
+    >>> @former_arguments(told="callback")
+    ... def on(kind, callback): return kind, callback
+    >>> on("up", told=print) == on("up", callback=print) == on("up", print)
+    True
+    """
+
+    def decorate(function: Callable[P, R]) -> Callable[P, R]:
+        @functools.wraps(function)
+        def renamed(*args: Any, **kwargs: Any) -> R:
+            for former in names.keys() & kwargs.keys():
+                if names[former] in kwargs:
+                    raise TypeError(f"{function.__qualname__}() got {names[former]!r} twice: as {former!r} too")
+                kwargs[names[former]] = kwargs.pop(former)
+            return function(*args, **kwargs)
+
+        return cast("Callable[P, R]", renamed)
+
+    return decorate

@@ -1,72 +1,99 @@
-"""`Node`: one member of a cluster, as programs hold it. Wiring, no logic.
-
-The main path, for a reader: this file, then `actors/gen_server.py` and
-`actors/process.py` (what runs), `kernel/kernel.py` (where a message goes),
-`transport/link.py` (how it leaves) and `wire/session.py` (what survives it).
-"""
+"""`Node`: one member of a cluster. It connects the parts below it and decides nothing itself."""
 
 import asyncio
-import contextlib
-import logging
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, get_origin, overload
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, get_origin, overload
 
-from clusterkit.actors.gen_server import GenServer
-from clusterkit.actors.inspection import ActorInfo, find_handler, inspect_process
+from clusterkit.actors import gen_server
+from clusterkit.actors.capability import Capability, Provided, Shortcut
+from clusterkit.actors.inspection import ActorInfo, ClassInfo
 from clusterkit.actors.multicall import Replies, check_handler, to_many
 from clusterkit.actors.process import Process
-from clusterkit.actors.ref import Ref, check_ref
-from clusterkit.actors.signals import NORMAL, Down
-from clusterkit.actors.stopping import end_in_time, signal_of_main, stop_all
-from clusterkit.command.server import CommandServer
+from clusterkit.actors.ref import Ref
+from clusterkit.actors.signals import Down
+from clusterkit.actors.stopping import signal_of_main
+from clusterkit.actors.table import ActorTable
+from clusterkit.command.server import Commands
 from clusterkit.config import Config
-from clusterkit.core.identity import NodeId, check_name, is_wildcard, parse_host_port
-from clusterkit.errors import AddressError, ConfigError, NoSuchServer, ServerDown, UsageError
-from clusterkit.gossip.discovery import read_environment
+from clusterkit.core.identity import NodeId, check_dialable, check_name, parse_host_port
+from clusterkit.errors import ConfigError, ServerDown, UsageError
+from clusterkit.gossip.discovery import Seeds, read_environment
+from clusterkit.gossip.group import FORGET_AFTER, Group
 from clusterkit.gossip.members import Member
 from clusterkit.gossip.ring import GossipRing
-from clusterkit.gossip.state_directory import Keeping
-from clusterkit.kernel.address import Address, missing
+from clusterkit.gossip.state_directory import StateDirectory
+from clusterkit.kernel.address import Address
 from clusterkit.kernel.events import E
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.telemetry import Telemetry
 from clusterkit.kernel.watchdog import Watchdog
+from clusterkit.locks.locks import Locks
+from clusterkit.moved import former_arguments
 from clusterkit.registry.services import Services
 from clusterkit.runtime import Shielded, Tasks, in_thread, now
 from clusterkit.storage.state_file import StateFile
+from clusterkit.store.stores import Stores
+from clusterkit.topics.topics import Topics
 from clusterkit.transport.base import Network
-from clusterkit.transport.secret_files import find_cookies
+from clusterkit.transport.secret_files import find_cookies, has_cookies
 from clusterkit.transport.tcp import TcpNetwork
 from clusterkit.transport.tls import TLS
 from clusterkit.wire.channel import Reason
 from clusterkit.wire.proof import Party, prepare_cookies
 
-A = TypeVar("A", bound=GenServer)
+if TYPE_CHECKING:
+    from clusterkit.actors import supervisor
+
+    class GenServer(gen_server.GenServer):
+        """The base class of actors, as type checkers see it: ``self.node`` is a `Node`."""
+
+        @property
+        def node(self) -> "Node":
+            """The node that this actor runs on."""
+
+    class Supervisor(GenServer, supervisor.Supervisor):
+        """The base class of supervisors, as type checkers see it."""
+
+else:
+    from clusterkit.actors.gen_server import GenServer
+
+A = TypeVar("A", bound=gen_server.GenServer)
 P = ParamSpec("P")
 R = TypeVar("R")
 
-logger = logging.getLogger("clusterkit.node")
-
-_RESERVED = "clusterkit."
-
 
 class Node:
-    """One node: its address, its actors, its ring. Enter it with ``async with``.
+    """A member of a cluster: it runs actors and reaches those of all other members.
 
-    ``address`` is ``"name@host:port"``, what others dial; port 0 takes a free one
-    (`id` tells). Without it CLUSTERKIT_ADDRESS, _LISTEN and _STATE_DIR are read. ``listen`` is ``"host:port"`` when the socket is bound elsewhere (0.0.0.0, a
-    container). ``cookie`` is the cluster's secret, at least 16 bytes, or up to four
-    (the first is dialled with, any is accepted); without it
-    CLUSTERKIT_COOKIE is read, or else the files that CLUSTERKIT_COOKIE_FILE names.
-    ``tls`` encrypts all connections, with certificates on both sides. ``state_dir`` is where the
-    node keeps what a later run of it needs: its incarnations and the ring (docs/membership.md).
+    Open it with ``async with``::
 
-    Leaving the block stops the actors, each after what waits in its mailbox, leaves the ring and
-    closes, all within `Config.drain_timeout`; left with an exception it takes half a second and drains
-    nothing. A closed node stays closed.
+        async with Node("a@10.0.0.1:7000", cookie="at least 16 bytes long") as node:
+            await node.ring.join("shop", ["b@10.0.0.2:7000"])
+
+    - ``address``: ``"name@host:port"``, at which other nodes reach this one. Port 0 takes a free port; `id` has it.
+      Without an address, the environment variables CLUSTERKIT_ADDRESS, CLUSTERKIT_LISTEN and CLUSTERKIT_STATE_DIR are
+      read.
+      Or only the name of a group, as ``"chat"``: the node takes a free port and the name chat-1, chat-2, ..., and is in
+      a ring with all nodes of that group when it is open. It finds them by itself on this machine, and elsewhere by
+      ``seeds`` or CLUSTERKIT_SEEDS (docs/deployment.md).
+    - ``listen``: ``"host:port"`` to bind, if that is not the address, as in a container.
+    - ``cookie``: the secret of the cluster, at least 16 bytes. Of a list of up to four, the first is used to connect,
+      and each is accepted. Without a cookie, CLUSTERKIT_COOKIE is read, or the files that CLUSTERKIT_COOKIE_FILE
+      names.
+    - ``tls``: encrypt all connections, with certificates on both sides.
+    - ``config``: limits and timeouts.
+    - ``state_dir``: a directory in which the node keeps its ring, incarnation and stores between restarts.
+    - ``network``: another way to connect than TCP, for tests. It excludes ``tls``.
+
+    Leaving the block closes the node as `aclose` does: actors finish their queued messages, and the node leaves the
+    ring, within `Config.drain_timeout` seconds. After an exception nothing is drained, and closing takes at most half
+    a second. A closed node cannot be opened again.
+
+    Raises `ConfigError` for invalid arguments, and `AddressError` for an address that other nodes cannot reach.
     """
 
     def __init__(
@@ -79,9 +106,10 @@ class Node:
         config: Config | None = None,
         state_dir: str | os.PathLike[str] | None = None,
         network: Network | None = None,
+        seeds: Seeds = (),
     ) -> None:
         if tls is not None and network is not None:
-            raise ConfigError("tls and network are both given: a network has its own way to TLS")
+            raise ConfigError("tls and network exclude each other: give the TLS settings to the network")
         if address is None:
             settings = read_environment(os.environ)
             address = settings.address
@@ -89,41 +117,64 @@ class Node:
             state_dir = settings.state_dir if state_dir is None else state_dir
         if address is None:
             raise ConfigError("no address: give Node('name@host:port') or set CLUSTERKIT_ADDRESS")
+        self._group = Group.of(address, seeds, os.environ)
+        if self._group is not None:
+            if listen is not None:
+                raise ConfigError(
+                    f"listen is for Node('name@host:port'); a node of group {address!r} takes a free port"
+                )
+            address = self._group.provisional
+            config = config or Config(auto_remove_after=FORGET_AFTER)
         self._given = NodeId.parse(address)
         self._listen = parse_host_port(listen) if listen is not None else (self._given.host, self._given.port)
-        if is_wildcard(self._given.host):
-            raise AddressError(
-                f"address {address!r}: other nodes cannot dial {self._given.host}. Give an address of this machine "
-                f"that they can dial, and where to listen apart from it: listen={self._given.address!r}"
-            )
-        self._keys = prepare_cookies(find_cookies(os.environ) if cookie is None else cookie)
+        check_dialable(self._given)
+        if cookie is None and (self._group is None or has_cookies(os.environ)):
+            cookie = find_cookies(os.environ)
+        self._keys = prepare_cookies(cookie) if cookie is not None else ()
         self._config = config or Config()
         self._network = network or TcpNetwork(tls)
-        self._state_dir = state_dir
-        self._keeping = Keeping(None)
+        self._state_path = state_dir
+        self._state_directory = StateDirectory(None)
         self._kernel: Kernel | None = None
         self._ring: GossipRing | None = None
-        self._services: Services | None = None
+        self._capabilities: list[Capability] = []
         self._tasks = Tasks(f"node/{self._given.name}")
-        self._processes: dict[int, Process] = {}
-        self._handled = 0  # messages, by actors that have ended
+        self._actors = ActorTable(self, self._tasks)
         self._watchdog: Watchdog | None = None
         self._opening = False
-        self._over: asyncio.Future[None] | None = None  # done when the closing that runs has ended
-        self._failed: asyncio.Future[str]  # why an actor that is linked to the node ended
+        self._closing: asyncio.Future[None] | None = None  # while the node closes; done when it has closed
 
     def __repr__(self) -> str:
         kernel = self._kernel
         state = "not started" if kernel is None else "closed" if kernel.closed else f"ring {self.ring.id!r}"
         return f"<Node {self._given if kernel is None else kernel.id} {state}>"
 
-    # -- life
+    # -- capabilities, in the order in which they are opened
+
+    services = Provided(Services)
+    """The service registry: what this node offers, and what the other members offer."""
+
+    topic = Provided(Topics)
+    """Topics, by name: ``node.topic("room:42")`` is a `Topic`."""
+
+    store = Provided(Stores)
+    """Stores, by name: ``node.store("carts")`` is a `Store`."""
+
+    locks = Provided(Locks)
+    """What happens once in the whole cluster: locks by name, and their state."""
+
+    lock, semaphore = Shortcut(locks, Locks.lock), Shortcut(locks, Locks.semaphore)
+    elected, once = Shortcut(locks, Locks.elected), Shortcut(locks, Locks.once)
+
+    _commands = Provided(Commands)
+
+    # -- opening and closing
 
     async def open(self) -> Self:
-        """Start the node and return it, where ``async with`` does not fit: ``node = await Node(...).open()``.
+        """Open the node and return it, where ``async with`` does not fit: ``node = await Node(...).open()``.
 
-        `aclose` ends it: notebooks, prompts and the shutdown hooks of frameworks call that. Raises `UsageError` when
-        the node was started already.
+        Close it with `aclose`. Raises `UsageError` if the node was opened before, and `ListenError` if it cannot
+        listen.
         """
         return await self.__aenter__()
 
@@ -134,63 +185,79 @@ class Node:
         self._opening = True
         try:
             return await self._open()
+        except BaseException:
+            if self._group is not None:
+                await self._group.leave()
+            raise
         finally:
             self._opening = False
 
     async def _open(self) -> Self:
+        if (group := self._group) is not None:
+            self._given = await group.enter()
+            self._keys = self._keys or prepare_cookies(group.cookie)
         me = self._given.with_incarnation(await self._first_incarnation())
         kernel = Kernel(me, Party(me.name, me.incarnation), self._keys, self._network, self._config)
         self._kernel = kernel
-        self._ring = GossipRing(kernel, self._keeping)
-        self._services = Services(kernel, self._ring)
-        self._failed = kernel.loop.create_future()
+        self._ring = GossipRing(kernel, self._state_directory)
         try:
             self._watch_loop(kernel)
-            await self._started(self._spawn(CommandServer(), COMMAND_SERVER))
-            port = await kernel.links.listen(*self._listen)
+            for provided in vars(Node).values():
+                if isinstance(provided, Provided):
+                    self._capabilities.append(provided.open(self))
+            for process in list(self._actors.processes.values()):
+                await self._actors.started(process)
+            port = await self._listen_at(kernel)
+            if not me.port:
+                kernel.set_port(port)
+            if group is not None:
+                await group.join(kernel.id, self._ring)
         except BaseException:
             await self._shut(Reason.STOP, 0.0)
             raise
-        if not me.port:
-            kernel.set_port(port)
         return self
+
+    async def _listen_at(self, kernel: Kernel) -> int:
+        if self._group is None:
+            return await kernel.links.listen(*self._listen)
+        return await self._group.listen(kernel.id.host, kernel.links.listen)
 
     def _watch_loop(self, kernel: Kernel) -> None:
         if (limit := self._config.watchdog) is not None:
-            processes = self._processes
-            self._watchdog = Watchdog(
-                limit, kernel.id.name, kernel.telemetry, lambda task: find_handler(list(processes.values()), task)
-            )
+            self._watchdog = Watchdog(limit, kernel.id.name, kernel.telemetry, self._actors.find_handler)
             self._watchdog.start()
 
     async def _first_incarnation(self) -> int:
-        """Draw this run's; with a state directory it is above all earlier ones, and on disk before anybody hears it."""
-        if (directory := self._state_dir) is not None:
+        """Return the incarnation of this run: with a state directory it is above all earlier ones, and saved."""
+        if (directory := self._state_path) is not None:
             name = self._given.name
-            self._keeping = Keeping(await in_thread(lambda: StateFile.open(directory, name)))
+            self._state_directory = StateDirectory(await in_thread(lambda: StateFile.open(directory, name)))
         try:
-            return await self._keeping.draw()
+            return await self._state_directory.draw()
         except BaseException:
-            await self._keeping.aclose()
+            await self._state_directory.aclose()
             raise
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         await self.aclose(drain=kind is None)
 
     async def aclose(self, *, drain: bool = True, leave: bool = True) -> None:
-        """Stop the actors, leave the ring, close. May be called twice: the second call waits for the first.
+        """Stop the actors, leave the ring and close all connections.
 
-        Without ``leave`` the node stays a member that is down, as for a restart: with a state
-        directory its next run finds the ring there. With ``drain``, running handlers, mailboxes and
-        unacknowledged messages get up to `Config.drain_timeout` seconds together; without it half a second.
+        With ``drain``, running handlers, queued messages and unacknowledged messages get up to `Config.drain_timeout`
+        seconds together; without it half a second. Without ``leave`` the node stays a member that is down: with a
+        state directory its next run is in the ring again.
+
+        Closing a closed node does nothing; a second call during the first waits for it. Raises `UsageError` in an
+        actor of this node, since the node waits for its actors.
         """
-        if (kernel := self._kernel) is None or (kernel.closed and self._over is None):
+        if (kernel := self._kernel) is None or (kernel.closed and self._closing is None):
             return
         kernel.check_loop()
-        if any(process.is_current for process in self._processes.values()):
+        if self._actors.current is not None:
             raise UsageError("an actor cannot close its own node: the node waits for its actors")
-        while self._over is not None:
-            await Shielded(self._over)
+        while self._closing is not None:
+            await Shielded(self._closing)
         if kernel.closed:
             return
         reason = Reason.LEAVE if leave and self.ring.id else Reason.STOP
@@ -199,92 +266,95 @@ class Node:
     async def _shut(self, reason: Reason, budget: float, *, drain: bool = False) -> None:
         assert self._kernel is not None
         assert self._ring is not None
-        assert self._services is not None
         deadline = now() + budget
-        over = self._over = self._kernel.loop.create_future()
+        closing = self._closing = self._kernel.loop.create_future()
         try:
-            await self._services.aclose()
+            for capability in reversed(self._capabilities):
+                await capability.aclose()
             if drain and reason is Reason.LEAVE:
                 await self._ring.presence.hand_over(now() + budget / 4)
             self._kernel.links.leaving = True
-            await stop_all(self._processes.values(), deadline, drain=drain)
+            await self._actors.stop_all(deadline, drain=drain)
             await self._ring.aclose(leave=reason is Reason.LEAVE, deadline=deadline)
             await self._kernel.aclose(reason, deadline)
             for each in (self._kernel.events, self._kernel.telemetry):
                 await each.callbacks.aclose(deadline)
             await self._tasks.aclose()
-            await self._keeping.aclose()
+            await self._state_directory.aclose()
+            if self._group is not None:
+                await self._group.leave()
         finally:
             if self._watchdog is not None:
                 self._watchdog.close()
-            self._over = None
-            over.set_result(None)
+            self._closing = None
+            closing.set_result(None)
 
     async def run_until_signal(self) -> str:
-        """Wait for SIGINT or SIGTERM and return its name; a second one ends the process at once.
+        """Wait for SIGINT or SIGTERM and return its name. A second signal ends the process at once.
 
-        Returns "closed" when another task closes the node. That, or cancellation, is how it ends in a thread that is not
-        the main one, where no signal arrives: ``asyncio.run_coroutine_threadsafe(node.aclose(), loop)``. Raises
-        `ServerDown` when an actor that was started with ``link=True`` outside of actors fails.
+        Returns "closed" when the node is closed by another task. Signals arrive only in the main thread; in another
+        one, end it with ``asyncio.run_coroutine_threadsafe(node.aclose(), loop)``. Raises `ServerDown` when an actor
+        fails that was started with ``link=True`` outside of actors.
         """
-        kernel = self._open_kernel()
+        kernel = self.kernel
         signalled = self._tasks.spawn(signal_of_main(), "signal")
         try:
-            await asyncio.wait({signalled, self._failed}, return_when=asyncio.FIRST_COMPLETED)
+            failed = self._actors.failed
+            await asyncio.wait({signalled, failed}, return_when=asyncio.FIRST_COMPLETED)
             if signalled.cancelled():
                 await self.aclose()  # it is being closed: wait for the end
                 return "closed"
             if signalled.done():
                 return signalled.result()
-            raise ServerDown(self._failed.result(), node=kernel.id, executed="maybe")
+            raise ServerDown(failed.result(), node=kernel.id, executed="maybe")
         finally:
             signalled.cancel()
             await asyncio.wait({signalled})
 
-    # -- who and where
+    # -- parts and events
 
     @property
     def id(self) -> NodeId:
-        """This node: name, address, incarnation."""
-        return self._open_kernel().id
+        """The name, address and incarnation of this node."""
+        return self.kernel.id
 
     @property
     def ring(self) -> GossipRing:
-        """The ring of members."""
-        self._open_kernel()
-        assert self._ring is not None
+        """The ring: its members and the owners of keys, with methods to join and leave."""
+        if self._ring is None:
+            raise self._not_started()
         return self._ring
 
     @property
-    def services(self) -> Services:
-        """What the members offer each other."""
-        self._open_kernel()
-        assert self._services is not None
-        return self._services
-
-    @property
     def config(self) -> Config:
-        """How this node is configured."""
+        """The settings of this node."""
         return self._config
 
-    def _open_kernel(self) -> Kernel:
+    @property
+    def kernel(self) -> Kernel:
+        """The messages and links of this node. For capabilities; not part of the public interface."""
         if self._kernel is None:
-            raise UsageError(f"node {self._given.name} is not started: `async with node:` or `await node.open()` first")
+            raise self._not_started()
         return self._kernel
 
-    def on(self, kind: type[E], told: Callable[[E], object]) -> Callable[[], None]:
-        """Call ``told`` with each `ActorStopped`, `DeadLetter`, `Refused`, `LinkUp` or `LinkDown` of this node.
+    def _not_started(self) -> UsageError:
+        return UsageError(f"node {self._given.name} is not started: `async with node:` or `await node.open()` first")
 
-        Returns a function that ends it.
+    @former_arguments(told="callback")
+    def on(self, kind: type[E], callback: Callable[[E], object]) -> Callable[[], None]:
+        """Call ``callback`` with each event of a type.
+
+        The types: `ActorStopped`, `DeadLetter`, `Refused`, `LinkUp`, `LinkDown` and `StoreConflict`. Events of the ring
+        come from ``node.ring.on``. Returns a function that ends this. Raises `UsageError` for another type.
         """
-        return self._open_kernel().events.on(kind, told)
+        return self.kernel.events.on(kind, callback)
 
     def stats(self) -> dict[str, int]:
-        """What this node has counted since it started, by name; docs/architecture.md explains each."""
-        kernel = self._open_kernel()
+        """Return the counters of this node by name, such as "handled", "dead_letters" and "crashes"."""
+        kernel = self.kernel
         actors = {
-            "actors": len(self._processes),
-            "handled": self._handled + sum(p.handled for p in self._processes.values()),
+            "actors": len(self._actors),
+            "handled": self._actors.handled,
             "crashes": kernel.counters["crashes"],
         }
         stalls = {"loop_stalls": self._watchdog.stalls if self._watchdog is not None else 0}
@@ -292,15 +362,14 @@ class Node:
 
     @property
     def telemetry(self) -> Telemetry:
-        """Where to attach functions to this node's events (docs/telemetry.md)."""
-        return self._open_kernel().telemetry
+        """Measurements of calls, actors and the event loop: attach functions to them here."""
+        return self.kernel.telemetry
 
     def set_cookies(self, cookie: str | bytes | Sequence[str | bytes]) -> None:
-        """Take another cookie or list of them, while the node runs.
+        """Replace the cookie, or the list of up to four, while the node runs.
 
-        Links that were made with one that is no more in the list are made anew, and lose
-        nothing by it. Raises `ConfigError`, and the cookies stay. docs/security.md tells how
-        to change the cookie of a cluster.
+        Connections made with a cookie that is no longer in the list are opened again, without losing messages. Raises
+        `ConfigError` for an invalid cookie, and changes nothing.
         """
         self._keys = prepare_cookies(cookie)
         if self._kernel is not None and not self._kernel.closed:
@@ -310,158 +379,89 @@ class Node:
     # -- actors
 
     async def start(self, actor: A, *, name: str | None = None, link: bool = False) -> Ref[A]:
-        """Start an actor; returns when its ``init`` has run, and raises what that raised.
+        """Start an actor, and return a reference to it when its ``init`` has run.
 
-        With ``link`` it is linked to the actor that starts it; outside of actors to this node: should it
-        end other than normally, `run_until_signal` raises `ServerDown`. Raises `NameInUse` when another actor has
-        the name, `UsageError` when this one runs already or the node is closing or closed, `ServerDown` when
-        ``init`` raised `Stop`.
+        ``name`` makes the actor known on this node; it must not begin with "clusterkit.". ``link=True`` links it to
+        the actor that starts it. Outside of actors it is linked to the node: if it fails, `run_until_signal` raises
+        `ServerDown`.
+
+        Raises what ``init`` raised, `ServerDown` if that was `Stop`, `NameInUse` if another actor has the name, and
+        `UsageError` if the actor is running already or the node is not open.
         """
-        kernel = self._open_kernel()
-        if kernel.closed:
-            raise UsageError(f"node {kernel.id.name} is closed: no actor can be started")
-        kernel.check_loop()
-        if not isinstance(actor, GenServer):
-            raise UsageError(f"node.start takes a GenServer object, not {actor!r}")
-        if name is not None:
-            check_name(name, "actor name")
-            if name.startswith(_RESERVED):
-                raise ConfigError(f"actor name {name!r}: names that begin with {_RESERVED!r} are reserved")
-        if kernel.links.leaving:
-            raise UsageError(f"node {kernel.id.name} is closing: no actor can be started")
-        process = self._spawn(actor, name)
-        asking = next((each for each in self._processes.values() if each.is_current), None) if link else None
-        if asking is not None:
-            asking.ties.link(process.ref)
-        ref = await self._started(process)
-        if link and asking is None:
-            kernel.monitors.watch(ref.address, lambda reason: self._linked_ended(process, reason))
-        return ref
+        return await self._actors.start(actor, name, link=link)
 
-    def _linked_ended(self, process: Process, reason: str) -> None:
-        if reason != NORMAL and not self._open_kernel().links.leaving and not self._failed.done():
-            self._failed.set_result(f"{process.mailbox.shown} ended: {process.fault or reason}")
-
-    def _spawn(
+    def spawn(
         self,
-        actor: GenServer,
-        name: str | None,
+        actor: gen_server.GenServer,
+        name: str | None = None,
         *,
         parent: Process | None = None,
         on_end: Callable[[Process, object], bool] | None = None,
     ) -> Process:
-        """Make a process of an actor: from now on it has its name, and its ``init`` runs soon."""
-        kernel = self._open_kernel()
-        process = Process(actor, kernel, self, name, tasks=self._tasks, ended=self._ended, parent=parent, on_end=on_end)
-        self._processes[process.mailbox.serial] = process
-        process.task = self._tasks.spawn(process.run(), process.mailbox.shown)
-        if name is not None and self._services is not None:
-            self._services.actor_starts(name, process.started)
+        """Start an actor and return its process at once. For capabilities and supervisors; programs use `start`."""
+        process = self._actors.spawn(actor, name, parent, on_end)
+        if name is not None:
+            self.services.actor_starts(name, process.started)
         return process
-
-    async def _started(self, process: Process) -> Ref[Any]:
-        try:
-            await process.started
-        except asyncio.CancelledError:
-            process.kill()  # who starts it gave up: it is not left half started
-            raise
-        return process.ref
-
-    def _ended(self, process: Process) -> None:
-        self._processes.pop(process.mailbox.serial, None)
-        self._handled += process.handled
 
     async def stop(
         self, ref: Ref[Any] | str, reason: object = "normal", *, timeout: float = 5.0, drain: bool = True
     ) -> None:
-        """Stop an actor of this node; returns when it has ended.
+        """Stop an actor of this node, given by reference or name, and return when it has ended.
 
-        With ``drain`` it first handles what waits in its mailbox, otherwise that is answered
-        `ServerDown`; new messages are refused in both cases, and timers, `Down` and `Exit` that come
-        meanwhile are not handled. One that does not end
-        within ``timeout`` seconds is cancelled. An actor that stops itself does so when
-        its handler has ended. A child of a supervisor is stopped by `Supervisor.stop_child`: stopped here, it is
-        started again, if it is permanent. Raises `NoSuchServer`.
+        With ``drain`` it handles its queued messages first; without it their callers get `ServerDown`. New messages,
+        `Down`, `Exit` and timers are not handled any more. After ``timeout`` seconds the actor is cancelled. An actor
+        that stops itself ends after the running handler.
+
+        ``reason`` is given to ``terminate`` and to monitors. A supervisor restarts a permanent child that is stopped
+        here: use `Supervisor.stop_child`. Raises `NoSuchServer`.
         """
-        process = self._process_of(ref)
-        process.stop(reason, drain=drain)
-        if not process.is_current:  # else it stops when this handler, which asked for it, has ended
-            await end_in_time(process, timeout)
-
-    def _process_of(self, ref: Ref[Any] | str) -> Process:
-        """The process of this node that is meant."""
-        kernel = self._open_kernel()
-        kernel.check_loop()
-        if not isinstance(ref, str) and check_ref(ref).address_for(kernel).node is not None:
-            raise UsageError(f"{ref!r} runs on {ref.node.name}: do it there")
-        to = ref if isinstance(ref, str) else ref.address.to
-        mailbox = kernel.find(to)
-        process = self._processes.get(mailbox.serial) if mailbox is not None else None
-        if process is None:
-            raise NoSuchServer(missing(to, kernel.id.name), node=kernel.id, target=str(to))
-        return process
+        await self._actors.stop(ref, reason, timeout=timeout, drain=drain)
 
     async def suspend(self, ref: Ref[Any] | str, *, timeout: float = 5.0) -> None:
-        """Hold an actor's mailbox after the handler that runs now: messages wait, none is lost.
+        """Let an actor handle no more messages until `resume`. They are queued, up to the limit of its mailbox.
 
-        Its bound stays in force. Raises `NoSuchServer`, `TimeoutError` when that handler does not
-        end within ``timeout`` seconds: it is then suspended when it does.
+        Returns when the running handler has ended. Raises `TimeoutError` if that takes more than ``timeout`` seconds;
+        the actor is suspended when it ends. Raises `NoSuchServer`.
         """
-        await self._hold(ref, timeout, held=True)
+        await self._actors.hold(ref, timeout, held=True)
 
     async def resume(self, ref: Ref[Any] | str, *, timeout: float = 5.0) -> None:
-        """Let a suspended actor go on. Raises as `suspend` does."""
-        await self._hold(ref, timeout, held=False)
+        """Let a suspended actor handle messages again. Raises as `suspend` does."""
+        await self._actors.hold(ref, timeout, held=False)
 
-    async def _hold(self, ref: Ref[Any] | str, timeout: float, *, held: bool) -> None:
-        process = self._process_of(ref)
-        done = process.hold(held=held)
-        if not process.is_current:
-            assert process.task is not None
-            await asyncio.wait({done, process.task}, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
-            if not done.done() and not process.task.done():
-                raise TimeoutError(f"{process.mailbox.shown} is busy with {process.handling!r}")
+    def monitor(self, ref: Ref[Any]) -> AbstractAsyncContextManager[Awaitable[Down]]:
+        """Wait for the end of an actor on any node: ``async with node.monitor(ref) as down: print(await down)``.
 
-    @contextlib.asynccontextmanager
-    async def monitor(self, ref: Ref[Any]) -> AsyncIterator[Awaitable[Down]]:
-        """Watch a process, here or on another node, from any code: ``async with node.monitor(ref) as down``.
-
-        ``await down`` gives its `Down`, once it has ended; leaving the block ends the watch. An actor
-        uses `GenServer.monitor`. Raises `UsageError` past 65,536 monitors of one other node.
+        ``await down`` returns the `Down` of the actor, with the reason. Leaving the block ends the monitor. Inside an
+        actor use `GenServer.monitor`. Raises `UsageError` above 65,536 monitors of actors on one other node.
         """
-        kernel = self._open_kernel()
-        kernel.check_loop()
-        down: asyncio.Future[Down] = kernel.loop.create_future()
-
-        def told(reason: str) -> None:
-            if not down.done():
-                down.set_result(Down(ref, reason, monitor))
-
-        monitor = kernel.monitors.watch(check_ref(ref).address_for(kernel), told)
-        try:
-            yield Shielded(down)
-        finally:
-            kernel.monitors.unwatch(monitor)
+        return self._actors.monitor(ref)
 
     def inspect(self) -> list[ActorInfo]:
-        """Every actor of this node, by serial: what waits for it, what it does and since when. O(actors)."""
-        return [inspect_process(process, now()) for _, process in sorted(self._processes.items())]
+        """List the actors of this node by serial number, with their queues and running handlers. O(actors)."""
+        return self._actors.inspect()
+
+    def inspect_classes(self) -> dict[str, ClassInfo]:
+        """Sum up the actors of this node and their queues by the name of their class, in a tenth of the time of `inspect`."""
+        return self._actors.inspect_classes()
 
     def ref(self, cls: type[A], name: str, *, on: NodeId | str | None = None) -> Ref[A]:
-        """Refer to a named actor, here or ``on`` a member (its name, its address, its `NodeId`).
+        """Refer to an actor by its class and name: on this node, or ``on`` another one.
 
-        Nothing is sent, and the name is looked up anew at each send.
+        ``on`` is the name, address or `NodeId` of a node. Nothing is sent, and the actor need not exist: its name is
+        looked up for each message. Raises `ConfigError` for invalid arguments.
         """
-        kernel = self._open_kernel()
+        kernel = self.kernel
         cls = get_origin(cls) or cls
         if not isinstance(cls, type) or not issubclass(cls, GenServer):
-            raise ConfigError(f"node.ref takes a class of actors, as GenServer, not {cls!r}")
+            raise ConfigError(f"node.ref takes a class of actors, for example GenServer, not {cls!r}")
         if not isinstance(name, str):
             raise ConfigError(f"actor name must be a str, not {type(name).__name__}: {name!r}")
         return Ref(kernel, cls, Address(None if on is None else self._member(on), name))
 
     def _member(self, which: NodeId | str) -> NodeId | None:
-        """The node that is meant; None for this one."""
+        """Return the identity of a node, or None for this one."""
         if isinstance(which, str):
             which = NodeId.parse(which) if "@" in which else NodeId(check_name(which), "?", 0)
         if not isinstance(which, NodeId):
@@ -473,22 +473,23 @@ class Node:
     def whereis(self, name: str, /) -> Ref[GenServer] | None: ...
     @overload
     def whereis(self, name: str, cls: type[A], /) -> Ref[A] | None: ...
-    def whereis(self, name: str, cls: type[GenServer] = GenServer, /) -> Ref[Any] | None:
-        """The process that has a name on this node now, or None; raises `UsageError` when it is no ``cls``."""
-        kernel = self._open_kernel()
-        mailbox = kernel.find(name)
-        process = self._processes.get(mailbox.serial) if mailbox is not None else None
+    def whereis(self, name: str, cls: type[gen_server.GenServer] = GenServer, /) -> Ref[Any] | None:
+        """Return a reference to the actor that has a name on this node now, or None.
+
+        Raises `UsageError` if the actor is not a ``cls``.
+        """
+        process = self._actors.get(name)
         cls = get_origin(cls) or cls
         if process is not None and not isinstance(process.actor, cls):
-            raise UsageError(f"{name!r} is a {type(process.actor).__name__}, no {cls.__name__}")
+            raise UsageError(f"{name!r} is a {type(process.actor).__name__}, not a {cls.__name__}")
         return process.ref if process is not None else None
 
     # -- many nodes
 
     async def ping(self, peer: NodeId | str, *, timeout: float = 5.0) -> float:
-        """Ask a member whether it lives; return the round trip in seconds. Raises `NodeDown` or `CallTimeout`."""
+        """Return the round-trip time to another node in seconds. Raises `NodeDown` or `CallTimeout`."""
         start = now()
-        await self._open_kernel().call(Address(self._member(peer), COMMAND_SERVER), "ping", (), {}, timeout)
+        await self.kernel.call(Address(self._member(peer), COMMAND_SERVER), "ping", (), {}, timeout)
         return now() - start
 
     @overload
@@ -508,10 +509,10 @@ class Node:
     async def multicall(
         self, nodes: Iterable[NodeId | str], name: str, method: Any, /, *args: Any, **kwargs: Any
     ) -> Replies[Any]:
-        """Call the actor of that name on many nodes at once; who answered is in ``.ok``, who did not in ``.failed``.
+        """Call the actors of one name on many nodes at once.
 
-        Ends when all have answered or their calls have timed out. Raises `UsageError` for what is no handler; never
-        what a call raised.
+        Returns when each has answered or failed: ``ok`` has the results and ``failed`` the errors, by node. Raises
+        `UsageError` if ``method`` cannot be called, and no error of a call.
         """
         check_handler(method, "call")
         return await to_many(self._named(nodes, name), lambda ref: ref.call(method, *args, **kwargs))
@@ -533,12 +534,15 @@ class Node:
     async def abcast(
         self, nodes: Iterable[NodeId | str], name: str, method: Any, /, *args: Any, **kwargs: Any
     ) -> Replies[None]:
-        """Cast to the actor of that name on many nodes at once; ``.ok`` has those whose queue took it."""
+        """Cast to the actors of one name on many nodes at once.
+
+        Returns `Replies` as `multicall` does; ``ok`` has the nodes for which the message was queued.
+        """
         check_handler(method, "cast")
         return await to_many(self._named(nodes, name), lambda ref: ref.cast(method, *args, **kwargs))
 
     def _named(self, nodes: Iterable[NodeId | str], name: str) -> Iterator[tuple[NodeId, Callable[[], Ref[Any]]]]:
-        """The actors of a name on nodes: each with its node, as the ring knows it, and how to refer to it."""
+        """Yield each node, as the ring knows it, with a function that refers to its actor of that name."""
         if isinstance(nodes, str | NodeId):
             raise UsageError(f"nodes must be a list, for example [{str(nodes)!r}]")
         for node in nodes:

@@ -1,11 +1,16 @@
-"""SIGINT and SIGTERM: the first one is awaited, the next one ends the process at once.
+"""SIGINT and SIGTERM: the program awaits the first signal, and the second one ends the process at once.
 
-Linux ignores both for process 1, that of a container, unless it has a handler of its own: it gets one here.
+Linux ignores both signals for process 1 (the first of a container) unless that installs a handler, so it gets one here.
 """
 
 import asyncio
 import os
 import signal
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import FrameType
+from typing import Any
 
 _BOTH = (signal.SIGINT, signal.SIGTERM)
 
@@ -18,7 +23,7 @@ async def wait_for_signal() -> str:
     def caught(which: signal.Signals) -> None:
         if not came.done():
             came.set_result(which.name)
-        for each in _BOTH:  # from now on the system's own answer: the process ends
+        for each in _BOTH:  # restores the system's default: the next signal ends the process
             loop.remove_signal_handler(each)
         if is_first_process():
             end_at_next_signal()
@@ -32,14 +37,40 @@ async def wait_for_signal() -> str:
             loop.remove_signal_handler(each)
 
 
+@contextmanager
+def also_at_signal(callback: Callable[[], object]) -> Iterator[None]:
+    """Call ``callback`` on the event loop at each SIGINT and SIGTERM, besides the handler that is installed.
+
+    A signal without a handler keeps its default action. Outside of the main thread, which alone gets signals, this does
+    nothing.
+    """
+    loop = asyncio.get_running_loop()
+    former: dict[signal.Signals, Any] = {}
+
+    def caught(number: int, frame: FrameType | None) -> None:
+        loop.call_soon_threadsafe(callback)
+        former[signal.Signals(number)](number, frame)
+
+    if threading.current_thread() is threading.main_thread():
+        former.update((which, handler) for which in _BOTH if callable(handler := signal.getsignal(which)))
+    for which in former:
+        signal.signal(which, caught)
+    try:
+        yield
+    finally:
+        for which, handler in former.items():
+            if signal.getsignal(which) is caught:
+                signal.signal(which, handler)
+
+
 def end_at_next_signal() -> None:
-    """Let both end the process."""
+    """Let SIGINT and SIGTERM end the process."""
     for which in _BOTH:
         signal.signal(which, _end if is_first_process() else signal.SIG_DFL)
 
 
 def is_first_process() -> bool:
-    """Whether this is the first process of a container, or of the machine."""
+    """Return whether this is the first process of a container, or of the machine."""
     return os.getpid() == 1
 
 

@@ -1,135 +1,129 @@
-"""What one actor does beside its turn: handlers in tasks, deferred answers, tasks of its own.
+"""Tasks of one actor beside its turn: handlers that run in tasks, deferred replies, and `GenServer.create_task`.
 
-All of it ends with the actor. Who waits for an answer of a task that did not give one is told;
-the failure of a task that answers nobody is the actor's.
+They end with the actor. If a task fails, its caller gets the error; if it has no caller, the actor crashes.
 """
 
 import asyncio
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
-from clusterkit.actors.dispatch import is_cancelled, own_cancellation
+from clusterkit.actors.dispatch import Dispatcher, is_cancelled, own_cancellation
 from clusterkit.actors.ending import ENDS_ALL
 from clusterkit.actors.gen_server import NoReply, Stop
+from clusterkit.actors.life import Life
 from clusterkit.errors import ClusterError
-from clusterkit.kernel.mailbox import From
+from clusterkit.kernel.request import Caller, Request
 from clusterkit.kernel.turns import AMBIENT
 from clusterkit.runtime import Tasks
+from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Code
-
-if TYPE_CHECKING:
-    from clusterkit.actors.process import Process
 
 R = TypeVar("R")
 
 
-class Side:
-    """The tasks of one process, and whom they answer."""
+class BackgroundTasks:
+    """The tasks of one actor, and the calls that they answer."""
 
-    def __init__(self, process: "Process", tasks: Tasks) -> None:
+    def __init__(self, process: Life, handlers: Dispatcher, tasks: Tasks) -> None:
         self.tasks = Tasks(f"actor/{process.mailbox.shown}", tasks, logged=False)
-        self.running: dict[From, asyncio.Task[Any]] = {}
-        """By whom they answer: handlers, that of the turn too, and deferred work."""
+        self.running: dict[Request, asyncio.Task[Any]] = {}
+        """By request: handlers that run in tasks, the one that has the turn included, and deferred replies."""
         self._process = process
-        self._cancellable: dict[From, asyncio.Task[Any]] = {}
-        self._given_up: set[asyncio.Task[Any]] = set()  # cancelled here, because nobody waits for what they do
+        self._handlers = handlers
+        self._cancellable: dict[Request, asyncio.Task[Any]] = {}
 
     def spawn(self, work: Coroutine[Any, Any, R], name: str) -> asyncio.Task[R]:
-        """Run a task whose failure is the process's."""
+        """Run a task. If it fails, the actor crashes."""
         task = self.tasks.spawn(work, name)
         task.add_done_callback(self.note_failure)
         return task
 
     def note_failure(self, task: asyncio.Task[Any]) -> None:
-        """A task has ended: let the process look how."""
+        """End the actor if a task has failed, else wake it."""
         if not task.cancelled() and (error := task.exception()) is not None:
             self._process.fail(error)
         else:
             self._process.mailbox.wake()
 
-    # -- tasks that answer somebody
+    # -- tasks that answer a call
 
-    def hold(self, frm: From, task: asyncio.Task[Any], *, cancellable: bool) -> None:
-        """Hold a task that answers ``frm``; a cancellable one ends at the deadline of that."""
-        self.running[frm] = task
+    def hold(self, request: Request, task: asyncio.Task[Any], *, cancellable: bool) -> None:
+        """Keep the task that answers a request. A cancellable one is cancelled at the deadline."""
+        self.running[request] = task
         expiry = None
         if cancellable:
-            self._cancellable[frm] = task
-            if frm.deadline is not None:
-                expiry = self._process.kernel.loop.call_at(frm.deadline, self._cancel, frm)
-        task.add_done_callback(lambda done: self._let_go(frm, done, expiry))
+            self._cancellable[request] = task
+            if request.deadline is not None:
+                expiry = self._process.kernel.loop.call_at(request.deadline, self._cancel, request)
+        task.add_done_callback(lambda done: self._let_go(request, done, expiry))
 
-    def _let_go(self, frm: From, task: asyncio.Task[Any], expiry: asyncio.TimerHandle | None) -> None:
+    def _let_go(self, request: Request, task: asyncio.Task[Any], expiry: asyncio.TimerHandle | None) -> None:
         if expiry is not None:
             expiry.cancel()
-        if self.running.get(frm) is not task:
-            return  # the handler has deferred its answer, to another task
-        if task in self._given_up:
-            self._given_up.discard(task)
+        if self.running.get(request) is not task:
+            return  # the handler has deferred its reply to another task
+        if task in self._handlers.given_up:
+            self._handlers.given_up.discard(task)
         elif task.cancelled() or task.exception() is not None:
-            self._let_down(frm, killed=task.cancelled() and not self._process.mailbox.closing)
-        self.running.pop(frm, None)
-        self._cancellable.pop(frm, None)
-        frm._holder = None
+            self._let_down(request, killed=task.cancelled() and not self._process.mailbox.closing)
+        self.running.pop(request, None)
+        self._cancellable.pop(request, None)
+        request.holder = None
         self._process.mailbox.wake()
 
-    def _let_down(self, frm: From, *, killed: bool) -> None:
-        """A task gave no answer; who cancelled it, unless that was the process itself, killed the process."""
+    def _let_down(self, request: Request, *, killed: bool) -> None:
+        """End the call of a task that did not reply. If user code cancelled the task, the actor is killed."""
         process = self._process
-        process.handlers.open.pop(frm, None)
+        self._handlers.open.pop(request, None)
         text = f"{process.mailbox.shown} {'was cancelled' if killed else 'stopped'}"
-        process.kernel.fail(frm, Code.SERVER_DOWN, text, maybe=True)
+        process.kernel.fail(request, Code.SERVER_DOWN, text, maybe=True)
         if killed:
             process.kill()
 
-    def give_up(self, link: Any, number: int, waiting: Any) -> None:
-        """Cancel what answers a caller that waits no more, if it may be cancelled."""
-        for frm in list(dict.fromkeys([*self.running, *self._process.handlers.open])):
-            mine = frm._waiting is waiting if link is None else frm._link is link and frm._number == number
-            if mine:
-                self._process.handlers.open.pop(frm, None)
-                self._cancel(frm)
+    def give_up(self, link: Link | None, number: int, call: Caller | None) -> None:
+        """Cancel the task of a call whose caller gave up, if it is cancellable."""
+        for request in list(dict.fromkeys([*self.running, *self._handlers.open])):
+            if not request.expects_reply or request.link is not link:
+                continue
+            if request.call is call if link is None else request.number == number:
+                self._handlers.open.pop(request, None)
+                self._cancel(request)
 
-    def _cancel(self, frm: From) -> None:
-        if frm.expects_reply and (task := self._cancellable.get(frm)) is not None:
-            frm.expects_reply = False
+    def _cancel(self, request: Request) -> None:
+        if request.expects_reply and (task := self._cancellable.get(request)) is not None:
+            request.expects_reply = False
             self._process.kernel.counters["cancelled"] += 1
-            self._given_up.add(task)
-            self._process.handlers.open.pop(frm, None)
+            self._handlers.given_up.add(task)
+            self._handlers.open.pop(request, None)
             task.cancel()
 
-    @property
-    def is_given_up(self) -> bool:
-        """Whether the running task was cancelled here, because nobody waits for what it does."""
-        return asyncio.current_task() in self._given_up
+    # -- deferred replies
 
-    # -- what the actor asks for
+    def defer(self, request: Request, work: Coroutine[Any, Any, Any]) -> None:
+        """Answer a call with the result of ``work``."""
+        self._handlers.leave_open(request)
+        task = self.spawn(self._deferred(request, work), "deferred")
+        task.add_done_callback(lambda _: work.close())  # in case the task never began
+        self.hold(request, task, cancellable=True)
 
-    def defer(self, frm: From, work: Coroutine[Any, Any, Any]) -> None:
-        """Answer a call with what ``work`` comes to."""
-        self._process.handlers.leave_open(frm)
-        task = self.spawn(self._deferred(frm, work), "deferred")
-        task.add_done_callback(lambda _: work.close())  # which it may never have begun
-        self.hold(frm, task, cancellable=True)
-
-    async def _deferred(self, frm: From, work: Coroutine[Any, Any, Any]) -> None:
-        handlers = self._process.handlers
-        frm._holder = self._process
-        AMBIENT.set(frm)
+    async def _deferred(self, request: Request, work: Coroutine[Any, Any, Any]) -> None:
+        handlers = self._handlers
+        request.holder = self._process
+        AMBIENT.set(request)
         try:
-            handlers.reply(frm, await work)
+            handlers.reply(request, await work)
         except NoReply:
             return
         except Stop as stop:
-            handlers.stopped(frm, stop)
+            handlers.stopped(request, stop)
             raise
         except asyncio.CancelledError:
             if is_cancelled():
                 raise
-            handlers.fail(frm, own_cancellation())
+            handlers.fail(request, own_cancellation())
         except ENDS_ALL:
             raise
         except BaseException as error:
-            if not (frm.expects_reply or self.is_given_up or issubclass(type(error), ClusterError)):
-                raise  # nobody to tell: as in a cast
-            handlers.fail(frm, error)
+            if not (request.expects_reply or handlers.is_given_up or issubclass(type(error), ClusterError)):
+                raise  # it has no caller: the actor crashes, as in a cast
+            handlers.fail(request, error)

@@ -1,20 +1,18 @@
-"""Children of a supervisor: how they are given to it, and how it lists them."""
+"""`Child`: how a supervisor starts an actor and when it restarts it. `ChildInfo`: the present state of a child."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import RESERVED
+from clusterkit.actors.ref import Ref
 from clusterkit.actors.supervision_events import ChildSpec, Key, Restart
 from clusterkit.core.identity import check_name
 from clusterkit.errors import ConfigError
-
-if TYPE_CHECKING:
-    from clusterkit.actors.ref import Ref
 
 A_co = TypeVar("A_co", bound=GenServer, covariant=True)
 _LONGEST = 1_000_000_000  # seconds; 31 years
@@ -22,7 +20,9 @@ _LONGEST = 1_000_000_000  # seconds; 31 years
 
 @dataclass(frozen=True, slots=True)
 class Child(Generic[A_co]):
-    """An actor that a supervisor is to keep running, made by ``factory`` each time it is started.
+    """An actor that a supervisor runs.
+
+    ``factory`` makes a new actor for each start: a class, or a function without arguments.
 
     >>> Child(GenServer, name="worker", restart="transient").restart
     'transient'
@@ -34,21 +34,21 @@ class Child(Generic[A_co]):
     factory: Callable[[], A_co]
     _: KW_ONLY
     name: str | None = None
-    """Its name on the node; one without is known by its `Ref` alone."""
+    """The name of the actor on its node. Without a name it is reached by its `Ref` only."""
 
     restart: Restart = "permanent"
-    """Started again always ("permanent"), unless it ended with "normal" or "shutdown" ("transient"), or never."""
+    """When to restart the actor: always ("permanent"), after a failure ("transient"), or never ("temporary")."""
 
     shutdown: float | None = None
-    """Seconds that it has to stop before it is cancelled, 0: cancelled at once. None: 5, for a supervisor as long as
+    """Seconds to stop in before the actor is cancelled; 0 cancels it at once. None: 5, and for a supervisor as long as
     its children may take."""
 
     significant: bool = False
-    """Whether its end for good may end the supervisor, see `Supervisor.auto_shutdown`."""
+    """Whether the supervisor may end when this child has ended for good: see `Supervisor.auto_shutdown`."""
 
     def __post_init__(self) -> None:
         if not callable(self.factory):
-            raise ConfigError(f"a child is given by what makes it, a class or function: not by {self.factory!r}")
+            raise ConfigError(f"the factory of a child must be a class or a function, not {self.factory!r}")
         if self.name is not None:
             check_name(self.name, "actor name")
             if self.name.startswith(RESERVED):
@@ -59,26 +59,26 @@ class Child(Generic[A_co]):
 
     @property
     def shown(self) -> str:
-        """What to call it in a message to people."""
+        """The name of the child in messages to people: its own, or that of its factory."""
         made_by = self.factory.func if isinstance(self.factory, partial) else self.factory
         return self.name or str(getattr(made_by, "__name__", type(made_by).__name__))
 
     def spec(self, key: Key) -> ChildSpec:
-        """What the supervisor's machine needs to know of it."""
+        """Return what `Supervision` needs to know of the child."""
         return ChildSpec(key, self.restart, self.significant, self)
 
 
 @dataclass(frozen=True, slots=True)
 class ChildInfo:
-    """A child of a supervisor as it was when it was asked for."""
+    """The state of a child when `Supervisor.which_children` was called."""
 
     name: str | None
     ref: Ref[Any] | None
-    """Of its process; None when there is none."""
+    """A reference to the running actor, or None."""
 
     state: str
-    """"running", "starting", "stopping", "stopped", "restarting" (its start failed and is tried again) or "ended" (it
-    is dealt with when others have been)."""
+    """"running", "starting", "stopping", "stopped", "restarting" (a restart failed, and the next one follows) or "ended"
+    (the supervisor will handle that next)."""
 
     restart: Restart
     significant: bool

@@ -1,35 +1,26 @@
-"""`GenServer`: a server of one's own, after Erlang's gen_server.
+"""`GenServer`: the base class of actors, after Erlang's gen_server.
 
-Subclass it, export handlers with `call`, `cast` and `on`, or override the OTP
-callbacks, and start it with ``node.start(server, name=...)``.
-
-Rules: one handler at a time; only what is exported can be reached; an object is
-inert until it is started and may be started again after it stopped; what a call
-handler raises goes to its caller and the server lives, what any other handler
-raises stops the server.
+Rules: an actor handles one message at a time; only methods exported with `call`, `cast` and `on` can be called; an
+error in a handler of a call goes to the caller, an error anywhere else stops the actor; an actor object runs once at
+a time and may be started again after it has stopped.
 """
 
 from __future__ import annotations
 
+import asyncio
 from asyncio import _get_running_loop
+from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, TypeVar, cast
 
 from clusterkit.actors.handlers import Handler, Target, table_of, targets_of
+from clusterkit.actors.ref import UNKNOWN, Ref
+from clusterkit.actors.timers import Timer
 from clusterkit.errors import UsageError
-from clusterkit.kernel.faults import ControlFlow
-from clusterkit.kernel.mailbox import Mailbox
+from clusterkit.kernel.exceptions import ControlFlow
+from clusterkit.kernel.mailbox import From, Mailbox
 
 if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Coroutine
-
-    from clusterkit.actors.process import Process
-    from clusterkit.actors.ref import Ref
-    from clusterkit.actors.timers import Timer
-    from clusterkit.kernel.mailbox import From
     from clusterkit.kernel.monitors import Monitor
-    from clusterkit.node import Node
-
 
 R = TypeVar("R")
 
@@ -40,18 +31,19 @@ class _NoReplyValue:
 
 
 NOREPLY: Final[Any] = _NoReplyValue()
-"""What ``handle_call`` returns to answer later, with ``self.reply(frm, value)``; a typed handler raises `NoReply`."""
+"""Return this from ``handle_call`` to reply later, with `GenServer.reply`. An exported method raises `NoReply` instead."""
 
 
 class NoReply(ControlFlow):
-    """Raise it in any handler of a call to answer later, with ``self.reply(frm, value)``."""
+    """Raise this in the handler of a call to reply later, with `GenServer.reply`."""
 
 
 class Stop(ControlFlow):
-    """Raise it in any callback to stop the server, after ``reply`` if that is given to a call.
+    """Raise this in any handler or callback to stop the actor: ``raise Stop("shutdown")``.
 
-    ``reason`` is what ``terminate`` is told, and monitors and supervisors: "normal" and
-    "shutdown" are ordinary ends, everything else is a failure.
+    ``reason`` is given to ``terminate``, to monitors and to the supervisor. "normal" and "shutdown" are ordinary
+    reasons, every other one is a failure. ``reply`` answers the call that is being handled; without it the caller
+    gets `ServerDown`.
     """
 
     def __init__(self, reason: object = "normal", *, reply: Any = NOREPLY) -> None:
@@ -61,29 +53,45 @@ class Stop(ControlFlow):
 
 
 class GenServer:
-    """The base class of actors.
+    """The base class of actors: derive from it, export methods, and start an object of the class on a node.
 
-    Override ``init``, ``handle_continue``, ``handle_call``, ``handle_cast``, ``handle_info`` and
-    ``terminate`` as needed; all have a default, and ``handle_*`` may be plain ``def``. A subclass needs
-    no ``super().__init__()``. A context variable that one handler sets may or may not be seen by the next:
-    set none, or reset them.
+    ::
+
+        class Counter(GenServer):
+            def __init__(self) -> None:
+                self.total = 0
+
+            @call
+            async def add(self, amount: int) -> int:
+                self.total += amount
+                return self.total
+
+        ref = await node.start(Counter(), name="counter")
+        await ref.call(Counter.add, 5)
+
+    An actor handles one message at a time, in a task of its own. An error in the handler of a call is raised for the
+    caller, and the actor keeps running; an error in any other handler stops the actor.
+
+    The callbacks `init`, `handle_continue`, `handle_call`, `handle_cast`, `handle_info` and `terminate` may be
+    overridden; ``handle_*`` may be plain functions. ``super().__init__()`` need not be called. A context variable set
+    by one handler may or may not be seen by the next: reset it before the handler ends.
     """
 
     mailbox: ClassVar[Mailbox | None] = None
-    """How much may wait for this actor, and what then; None: `Config.mailbox` messages, 64 MiB, "reject"."""
+    """The limits of the queue. None: `Config.mailbox` messages and 64 MiB; senders above that get `MailboxFull`."""
 
     crash_on: ClassVar[tuple[type[Exception], ...]] = ()
-    """What a call handler raises of these goes to its caller and stops the server too."""
+    """Exceptions that stop the actor when the handler of a call raises them. The caller gets them too."""
 
     trap_exit: bool = False
-    """Whether the end of a linked process arrives as `Exit` in ``handle_info``, and does not stop this one."""
+    """Whether the end of a linked actor is passed to ``handle_info`` as an `Exit`, instead of stopping this actor."""
 
-    __handlers__: ClassVar[dict[str, Handler]] = {}
+    __handlers__: ClassVar[dict[str, Handler]] = UNKNOWN
     __concurrent__: ClassVar[frozenset[str]] = frozenset()
     __cancellable__: ClassVar[frozenset[str]] = frozenset()
     __calls__: ClassVar[dict[Any, Target]] = {}
     __casts__: ClassVar[dict[Any, Target]] = {}
-    _clusterkit_process: Process | None = None
+    _clusterkit_process: Any = None  # the `Process` that runs it; that is built on this class, as the node is
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -97,168 +105,182 @@ class GenServer:
         cls.__concurrent__ = frozenset(name for name, each in cls.__handlers__.items() if each.concurrent)
         cls.__cancellable__ = frozenset(name for name, each in cls.__handlers__.items() if each.cancellable)
 
-    # -- what the runtime gives a running actor
+    # -- context
 
     @property
-    def node(self) -> Node:
-        """The node that this actor runs on; raises `UsageError` before the start."""
-        node: Node = running(self).node
-        return node
+    def node(self) -> Any:
+        """The `Node` on which this actor runs. Raises `UsageError` if it has not been started."""
+        return running(self).node
 
     @property
     def ref(self) -> Ref[Self]:
-        """The reference to this very process; raises `UsageError` before the start."""
+        """A reference to this run of the actor. Raises `UsageError` if it has not been started."""
         ref: Ref[Self] = running(self).ref
         return ref
 
     @property
     def caller(self) -> From:
-        """Who sent the message that is being handled; raises `UsageError` outside a handler."""
-        return running(self).caller
+        """The request that is being handled, with the node that sent it. Raises `UsageError` outside of a handler."""
+        caller: From = running(self).caller
+        return caller
 
-    # -- answers
+    # -- replies and tasks
 
     async def reply(self, frm: From, value: Any) -> None:
-        """Answer a call that was left open by `NoReply`, `NOREPLY` or `defer`.
+        """Answer a call whose handler raised `NoReply` or returned `NOREPLY`.
 
-        A reply that nobody waits for any more is dropped. Raises `UsageError` when this actor has stopped: its
-        open calls were answered then.
+        Does nothing if the caller no longer waits. Raises `UsageError` if this actor has stopped: its callers got
+        `ServerDown`.
         """
         running(self).handlers.reply(frm, value)
 
     async def reply_error(self, frm: From, error: Exception) -> None:
-        """Answer such a call with an error: its caller gets what a handler that raised it would give."""
+        """Answer such a call with an error, which is raised for the caller as if the handler had raised it."""
         running(self).handlers.fail(frm, error)
 
     def defer(self, frm: From, work: Coroutine[Any, Any, R]) -> R:
-        """Answer a call later with what ``work`` returns or raises, and go on with other messages.
+        """Answer the current call with the result of ``work``, and handle other messages in the meantime.
 
-        Write ``return self.defer(self.caller, self._fetch(url))``. The work runs as a task of this
-        actor under the caller's deadline, and is cancelled when the caller gives up or the actor ends. Deferred
-        from a cast, its failure is the actor's.
+        Write ``return self.defer(self.caller, self._fetch(url))``. An error in ``work`` is raised for the caller.
+        ``work`` runs until the caller's deadline, and is cancelled when the caller gives up or the actor stops. In
+        the handler of a cast there is no caller: an error in ``work`` then stops the actor.
         """
         on_its_loop(self).side.defer(frm, work)
         return cast("R", NOREPLY)
 
     def create_task(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
-        """Run ``work`` beside the handlers, as long as this actor lives.
+        """Run a coroutine beside the handlers, and return its task.
 
-        It is cancelled before ``terminate``; what it raises stops the actor, as in a cast.
+        The task is cancelled before ``terminate`` runs. If it fails, the actor stops.
         """
-        return on_its_loop(self).side.spawn(work, getattr(work, "__name__", "task"))
+        task: asyncio.Task[R] = on_its_loop(self).side.spawn(work, getattr(work, "__name__", "task"))
+        return task
 
     def continue_with(self, arg: Any) -> None:
-        """Run ``handle_continue(arg)`` right after this callback, before any other message.
+        """Run ``handle_continue(arg)`` after the current handler or callback, before any other message.
 
-        From `init` it is what is not to hold up ``node.start``, which returns first.
+        Called in `init`, it does slow work without delaying ``node.start``, which returns first.
         """
         running(self).continues.append(arg)
 
     # -- timers
 
     def send_after(self, delay: float, tag: object) -> Timer:
-        """Give `TimerFired` with ``tag`` to ``handle_info`` after ``delay`` seconds. It ends with the actor. Raises `ConfigError`."""
-        return on_its_loop(self).timers.after(delay, tag)
+        """Pass ``TimerFired(tag)`` to ``handle_info`` after ``delay`` seconds, unless the actor has stopped.
+
+        Raises `ConfigError` for an invalid delay.
+        """
+        timer: Timer = on_its_loop(self).timers.after(delay, tag)
+        return timer
 
     def every(self, period: float, tag: object) -> Timer:
-        """Give `TimerFired` with ``tag`` to ``handle_info`` each ``period`` seconds, first after one.
+        """Pass ``TimerFired(tag)`` to ``handle_info`` every ``period`` seconds, the first time after one period.
 
-        One of them waits in the mailbox at the most: periods that pass meanwhile are left out. The least period is a
-        millisecond. Raises `ConfigError`.
+        At most one is queued: periods that pass before it is handled are skipped. Raises `ConfigError` for a period
+        below a millisecond.
         """
-        return on_its_loop(self).timers.every(period, tag)
+        timer: Timer = on_its_loop(self).timers.every(period, tag)
+        return timer
 
     def cancel_timer(self, timer: Timer) -> bool:
-        """Stop a timer, also one whose `TimerFired` waits in the mailbox; False when it had fired or was stopped."""
+        """Cancel a timer, even if its `TimerFired` is queued. Returns False if it was handled or cancelled before."""
         return timer.cancel()
 
-    # -- the ends of others
+    # -- monitors and links
 
     def monitor(self, ref: Ref[Any]) -> Monitor:
-        """Get one `Down` in ``handle_info`` when that process ends, at once ("noproc") if there is none.
+        """Pass a `Down` to ``handle_info`` when an actor ends, on this node or another one.
 
-        Across nodes it costs a message each way. Raises `UsageError` past 65,536 of one other node.
+        If the actor does not exist, `Down` comes at once, with the reason "noproc". A monitor on another node costs a
+        message each way. Raises `UsageError` above 65,536 monitors of actors on one other node.
         """
-        return on_its_loop(self).ties.monitor(ref)
+        monitor: Monitor = on_its_loop(self).watching.monitor(ref)
+        return monitor
 
     def demonitor(self, monitor: Monitor) -> None:
-        """Watch no more: its `Down` does not come, also when it waits in the mailbox already."""
-        on_its_loop(self).ties.demonitor(monitor)
+        """Cancel a monitor. Its `Down` is not handled any more, even if it is queued."""
+        on_its_loop(self).watching.demonitor(monitor)
 
     def link(self, ref: Ref[Any]) -> None:
-        """End together: when either ends other than normally, the other is stopped for the same reason.
+        """Link this actor to another one: when either fails, the other is stopped with the same reason.
 
-        With `trap_exit` this one gets `Exit` in ``handle_info`` instead, for a normal end too. A link that
-        there is already stays as it is. A process that there is not has ended for the reason "noproc", one without a way
-        to it for "noconnection".
+        An actor with `trap_exit` is not stopped: it gets an `Exit` in ``handle_info``, for ordinary ends too. Linking
+        twice has no effect. If the other actor does not exist, it counts as ended with the reason "noproc"; if its
+        node cannot be reached, with "noconnection".
         """
-        on_its_loop(self).ties.link(ref)
+        on_its_loop(self).watching.link(ref)
 
     def unlink(self, ref: Ref[Any]) -> None:
-        """Undo a link for both sides, whichever made it.
+        """Remove the link to an actor, whichever side made it.
 
-        One between nodes is found by an equal reference, or by that of the process that linked to this one.
+        For an actor on another node, pass a reference equal to the one that was linked, or the reference to the run
+        of the actor that linked to this one.
         """
-        on_its_loop(self).ties.unlink(ref)
+        on_its_loop(self).watching.unlink(ref)
 
     def monitor_nodes(self) -> None:
-        """Get `MemberUp` and `MemberDown` of the ring in ``handle_info`` from now on.
+        """Pass `MemberUp` and `MemberDown` to ``handle_info`` when members of the ring join, fail or return.
 
-        At most 1,024 of them wait; then `Lagged` says how many were left out.
+        At most 1,024 are queued; then a `Lagged` has the number of those that were left out.
         """
-        on_its_loop(self).ties.monitor_nodes()
+        on_its_loop(self).watching.monitor_nodes()
 
-    # -- the runtime's own
+    # -- for supervisors
 
     async def _clusterkit_begin(self) -> None:
-        """Go on after ``init``, as supervisors do."""
+        """Run after ``init``; supervisors start their children here."""
 
     async def _clusterkit_end(self) -> None:
-        """Go before ``terminate``."""
+        """Run before ``terminate``; supervisors stop their children here."""
 
     # -- callbacks
 
     async def init(self) -> None:
-        """Prepare; runs inside the actor, before any message.
+        """Prepare the actor. This runs in the actor's own task, before any message.
 
-        What it raises, ``node.start`` raises, and `terminate` does not run.
+        An error here is raised by ``node.start``, and `terminate` does not run.
         """
 
     def handle_continue(self, arg: Any) -> Any:  # noqa: ARG002
-        """Go on after a callback that asked for it by `continue_with`."""
+        """Continue after a handler or callback that called `continue_with`."""
         raise _NotHandled
 
     def handle_call(self, request: Any, frm: From) -> Any:  # noqa: ARG002
-        """Answer a call that no exported handler takes; return the reply, or `NOREPLY`.
+        """Handle a call for which there is no exported method. Return the reply, or `NOREPLY` to reply later.
 
-        ``request`` is the event, or ``(event, data)`` when data was given.
+        ``request`` is the name that was called, or ``(name, data)`` if data was sent. By default the caller gets
+        `NoSuchMethod`.
         """
         raise _NotHandled
 
     def handle_cast(self, request: Any) -> Any:  # noqa: ARG002
-        """Take a cast that no exported handler takes; by default it is a dead letter."""
+        """Handle a cast for which there is no exported method. By default it is reported as a `DeadLetter`."""
         raise _NotHandled
 
     def handle_info(self, info: Any) -> Any:  # noqa: ARG002
-        """Take what is neither call nor cast, `Down`, `Exit` and `TimerFired` among it; by default it is a dead letter."""
+        """Handle any other message: `Down`, `Exit`, `TimerFired`, and values sent with `Ref.send`.
+
+        By default it is reported as a `DeadLetter`.
+        """
         raise _NotHandled
 
     async def terminate(self, reason: object) -> None:
-        """Clean up; the last thing that runs. ``reason`` is "normal", "shutdown", what `Stop` said, or the error.
+        """Clean up when the actor stops. Nothing else runs after this.
 
-        Does not run when the actor was cancelled, as one that takes too long to stop is.
+        ``reason`` is "normal", "shutdown", the reason of `Stop` or ``node.stop``, or the error that stopped the
+        actor. This does not run if the actor was cancelled, for example because it took too long to stop.
         """
 
 
-def running(actor: GenServer) -> Process:
-    """The life of an actor; raises `UsageError` when it has none."""
+def running(actor: GenServer) -> Any:
+    """Return the `Process` that runs an actor. Raises `UsageError` if it has not been started."""
     if actor._clusterkit_process is None:  # noqa: SLF001 - of this module
         raise UsageError(f"{type(actor).__name__} is not started: `await node.start(actor)` first")
     return actor._clusterkit_process  # noqa: SLF001
 
 
-def on_its_loop(actor: GenServer) -> Process:
-    """The life of an actor, for what its event loop alone may do; raises `UsageError` in a thread."""
+def on_its_loop(actor: GenServer) -> Any:
+    """Return the `Process` that runs an actor. Raises `UsageError` outside of its event loop, as in a thread."""
     process = running(actor)
     if _get_running_loop() is not process.kernel.loop:
         raise UsageError("this is for the node's event loop: in a handler with thread=True use on_loop(lambda: ...)")
@@ -266,7 +288,7 @@ def on_its_loop(actor: GenServer) -> Process:
 
 
 class _NotHandled(ControlFlow):
-    """The default of a callback: nobody takes this message."""
+    """Raised by the default callbacks: there is no handler for this message."""
 
 
 _RESERVED = frozenset(name for name in dir(GenServer) if not name.startswith("__"))

@@ -1,21 +1,22 @@
-"""Which methods of an actor can be reached, and how: `call`, `cast`, `on`.
+"""The decorators that export methods of an actor: `call`, `cast` and `on`.
 
-Only what is decorated can be reached. The table of a class is made once, when the
-class is, and everything that could not work is a `TypeError` there.
+Only decorated methods can be called. Each class has a table of its handlers, made when the class is; a method that
+could not work raises `TypeError` there.
 """
 
 import inspect
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload
 
 from clusterkit.actors.parameters import positional
 from clusterkit.actors.threads import threaded
+from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 from clusterkit.wire.signatures import UNTYPED, Signature, method_signature, signature_of
 
 if TYPE_CHECKING:
-    from clusterkit.kernel.mailbox import From
+    from clusterkit.kernel.request import From
 
 Answering = TypeVar("Answering", bound=Callable[..., Coroutine[Any, Any, Any]])
 Event = TypeVar("Event", bound="Callable[[Any, Any], Any] | Callable[[Any, Any, From], Any]")
@@ -27,7 +28,7 @@ Plain = Callable[Concatenate[S, P], R]
 Awaited = Callable[Concatenate[S, P], Coroutine[Any, Any, R]]
 Kind = Literal["call", "cast", "on"]
 Target = tuple[str, float | None, Signature]
-"""What a sender has to know of a handler: its event, its timeout, and how its arguments and result cross."""
+"""What a sender needs to know of a handler: its event, its timeout, and the types of its arguments and result."""
 
 RESERVED = "clusterkit."
 _MARK = "__clusterkit_handler__"
@@ -36,7 +37,7 @@ _LONGEST = 1_000_000_000  # seconds; 31 years
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """What a decorator leaves on a function."""
+    """What a decorator stores on a function."""
 
     kind: Kind
     event: str | None = None
@@ -48,7 +49,7 @@ class Mark:
 
 @dataclass(frozen=True, slots=True)
 class Handler:
-    """One entry of an actor's table."""
+    """An exported method, as an entry in the table of its class."""
 
     kind: Kind
     attribute: str
@@ -79,13 +80,17 @@ def call(
     timeout: float | None = None,
     thread: bool = False,
 ) -> Any:
-    """Export an ``async def`` method that answers its caller, or with ``thread`` a plain ``def`` that blocks.
+    """Export an ``async def`` method that returns a result to its caller: ``@call`` or ``@call(timeout=30.0)``.
 
-    ``timeout`` (seconds) is what callers wait when they say nothing else. A ``concurrent``
-    handler runs beside others: it starts in its turn, and what comes behind it need not wait for its
-    end; one that its caller's own turn waits for starts at once. A ``cancellable`` one is cancelled at its next await when its caller gives up or the
-    deadline passes; any other runs to its end. With ``thread`` the method runs in a thread, and is awaited
-    like an ``async def`` by everybody who calls it; `on_loop` is its way back to the event loop.
+    - ``timeout``: the seconds that callers wait if they do not choose another timeout.
+    - ``concurrent=True``: while this handler awaits, the actor handles other messages. The handler starts in its
+      order, or at once if its caller is being waited for by this actor.
+    - ``cancellable=True``: the handler is cancelled when its caller gives up or the deadline passes. Others run to
+      the end.
+    - ``thread=True``: the method is a plain ``def`` that blocks. It runs in a thread, and callers and subclasses
+      await it like an ``async def``. In it, `on_loop` runs something on the event loop.
+
+    Raises `TypeError` for a method that does not fit, and `ConfigError` for an invalid timeout.
     """
     if timeout is not None:
         check_timeout(timeout)
@@ -98,7 +103,7 @@ def call(
 
 
 def check_timeout(timeout: float, what: str = "timeout", least: float = 1e-9) -> float:
-    """Return a duration in seconds, or raise `ConfigError`: never too short, never endless."""
+    """Return a duration in seconds as a float. Raises `ConfigError` if it is invalid, too short or infinite."""
     if isinstance(timeout, bool) or not isinstance(timeout, int | float) or not least <= timeout <= _LONGEST:
         floor = "a positive number of seconds" if least == 1e-9 else f"a number of seconds, at least {least:g}"
         raise ConfigError(f"{what} is {timeout!r}: it must be {floor}, at most {_LONGEST:,}")
@@ -112,17 +117,20 @@ def cast() -> Callable[[Silent], Silent]: ...
 @overload
 def cast(*, thread: Literal[True]) -> Callable[[Plain[S, P, None]], Awaited[S, P, None]]: ...
 def cast(function: Any = None, /, *, thread: bool = False) -> Any:
-    """Export an ``async def`` method that answers nothing: its senders do not wait for it. ``thread`` is as in `call`."""
+    """Export an ``async def`` method that returns nothing: its senders do not wait for it.
+
+    With ``thread=True`` it is a plain ``def`` that runs in a thread, as in `call`.
+    """
     if function is None:
         return lambda given: _marked(given, Mark("cast"), thread=thread)
     return _marked(function, Mark("cast"), thread=thread)
 
 
 def on(event: str, /, *, thread: bool = False) -> Callable[[Event], Event]:
-    """Export a method for an event: ``(data)`` or ``(data, frm)``, ``def`` or ``async def``.
+    """Export a method as the handler of an event: ``@on("hello")``, for calls and casts by that name.
 
-    Called or cast; what it returns is the reply of a call. A plain ``def`` runs on the event loop, with ``thread`` in a
-    thread, as in `call`.
+    The method takes ``(self, data)`` or ``(self, data, frm)``. It may be a plain ``def``, which runs on the event
+    loop, or with ``thread=True`` in a thread. A call gets what it returns.
     """
     if not isinstance(event, str) or not event:
         raise TypeError(f"@on takes the name of an event, as @on('hello'), not {event!r}")
@@ -150,15 +158,15 @@ def _marked(function: Any, mark: Mark, *, thread: bool = False) -> Any:
 
 
 def mark_of(function: Any) -> Mark | None:
-    """What a decorator left on a function; None when there was none."""
+    """Return what a decorator stored on a function, or None."""
     mark = getattr(function, _MARK, None)
     return mark if isinstance(mark, Mark) else None
 
 
 def table_of(cls: type, reserved: frozenset[str]) -> dict[str, Handler]:
-    """Collect the handlers of a class, its bases' too; raises `TypeError` for what cannot be.
+    """Return the handlers of a class and its bases, by event. Raises `TypeError` for those that cannot work.
 
-    ``reserved`` are the names that the base class keeps to itself.
+    ``reserved`` are the attributes of `GenServer`, which cannot be exported.
     """
     handlers: dict[str, Handler] = {}
     for base in reversed(cls.__mro__):
@@ -175,13 +183,13 @@ def table_of(cls: type, reserved: frozenset[str]) -> dict[str, Handler]:
 
 
 def _as_overridden(cls: type, handler: Handler) -> Handler:
-    """A method may be overridden without its decorator, by plain ``def``, and with other annotations."""
+    """Adapt a handler to its override, which may lack the decorator, be a plain ``def`` or have other annotations."""
     is_async = inspect.iscoroutinefunction(getattr(cls, handler.attribute))
     return replace(handler, is_async=is_async, signature=method_signature(cls, handler.attribute))
 
 
 def targets_of(cls: type, handlers: dict[str, Handler], kind: Kind) -> dict[Any, Target]:
-    """What a sender may name, a method of this kind or any event, to the handler: looked up at each send."""
+    """Return the targets of a class, by method and by event: each message looks up its handler here."""
     targets: dict[Any, Target] = {}
     for event, handler in handlers.items():
         targets[event] = target = event, handler.timeout, handler.signature

@@ -1,19 +1,20 @@
-"""What a node's actors do at this moment: `ActorInfo`, for `Node.inspect` and the watchdog.
+"""The current state of a node's actors, for `Node.inspect` and the watchdog.
 
-Nothing is asked of an actor for it: one that hangs in a handler is shown like any other.
+It is read without the help of the actors, so it shows a hung actor like any other.
 """
 
 import asyncio
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Any
 
 from clusterkit.actors.process import Process
+from clusterkit.core.dataclass import dataclass
+from clusterkit.kernel.mailbox import Inbox
 
 
 @dataclass(frozen=True, slots=True)
 class ActorInfo:
-    """One actor as it was when it was looked at; its ``str`` is a line for a terminal.
+    """The state of one actor at one moment; its ``str`` is a line for a terminal.
 
     >>> info = ActorInfo(7, "accounts", "Account", depth=3, size=120, limit=1000, handler="withdraw", since=1.25)
     >>> print(info)
@@ -26,25 +27,25 @@ class ActorInfo:
     """The name of its class."""
 
     depth: int
-    """Messages that wait in its mailbox."""
+    """Messages in its mailbox."""
 
     size: int
-    """Bytes of them, of those that came from other nodes: what is sent on this node is not packed."""
+    """Bytes of the messages from other nodes; those of this node are not packed."""
 
     limit: int
-    """Messages that may wait."""
+    """The maximum of messages in its mailbox."""
 
     handler: str | None = None
-    """The handler or callback that has the turn; None for an actor that waits for a message."""
+    """The running handler or callback; None for an idle actor."""
 
     since: float | None = None
-    """Seconds for which that has run."""
+    """Seconds since that began."""
 
     beside: int = 0
-    """Concurrent handlers and deferred answers that run beside it."""
+    """Concurrent handlers and deferred replies that run beside it."""
 
     handled: int = 0
-    """Messages that it took."""
+    """Messages that its handlers have got."""
 
     suspended: bool = False
     watchers: int = 0
@@ -67,7 +68,7 @@ class ActorInfo:
 
 
 def inspect_process(process: Process, now: float) -> ActorInfo:
-    """Look at one process; ``now`` is loop time."""
+    """Return the state of one actor; ``now`` is loop time."""
     mailbox = process.mailbox
     return ActorInfo(
         serial=mailbox.serial,
@@ -86,8 +87,26 @@ def inspect_process(process: Process, now: float) -> ActorInfo:
     )
 
 
+@dataclass(frozen=True, slots=True)
+class ClassInfo:
+    """The actors of one class: their number, and the messages in their mailboxes."""
+
+    actors: int
+    depth: int
+    fullest: float
+    """The longest queue, as a part of the limit of its mailbox."""
+
+
+def inspect_mailboxes(mailboxes: Iterable[Inbox]) -> ClassInfo:
+    """Sum up the mailboxes of a class, of which there is at least one. O(n)."""
+    boxes = list(mailboxes)
+    depths = list(map(len, boxes))
+    longest = max(depths)
+    return ClassInfo(len(boxes), sum(depths), longest / boxes[depths.index(longest)].limit)
+
+
 def find_handler(processes: Iterable[Process], task: asyncio.Task[Any]) -> tuple[str, str] | None:
-    """Which server and handler a task works for; None for a task that is no actor's. Changes nothing: any thread may ask."""
+    """Return the actor and handler that a task runs for, or None. Callable from any thread."""
     for process in processes:
         if (handler := process.handler_of(task)) is not None:
             return process.mailbox.shown, handler

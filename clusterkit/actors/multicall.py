@@ -1,12 +1,13 @@
-"""One message to the actors of many nodes: partial results are results."""
+"""`Replies`: the results and errors of one message to the actors of many nodes."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Generic, TypeVar
 
 from clusterkit.actors.handlers import mark_of
 from clusterkit.actors.ref import Ref
+from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import UsageError
 
@@ -16,7 +17,7 @@ R_co = TypeVar("R_co", covariant=True)
 
 @dataclass(frozen=True, slots=True)
 class Replies(Generic[R_co]):
-    """What came of a `Node.multicall` or `Node.abcast`: partial results are results."""
+    """What `Node.multicall` and `Node.abcast` return: ``ok`` has the results, ``failed`` the errors, both by node."""
 
     ok: Mapping[NodeId, R_co] = field(default_factory=dict)
     failed: Mapping[NodeId, Exception] = field(default_factory=dict)
@@ -25,8 +26,8 @@ class Replies(Generic[R_co]):
 async def to_many(
     targets: Iterable[tuple[NodeId, Callable[[], Ref[Any]]]], send: Callable[[Ref[Any]], Awaitable[Any]]
 ) -> Replies[Any]:
-    """Send to all at once, and gather what came of each."""
-    targets = list(targets)  # what cannot be meant is said before anything is sent
+    """Send a message to all targets at once, and collect the results. Send nothing if one is invalid."""
+    targets = list(targets)
     ok: dict[NodeId, Any] = {}
     failed: dict[NodeId, Exception] = {}
 
@@ -44,12 +45,12 @@ async def to_many(
 
 
 def _in_order(asked: list[NodeId], came: dict[NodeId, R]) -> dict[NodeId, R]:
-    """In the order in which they were asked, not in that of their answers."""
+    """Sort results in the order of the nodes that were asked."""
     return {node: came[node] for node in asked if node in came}
 
 
 def check_handler(method: Any, kind: str) -> None:
-    """Raise `UsageError`, before anything is sent, for what is no event and no handler of that kind."""
+    """Raise `UsageError` if a method cannot be reached by messages of this kind."""
     mark = mark_of(method)
     if not isinstance(method, str) and (mark is None or mark.kind not in (kind, "on")):
-        raise UsageError(f"{method!r} is no handler to {kind}: give an exported method, or the name of an event")
+        raise UsageError(f"{method!r} cannot be reached by {kind}: give an exported method, or the name of an event")

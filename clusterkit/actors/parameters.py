@@ -1,9 +1,8 @@
-"""The parameters of handlers, without their annotations.
+"""The parameters of handlers, read without evaluating their annotations.
 
-From Python 3.14 on annotations are evaluated when somebody reads them. While a class is
-being made, its own name and those below it in the file are unknown, and names imported for type
-checkers alone always are: `inspect.signature` would raise `NameError`, unless it is told to leave
-annotations as text.
+Since Python 3.14 annotations are evaluated when they are read. While a class is being created, its own name and later
+names of the module are not defined yet, and names imported only for type checkers never are: `inspect.signature`
+would raise `NameError`. It is therefore asked to leave annotations as text.
 """
 
 import inspect
@@ -18,13 +17,13 @@ except ModuleNotFoundError:  # before Python 3.14 nothing is evaluated
 
 
 def positional(function: Callable[..., Any]) -> int:
-    """Count the parameters that can be given by position, ``self`` among them, but not ``*args``."""
+    """Count the parameters that can be passed by position: with ``self``, without ``*args``."""
     kinds = [each.kind for each in inspect.signature(function, **_AS_TEXT).parameters.values()]
     return sum(kind in (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD) for kind in kinds)
 
 
 def fits(function: Callable[..., Any], args: Any, kwargs: Any) -> bool:
-    """Whether a function can be called with these arguments."""
+    """Return whether a function can be called with these arguments."""
     try:
         inspect.signature(function, **_AS_TEXT).bind(*args, **kwargs)
     except TypeError:

@@ -1,11 +1,11 @@
-"""A running actor: one task that takes letters from an inbox and has them handled, one at a time.
+"""A running actor: one task that takes requests from a mailbox and has them handled, one at a time.
 
-Who raised what, and what follows (docs/architecture.md, "Who handles a message"):
-a call handler's error goes to the caller; an error in any other handler stops the
-actor; `SystemExit` and its like never reach a caller.
+An error in a handler of a call goes to the caller; an error in any other handler stops the
+actor; `SystemExit` and its like never reach a caller. The table is in docs/actors.md, "When a
+handler raises".
 
-Order of an end: ``terminate`` runs, open calls are answered, the name is free, the
-supervisor acts, and then those who watch are told.
+When an actor ends, ``terminate`` runs, open calls get an error, the name becomes free, the supervisor acts, and then
+monitors are notified.
 """
 
 import asyncio
@@ -14,46 +14,42 @@ import logging
 from collections import deque
 from collections.abc import Callable, Coroutine
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from clusterkit.actors.background import Side
-from clusterkit.actors.dispatch import Handling, is_cancelled, own_cancellation
+from clusterkit.actors.background import BackgroundTasks
+from clusterkit.actors.control import Control
+from clusterkit.actors.dispatch import Dispatcher, is_cancelled, own_cancellation
 from clusterkit.actors.ending import ENDS_ALL, log_crash, report_end
 from clusterkit.actors.gen_server import GenServer, Stop
+from clusterkit.actors.life import RingNode
 from clusterkit.actors.ref import Ref
 from clusterkit.actors.signals import KILLED, NORMAL, SHUTDOWN, TimerFired, reason_text
-from clusterkit.actors.timers import Timer, Timers
-from clusterkit.actors.watching import Ties
+from clusterkit.actors.timers import ActorTimers, Timer
+from clusterkit.actors.watching import ActorMonitors
 from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import ServerDown, UsageError
 from clusterkit.kernel.address import Address
-from clusterkit.kernel.faults import ALWAYS_REMOTE
+from clusterkit.kernel.exceptions import ALWAYS_REMOTE
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.kernel.mailbox import From, Inbox, Letter, Mailbox, Op
+from clusterkit.kernel.mailbox import Inbox, Mailbox
+from clusterkit.kernel.request import CALL, CALLBACK, SIGNAL, STOP, Caller, Request
 from clusterkit.kernel.telemetry import ACTOR_STOP
 from clusterkit.kernel.turns import AMBIENT, current_turn
-from clusterkit.runtime import Tasks
+from clusterkit.runtime import Tasks, clock
+from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Code
-
-if TYPE_CHECKING:
-    from clusterkit.node import Node
 
 logger = logging.getLogger("clusterkit.actors")
 
-_CALL, _SIGNAL, _STOP, _SUSPEND, _RESUME, _FAILED = map(
-    int, (Op.CALL, Op.SIGNAL, Op.STOP, Op.SUSPEND, Op.RESUME, Op.FAILED)
-)
-_CALLBACK = "callback"  # what stands in a From that no message made
-
 
 class Process:
-    """One life of one actor."""
+    """The run of one actor, from its start to its end."""
 
     def __init__(
         self,
         actor: GenServer,
         kernel: Kernel,
-        node: "Node",
+        node: RingNode,
         name: str | None,
         *,
         tasks: Tasks,
@@ -63,16 +59,17 @@ class Process:
     ) -> None:
         self.actor = actor
         self.node = node
-        self._letter: Letter | None = None  # what is being handled, in turn
-        self.since = 0.0  # since when, in loop time
+        self.current: Request | None = None  # has the turn
+        self.since = 0.0  # when that turn began, in loop time
         self.continues: deque[Any] = deque()
         self.mailbox: Inbox = kernel.register(name, type(actor).mailbox or Mailbox(kernel.config.mailbox))
         self.mailbox.holder = self
         self.ref: Ref[Any] = Ref(kernel, type(actor), Address(None, self.mailbox.serial))
         self.kernel = kernel
+        self.control = Control(self.mailbox, kernel.id, kernel.loop)
         try:
             _claim(actor, self)
-            self.handlers = Handling(self)
+            self.handlers = Dispatcher(self)
         except BaseException:
             kernel.unregister(self.mailbox)
             if actor._clusterkit_process is self:
@@ -85,15 +82,13 @@ class Process:
         self.parent = parent
         self._on_end = on_end
         self._ended = ended
-        self.side = Side(self, tasks)
+        self.side = BackgroundTasks(self, self.handlers, tasks)
         self._turn_task: asyncio.Task[None] | None = None
-        self._stopping: tuple[object, bool] | None = None  # the reason, and whether the mailbox is drained first
-        self._turn: tuple[Letter | None, str] = (None, "")  # the name of its turn, when somebody asked for that
-        self._failed: object = None  # why init did not do
+        self._turn: tuple[Request | None, str] = (None, "")  # a request, and the name of its turn
+        self._failed: object = None  # why ``init`` failed
         self._has_begun = self._is_killed = False
-        self._holding: list[asyncio.Future[None]] = []  # who waits for suspend or resume
         self._turns = self._callbacks = 0
-        self.fault = ""  # why it stops, when that is a fault and no exception of its own
+        self.fault = ""  # why it stops, if that is a fault and no exception of its own
         self._reason = ""
         self._error: BaseException | None = None
         self._is_released = False
@@ -101,14 +96,14 @@ class Process:
             parent.children[self] = None
 
     @cached_property
-    def timers(self) -> Timers:
-        """Its timers; most actors have none."""
-        return Timers(self.kernel.loop, self._timer_fired)
+    def timers(self) -> ActorTimers:
+        """Its timers, made when first used: most actors have none."""
+        return ActorTimers(self.kernel.loop, self._timer_fired)
 
     @cached_property
-    def ties(self) -> Ties:
-        """What it has to do with the ends of others; most actors nothing."""
-        return Ties(self)
+    def watching(self) -> ActorMonitors:
+        """Its monitors and links, made when first used: most actors have none."""
+        return ActorMonitors(self)
 
     def __repr__(self) -> str:
         return f"<Process {self.mailbox.shown} of {self.kernel.id.name}>"
@@ -116,7 +111,7 @@ class Process:
     # -- life
 
     async def run(self) -> None:
-        """Live: init, letters one by one, terminate."""
+        """Run `init`, handle requests one by one, run `terminate`."""
         reason: object = SHUTDOWN
         self._has_begun = True
         try:
@@ -145,7 +140,7 @@ class Process:
         except BaseException as error:
             if not self.started.done():
                 self.started.set_exception(_wrapped(error))
-                self.started.exception()  # who started it may have given up
+                self.started.exception()  # the caller of `Node.start` may have given up
             if issubclass(type(error), ENDS_ALL):
                 raise
             self._failed = error.reason if issubclass(type(error), Stop) else error  # type: ignore[attr-defined]
@@ -181,10 +176,10 @@ class Process:
         return reason
 
     async def _callback(self, name: str, callback: Callable[..., Any], *args: Any) -> None:
-        """Run a callback that no message asked for, as a turn of its own."""
-        frm = From(self.kernel.id, None, None, 0, _CALLBACK, False)
+        """Run a callback of the actor as a turn of its own."""
+        request = Request(CALLBACK, name, (), None, self.kernel.id)
         self._callbacks += 1
-        self._begin(frm, name)
+        self._begin(request)
         try:
             if inspect.isawaitable(done := callback(*args)):
                 await done
@@ -192,121 +187,104 @@ class Process:
             if is_cancelled():
                 raise
             raise own_cancellation() from None
-        self._end(frm)
+        self._end(request)
 
     async def _go_on(self) -> None:
-        """Run what callbacks left to do before the next message."""
+        """Run ``handle_continue`` for each `GenServer.continue_with`."""
         while self.continues:
             await self._callback("handle_continue", self.actor.handle_continue, self.continues.popleft())
 
-    def _begin(self, frm: From, handler: str) -> None:
-        """Begin a turn: no other message comes in until it ends."""
-        self._letter = (0, handler, (), None, frm, False)
+    def _begin(self, request: Request) -> None:
+        """Begin a turn: until it ends, no other request is handled, but by concurrent handlers."""
+        self.current = request
         self.since = self.kernel.loop.time()
         self._turns += 1
-        frm._holder = self
-        AMBIENT.set(frm)
+        request.holder = self
+        AMBIENT.set(request)
 
-    def _end(self, frm: From) -> None:
-        if frm not in self.side.running:  # deferred work goes on with it
-            frm._holder = None
-        self._letter = None
+    def _end(self, request: Request) -> None:
+        if request not in self.side.running:  # deferred work still answers it
+            request.holder = None
+        self.current = None
 
-    # -- letters, one after the other
+    # -- requests, one after the other
 
     async def _in_turn(self) -> None:
-        """Handle letters one by one: for actors whose handlers all keep the turn."""
+        """Handle requests one by one: for actors whose handlers all keep the turn."""
         inbox, handlers, telemetry = self.mailbox, self.handlers, self.kernel.telemetry
-        call, other, time, set_ambient = handlers.call, handlers.other, self.kernel.loop.time, AMBIENT.set
+        call, other, time, set_ambient = handlers.call, handlers.other, clock(), AMBIENT.set
         beside = self.side.running
         while True:
             too_many = beside and len(beside) >= inbox.limit and not inbox.has_system
-            if too_many or (letter := inbox.take()) is None:
+            if too_many or (request := inbox.take()) is None:
                 self._stop_if_done()
-                await inbox.arrival()
+                await inbox.arrival
                 continue
-            if letter[0] >= _STOP:
-                self._special(letter)
+            if request.kind >= STOP:
+                self._take_control(request)
                 continue
-            frm = letter[4]  # what follows is _begin and _end, without their calls
-            self._letter = letter
+            self.current = request  # the next lines are `_begin` and `_end`, inlined
             self.since = time()
             self._turns += 1
-            frm._holder = self
-            set_ambient(frm)
-            if letter[0] != _CALL:
-                await other(letter)
+            request.holder = self
+            set_ambient(request)
+            if request.kind != CALL:
+                await other(request)
             elif telemetry.calls:
-                await handlers.observed(letter)
+                await handlers.observed(request)
             else:
-                await call(letter)
-            if not beside or frm not in beside:
-                frm._holder = None
-            self._letter = None
+                await call(request)
+            if not beside or request not in beside:
+                request.holder = None
+            self.current = None
             if self.continues:
                 await self._go_on()
 
-    def _special(self, letter: Letter) -> None:
-        inbox = self.mailbox
-        if letter[0] == _FAILED:
-            raise letter[2][0]
-        if letter[0] == _STOP:
-            reason, drain = letter[2]
-            self._stopping = (reason, drain)
-            inbox.held = False
-            inbox.shut()
-            self._stop_if_done()
-        else:
-            inbox.held = letter[0] == _SUSPEND and self._stopping is None
-            self._holding.append(letter[2][0])
-            self._say_held()
-
-    def _say_held(self) -> None:
-        """Tell who suspended or resumed that it is so, when no handler keeps the turn."""
+    def _take_control(self, request: Request) -> None:
+        """Carry out a system message. Raises `Stop`, or the error of a failed task."""
+        self.control.take(request)
         if self._turn_task is None:
-            holding, self._holding = self._holding, []
-            for done in holding:
-                if not done.done():
-                    done.set_result(None)
+            self.control.confirm()
+        self._stop_if_done()
 
     def _stop_if_done(self) -> None:
-        """Raise `Stop` when it was asked for and nothing is left to do before."""
-        if self._stopping is None or self._turn_task is not None:
+        """Raise `Stop` if the actor was asked to stop, and nothing is left to do before."""
+        stop = self.control.stop_request
+        if stop is None or self._turn_task is not None:
             return
-        reason, drain = self._stopping
-        if not drain or not (self.side.running or len(self.mailbox)):
-            raise Stop(reason)
+        if not stop.drain or not (self.side.running or len(self.mailbox)):
+            raise Stop(stop.reason)
 
-    # -- letters, beside each other
+    # -- requests, beside each other
 
     async def _in_tasks(self) -> None:
-        """Handle letters in tasks: for actors with handlers that run beside others, or are cancelled."""
+        """Handle requests in tasks: for actors with concurrent or cancellable handlers."""
         inbox = self.mailbox
         while True:
             if self.continues and self._turn_task is None:
                 self._take_turn(self._go_on(), "handle_continue")
-            letter = self._next()
-            if letter is None:
+            request = self._next()
+            if request is None:
                 self._stop_if_done()
-                await inbox.arrival()
-            elif letter[0] >= _STOP:
-                self._special(letter)
+                await inbox.arrival
+            elif request.kind >= STOP:
+                self._take_control(request)
             else:
-                self._run(letter, beside=self.handlers.is_concurrent(letter))
+                self._run(request, beside=self.handlers.is_concurrent(request))
 
-    def _next(self) -> Letter | None:
-        """The next letter that may be handled now: any, when no handler keeps the turn."""
+    def _next(self) -> Request | None:
+        """Take the next request that may be handled now: any if no handler has the turn, else one for a concurrent handler."""
         inbox = self.mailbox
-        if self._stopping is not None and not self._stopping[1]:
+        if (stop := self.control.stop_request) is not None and not stop.drain:
             return None
         if self._turn_task is None and len(self.side.running) < inbox.limit:
             return inbox.take()
-        letter = inbox.next()
-        if letter is None or letter[0] >= _STOP:
+        request = inbox.next()
+        if request is None or request.kind >= STOP:
             return inbox.take()
         if len(self.side.running) >= inbox.limit:
             return None
-        return inbox.take() if self.handlers.is_concurrent(letter) else inbox.take_reentrant()
+        return inbox.take() if self.handlers.is_concurrent(request) else inbox.take_reentrant()
 
     def _take_turn(self, work: Coroutine[Any, Any, None], name: str) -> "asyncio.Task[None]":
         task = self._turn_task = self.side.tasks.spawn(work, name)
@@ -317,75 +295,74 @@ class Process:
         self._turn_task = None
         if self.current is not None:
             self._end(self.current)
-        self._say_held()
+        self.control.confirm()
         self.side.note_failure(task)
 
-    def _run(self, letter: Letter, *, beside: bool) -> None:
+    def _run(self, request: Request, *, beside: bool) -> None:
         """Run a handler in a task; a cancellable one ends at its caller's deadline."""
-        frm = letter[4]
-        frm._holder = self
+        request.holder = self
         if beside:
             self._turns += 1
-            task = self.side.spawn(self._one(letter, beside=True), letter[1])
+            task = self.side.spawn(self._one(request, beside=True), request.handler)
         else:
-            task = self._take_turn(self._one(letter), letter[1])
-        self.side.hold(frm, task, cancellable=self.handlers.is_cancellable(letter))
+            task = self._take_turn(self._one(request), request.handler)
+        self.side.hold(request, task, cancellable=self.handlers.is_cancellable(request))
 
-    async def _one(self, letter: Letter, *, beside: bool = False) -> None:
-        frm = letter[4]
+    async def _one(self, request: Request, *, beside: bool = False) -> None:
         if beside:
-            AMBIENT.set(frm)
+            AMBIENT.set(request)
         else:
-            self._begin(frm, letter[1])
+            self._begin(request)
         try:
-            if letter[0] != _CALL:
-                await self.handlers.other(letter)
+            if request.kind != CALL:
+                await self.handlers.other(request)
             elif self.kernel.telemetry.calls:
-                await self.handlers.observed(letter)
+                await self.handlers.observed(request)
             else:
-                await self.handlers.call(letter)
+                await self.handlers.call(request)
         finally:
             if not beside:
-                self._end(frm)
+                self._end(request)
 
-    # -- what the kernel asks (kernel.mailbox.Holder)
+    # -- for the kernel (`clusterkit.kernel.request.Holder`)
 
     @property
     def turn(self) -> str | None:
-        """The name of the turn that runs now, as it stands in the chain of a call."""
-        if self._letter is None:
+        """The name of the current turn, for the chains of its calls."""
+        if self.current is None:
             return None
-        if self._turn[0] is not self._letter:
+        if self._turn[0] is not self.current:
             life = f"{self.kernel.id.name}/{self.kernel.id.incarnation & 0xFFFF_FFFF:x}"
-            self._turn = self._letter, f"{life}/{self.mailbox.serial}:{self._turns}/{self.mailbox.shown}"
+            self._turn = self.current, f"{life}/{self.mailbox.serial}:{self._turns}/{self.mailbox.shown}"
         return self._turn[1]
 
-    def is_held_by(self, frm: From) -> bool:
-        """Whether that is the turn."""
-        return self._letter is not None and frm is self._letter[4]
+    def is_held_by(self, request: Request) -> bool:
+        """Whether this request has the turn."""
+        return request is self.current
 
-    def give_up(self, link: Any, number: int, waiting: Any) -> None:
-        """Cancel what runs for a caller that waits no more, if it may be cancelled; nobody is answered."""
-        self.side.give_up(link, number, waiting)
+    def give_up(self, link: Link | None, number: int, call: Caller | None) -> None:
+        """Cancel the handler of a call whose caller gave up, if it is cancellable. No reply is sent."""
+        self.side.give_up(link, number, call)
 
     def exited(self, address: Address, reason: str) -> None:
-        """A linked process ended."""
-        self.ties.exited(address, reason)
+        """Take note that a linked process ended."""
+        self.watching.exited(address, reason)
 
-    # -- what the actor asks
+    # -- for the actor
 
     @property
-    def caller(self) -> From:
-        """Who sent what the running task handles; raises `UsageError` when that is no message."""
-        frm = current_turn()
-        if frm is None or frm._holder is not self or frm._waiting is _CALLBACK:
+    def caller(self) -> Request:
+        """The request that the running task handles; raises `UsageError` when there is none."""
+        request = current_turn()
+        if request is None or request.holder is not self or request.kind == CALLBACK:
             raise UsageError("self.caller is for handlers: no message is being handled")
-        return frm
+        return request
 
     def signal(self, info: object, wanted: Callable[[], bool] | None = None) -> None:
-        """Put something of the runtime's own into the mailbox; ``wanted`` says, when it is taken, whether it still is."""
-        frm = From(self.kernel.id, None, None, 0, None, False)
-        self.mailbox.put_signal((_SIGNAL, type(info).__name__, (info,), wanted, frm, False))
+        """Put a message of the runtime into the mailbox. ``wanted`` is called when it is taken; False skips it."""
+        request = Request(SIGNAL, type(info).__name__, (info,), None, self.kernel.id)
+        request.is_wanted = wanted
+        self.mailbox.put_signal(request)
 
     def _timer_fired(self, timer: Timer) -> None:
         self.signal(TimerFired(timer.tag), timer.taken)
@@ -393,18 +370,13 @@ class Process:
     # -- the end
 
     @property
-    def current(self) -> From | None:
-        """Whose message is being handled, in turn."""
-        return self._letter[4] if self._letter is not None else None
-
-    @property
     def handling(self) -> str | None:
-        """By which handler or callback."""
-        return self._letter[1] if self._letter is not None else None
+        """The name of the handler or callback that has the turn."""
+        return self.current.handler if self.current is not None else None
 
     @property
     def handled(self) -> int:
-        """Messages taken from the mailbox and given to a handler."""
+        """How many messages its handlers have got."""
         return self._turns - self._callbacks
 
     @property
@@ -414,7 +386,7 @@ class Process:
 
     @property
     def beside(self) -> int:
-        """Handlers and deferred answers that run beside the turn."""
+        """How many handlers and deferred answers run beside the turn."""
         return len(self.side.running) - (self._turn_task is not None)
 
     @property
@@ -424,38 +396,31 @@ class Process:
         return task is not None and (task is self.task or task in self.side.tasks)
 
     def handler_of(self, task: "asyncio.Task[Any]") -> str | None:
-        """By which handler a task of this actor works; None for another's. Any thread may ask."""
+        """Return the handler that a task of this actor runs, or None. Callable from any thread."""
         if task is self.task:
             return self.handling
         return task.get_name().rpartition("/")[2] if task in self.side.tasks else None
 
     def stop(self, reason: object, *, drain: bool = True) -> None:
-        """Take nothing new, and stop after the handler that runs now; with ``drain`` after all that waits too."""
-        self.mailbox.shut()
-        self._system(_STOP, "stop", (reason, drain))
+        """Accept no new messages, and stop after the current handler; with ``drain`` after all queued messages."""
+        self.control.stop(reason, drain=drain)
 
     def hold(self, *, held: bool) -> "asyncio.Future[None]":
-        """Suspend or resume; done when it is."""
-        done: asyncio.Future[None] = self.kernel.loop.create_future()
-        self._system(_SUSPEND if held else _RESUME, "suspend" if held else "resume", (done,))
-        return done
+        """Suspend or resume the actor; the future is done when that has taken effect."""
+        return self.control.hold(held=held)
 
     def fail(self, error: BaseException) -> None:
-        """End it for the failure of a task of its own."""
-        self._system(_FAILED, "fail", (error,))
-
-    def _system(self, op: int, name: str, args: tuple[Any, ...]) -> None:
-        frm = From(self.kernel.id, None, None, 0, None, False)
-        self.mailbox.put_system((op, name, args, None, frm, False))
+        """End the actor because one of its tasks failed."""
+        self.control.fail(error)
 
     def kill(self) -> None:
-        """End it at its next await; ``terminate`` does not run."""
+        """End the actor at its next await, without ``terminate``."""
         self._is_killed = True
-        if self.task is not None and self._has_begun:  # a task that is cancelled before would never run its end
+        if self.task is not None and self._has_begun:  # a task that is cancelled before would never run `_close`
             self.task.cancel()
 
     async def join(self, timeout: float) -> bool:
-        """Wait until it has ended, for ``timeout`` seconds at the most; say whether it has."""
+        """Wait up to ``timeout`` seconds for the end, and return whether the actor has ended."""
         assert self.task is not None
         done, _ = await asyncio.wait([self.task], timeout=timeout)
         return bool(done)
@@ -466,7 +431,7 @@ class Process:
         self._stop_timers()
         if not self.started.done():
             self.started.set_exception(ServerDown(f"{self.mailbox.shown} was killed before it began"))
-            self.started.exception()  # nobody may wait
+            self.started.exception()  # perhaps nobody awaits it
         self._fail_open(f"{self.mailbox.shown} stopped ({reason_text(reason)})")
         if self.current is not None:
             self._end(self.current)
@@ -474,8 +439,8 @@ class Process:
             child.kill()
         if self.parent is not None:
             self.parent.children.pop(self, None)
-        if "ties" in vars(self):
-            self.ties.close()
+        if "watching" in vars(self):
+            self.watching.close()
         self.kernel.unregister(self.mailbox)
         self._reason = reason_text(reason)
         self._error = reason if isinstance(reason, BaseException) else None
@@ -490,16 +455,16 @@ class Process:
             self.timers.close()
 
     def _fail_open(self, text: str) -> None:
-        """Answer the calls that were taken and have no answer."""
+        """End the calls that have begun and have no reply."""
         waiting = [*self.side.running, *self.handlers.open]
         if self.current is not None:
             waiting.append(self.current)
-        for frm in waiting:
-            self.kernel.fail(frm, Code.SERVER_DOWN, text, maybe=True)
+        for request in waiting:
+            self.kernel.fail(request, Code.SERVER_DOWN, text, maybe=True)
         self.handlers.open.clear()
 
     def release(self, *, restarted: bool = False) -> None:
-        """Report its end to the node's listeners and to its monitors; ``restarted`` when a successor runs."""
+        """Notify the node's listeners and the monitors of the end. ``restarted`` says that a successor runs."""
         if not self._is_released:
             self._is_released = True
             error, self._error = self._error, None  # it holds the frames that it came through
@@ -517,7 +482,7 @@ def _claim(actor: GenServer, process: Process) -> None:
 
 
 def _wrapped(error: BaseException) -> Exception:
-    """A future takes no StopIteration, and its reader no SystemExit, nor a `Stop` of another."""
+    """Return the error of ``init`` for the caller of `Node.start`: a future refuses `StopIteration`, and `SystemExit` is the actor's."""
     kind = type(error)  # `isinstance` would ask the error itself
     if issubclass(kind, Stop):
         reason = reason_text(error.reason)  # type: ignore[attr-defined]

@@ -1,39 +1,78 @@
-"""References to servers: typed calls and casts, here or on another node.
-
-A `Ref` names a server on a node (`node.ref`), resolved anew at each send, or one
-process (`node.start`), which is dead for ever once that process or its node's
-incarnation is.
-"""
+"""`Ref`: a reference to an actor, through which it is called, on this node or another one."""
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec, Self, TypeVar, cast, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    Concatenate,
+    Final,
+    Generic,
+    NoReturn,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+    cast,
+    overload,
+)
 
-from clusterkit.actors.gen_server import GenServer
-from clusterkit.actors.handlers import check_timeout, mark_of
-from clusterkit.actors.retries import retried
-from clusterkit.errors import ConfigError, UsageError
+from clusterkit.actors.handlers import Handler, Kind, Target, check_timeout, mark_of
+from clusterkit.core.backoff import Backoff
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import (
+    CallError,
+    ConfigError,
+    LinkFull,
+    MailboxFull,
+    NodeDown,
+    NoSuchServer,
+    ServerDown,
+    UsageError,
+)
 from clusterkit.kernel.address import Address
+from clusterkit.kernel.turns import inherited
+from clusterkit.runtime import now, rng
 from clusterkit.wire.payload import decode, encode
-from clusterkit.wire.signatures import UNTYPED
+from clusterkit.wire.signatures import UNTYPED, Signature
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
-
-    from clusterkit.actors.handlers import Handler, Kind, Target
-    from clusterkit.core.identity import NodeId
     from clusterkit.kernel.kernel import Kernel
 
-A_co = TypeVar("A_co", bound=GenServer, covariant=True)
+_SHORTEST_DELAY, _LONGEST_DELAY = 0.05, 1.0  # seconds before another try
+_TEMPORARY = (LinkFull, MailboxFull, NoSuchServer, NodeDown, ServerDown)  # another try may succeed
+
+UNKNOWN: Final[dict[str, Handler]] = {}
+"""The handlers of `GenServer` itself: a reference of that type may be to an actor of any class."""
+
+
+class HasHandlers(Protocol):
+    """A class of actors: `GenServer`, or one derived from it."""
+
+    __handlers__: ClassVar[dict[str, Handler]]
+    __calls__: ClassVar[dict[Any, Target]]
+    __casts__: ClassVar[dict[Any, Target]]
+
+
+_Send = Callable[[Address, str, tuple[Any, ...], dict[str, Any], float, Signature], Awaitable[Any]]
+A_co = TypeVar("A_co", bound=HasHandlers, covariant=True)
 P = ParamSpec("P")
 R = TypeVar("R")
 
 
 class Ref(Generic[A_co]):
-    """A server of type ``A``. Cheap to make; sending through it is what costs."""
+    """A reference to an actor of class ``A``: `call` it, `cast` to it, or use its `proxy`.
 
-    __slots__ = ("_address", "_cls", "_kernel", "_retry", "_timeout")
+    `Node.ref` refers to whichever actor has a name on a node at the time of each message. `Node.start` returns a
+    reference to one run of an actor: calls raise `NoSuchServer` once that has ended, and `NodeDown` once its node has
+    restarted.
+    """
+
+    __slots__ = ("_address", "_all", "_cls", "_kernel", "_retry", "_timeout")
 
     def __init__(
         self, kernel: Kernel, cls: type[A_co], address: Address, timeout: float | None = None, retry: int = 0
@@ -43,20 +82,22 @@ class Ref(Generic[A_co]):
         self._address = address
         self._timeout = timeout
         self._retry = retry
+        # In a class with `__getattr__` each attribute takes five times as long: a message reads this one.
+        self._all = kernel, cls.__calls__, cls.__casts__, address, timeout, retry
 
     @property
     def address(self) -> Address:
-        """Where its messages go."""
+        """The node and the name or serial number of the actor."""
         return self._address
 
     @property
     def node(self) -> NodeId:
-        """The node that the server is on."""
+        """The node on which the actor runs."""
         return self._address.node or self._kernel.id
 
     @property
     def name(self) -> str | None:
-        """The server's name, None for one process."""
+        """The name of the actor; None for a reference to one run."""
         return self._address.to if isinstance(self._address.to, str) else None
 
     def __repr__(self) -> str:
@@ -97,26 +138,26 @@ class Ref(Generic[A_co]):
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
     def address_for(self, kernel: Kernel) -> Address:
-        """Where its messages go from a node, which may be another one of this program."""
+        """Return the address of the actor as seen from ``kernel``: a program may run several nodes."""
         if kernel is self._kernel:
             return self._address
         return Address(self.node, self._address.to, pinned=self._address.pinned or isinstance(self._address.to, int))
 
     def with_(self, *, timeout: float | EllipsisType = ..., retry: int = 0) -> Ref[A_co]:
-        """The same server, for calls and casts with another timeout (seconds), or that try again.
+        """Return a reference to the same actor with another timeout, in seconds, or with retries.
 
-        ``retry`` times a send that failed is tried again, after a short random delay that grows, when it
-        is proven that no handler ran (``err.executed == "no"``) and another try may help; the timeout is that of
-        all tries together.
+        A call or cast that fails is repeated up to ``retry`` times, after growing random delays of at most a second.
+        It is repeated only if no handler has run (``error.executed == "no"``) and the reason may pass. The timeout
+        covers all attempts together. Raises `ConfigError` for an invalid value.
         """
         if isinstance(retry, bool) or not isinstance(retry, int) or retry < 0:
-            raise ConfigError(f"retry is {retry!r}: it must be an int, not negative")
+            raise ConfigError(f"retry is {retry!r}: it must be an int of at least 0")
         seconds = self._timeout if isinstance(timeout, EllipsisType) else check_timeout(timeout)
         return Ref(self._kernel, self._cls, self._address, seconds, retry)
 
     @property
     def proxy(self) -> A_co:
-        """An object with the server's own methods: ``await ref.proxy.withdraw(5)``."""
+        """An object with the exported methods of the actor: ``await ref.proxy.withdraw(5)``."""
         return cast("A_co", _Proxy(self, self._cls.__handlers__))
 
     @overload
@@ -126,19 +167,21 @@ class Ref(Generic[A_co]):
     @overload
     def call(self, event: str, data: Any = ..., /) -> Coroutine[Any, Any, Any]: ...
     def call(self, method: Any, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        """Ask the server and return its answer.
+        """Call a handler of the actor and return its result: ``await ref.call(Account.withdraw, 5)``.
 
-        Raises what the handler raised, or a `CallError` whose ``executed`` tells
-        whether the handler may have run. Ends within the timeout (5 s unless said
-        otherwise by `with_`, by ``@call(timeout=)`` or by the configuration), and never after a `deadline` that
-        it is in. Cancelling it takes the request back, or cancels a handler that is ``cancellable``.
+        ``method`` is a method exported with `clusterkit.call`, or the name of an event; an event takes one value.
+
+        Raises what the handler raised, or a `CallError`. The ``executed`` of a `CallError` is "no" if the handler did
+        not run, else "maybe". The timeout is that of `with_`, else of ``@call(timeout=...)``, else
+        `Config.call_timeout` (5 seconds); a surrounding `clusterkit.deadline` may shorten it. Cancelling the call
+        withdraws a message that is still queued, and cancels a running handler if that is ``cancellable``.
         """
-        name, timeout, signature = self._cls.__calls__.get(method) or self._target(method, "call")
-        kernel = self._kernel
-        timeout = self._timeout or timeout or kernel.config.call_timeout
-        if self._retry:
-            return retried(kernel.call, self._address, name, args, kwargs, timeout, signature, self._retry)
-        return kernel.call(self._address, name, args, kwargs, timeout, signature)
+        kernel, calls, _, address, own_timeout, retry = self._all
+        name, timeout, signature = calls.get(method) or self._target(method, "call")
+        timeout = own_timeout or timeout or kernel.config.call_timeout
+        if retry:
+            return self._repeat(kernel.call, name, args, kwargs, timeout, signature)
+        return kernel.call(address, name, args, kwargs, timeout, signature)
 
     @overload
     def cast(
@@ -147,35 +190,63 @@ class Ref(Generic[A_co]):
     @overload
     def cast(self, event: str, data: Any = ..., /) -> Coroutine[Any, Any, None]: ...
     def cast(self, method: Any, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, None]:
-        """Send without an answer.
+        """Send a message to a handler of the actor, without waiting for the handler to run.
 
-        Returns when the mailbox (this node) or the link's queue (another one) has
-        taken it, which is all that it promises. Raises `NodeDown` for a node that is not known, `LinkFull`,
-        `UnsupportedPayload`, `MessageTooLarge`, on this node also `NoSuchServer` and `MailboxFull`. What another node
-        refuses is told by `Refused`, and for a full mailbox by the next cast.
+        Returns when the message is in the actor's mailbox, or queued for the actor's node. Whether the handler runs
+        is not known.
+
+        Raises `NodeDown` for an unknown node, `LinkFull`, `UnsupportedPayload` and `MessageTooLarge`, and for an
+        actor of this node also `NoSuchServer`, `ServerDown` and `MailboxFull`. If another node refuses the message, a
+        `Refused` event is reported on this node; after a full mailbox the next cast to that actor raises
+        `MailboxFull` too.
         """
-        name, _, signature = self._cls.__casts__.get(method) or self._target(method, "cast")
-        kernel = self._kernel
-        timeout = self._timeout or kernel.config.call_timeout
-        if self._retry:
-            return retried(kernel.cast, self._address, name, args, kwargs, timeout, signature, self._retry)
-        return kernel.cast(self._address, name, args, kwargs, timeout, signature)
+        kernel, _, casts, address, own_timeout, retry = self._all
+        name, _, signature = casts.get(method) or self._target(method, "cast")
+        timeout = own_timeout or kernel.config.call_timeout
+        if retry:
+            return self._repeat(kernel.cast, name, args, kwargs, timeout, signature)
+        return kernel.cast(address, name, args, kwargs, timeout, signature)
 
     async def send(self, info: Any, /) -> None:
-        """Send a value to the server's ``handle_info``; promises what `cast` does."""
+        """Send a value to the ``handle_info`` of the actor. Returns and raises as `cast` does."""
         await self._kernel.info(self._address, info, self._timeout or self._kernel.config.call_timeout)
 
+    async def _repeat(
+        self,
+        send: _Send,
+        name: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        timeout: float,
+        signature: Signature,
+    ) -> Any:
+        """Send a message, and again while that may help: ``timeout`` seconds for all attempts."""
+        deadline, _ = inherited(now() + timeout)
+        backoff = Backoff(_SHORTEST_DELAY, _LONGEST_DELAY, rng("retry"))
+        retries = self._retry
+        while True:
+            try:
+                return await send(self._address, name, args, kwargs, max(deadline - now(), 0.001), signature)
+            except CallError as error:
+                if not retries or error.executed != "no" or not isinstance(error, _TEMPORARY):
+                    raise
+                delay = backoff.next()
+                if now() + delay >= deadline:
+                    raise
+                retries -= 1
+            await asyncio.sleep(delay)
+
     def _target(self, method: Any, kind: Kind) -> Target:
-        """Name what is meant, where the class has no entry for it: another's event, or a base's method."""
+        """Return the target of a method or event that the class does not list, as of an unknown class."""
         if isinstance(method, str):
             return method, None, UNTYPED
         name = getattr(method, "__name__", None)
-        if self._cls is GenServer and (mark := mark_of(method)) is not None and mark.kind in (kind, "on"):
-            return mark.event or str(name), mark.timeout, mark.signature  # of a type that is not known here
+        if self._cls.__handlers__ is UNKNOWN and (mark := mark_of(method)) is not None and mark.kind in (kind, "on"):
+            return mark.event or str(name), mark.timeout, mark.signature
         handler = self._cls.__handlers__.get(name) if isinstance(name, str) else None
         if handler is None or handler.attribute != name:
             raise UsageError(
-                f"{method!r} is no handler of {self._cls.__name__}: give one of its exported methods, or the name of an event"
+                f"{method!r} is not a handler of {self._cls.__name__}: give an exported method, or the name of an event"
             )
         if handler.kind not in (kind, "on"):
             raise UsageError(
@@ -185,20 +256,20 @@ class Ref(Generic[A_co]):
 
 
 def check_ref(ref: Any) -> Ref[Any]:
-    """Return what is a reference; raises `UsageError` for what is none."""
+    """Return ``ref``. Raises `UsageError` if it is not a reference."""
     if not isinstance(ref, Ref):
-        raise UsageError(f"{ref!r} is no Ref: node.start gives one, node.ref(Class, 'name') makes one")
+        raise UsageError(f"{ref!r} is not a Ref: node.start(actor) and node.ref(Class, 'name') return one")
     return ref
 
 
 def plain_result(ref: Ref[Any], event: str, value: Any) -> Any:
-    """Return a result as a caller on another node gets it who does not know the class; raises `UnsupportedPayload`."""
+    """Return a result in the form in which a remote caller without the class gets it. Raises `UnsupportedPayload`."""
     _, _, signature = ref._cls.__calls__.get(event) or (event, None, UNTYPED)  # noqa: SLF001 - of this module
     return decode(encode(value, "reply", signature.result), "reply", UNTYPED.result)
 
 
 class _Proxy:
-    """What `Ref.proxy` gives: exported methods, and nothing else."""
+    """The exported methods of an actor, as `Ref.proxy` returns them."""
 
     __slots__ = ("_handlers", "_ref")
 
@@ -211,7 +282,7 @@ class _Proxy:
         if handler is None or handler.kind == "on":
             exported = ", ".join(sorted(key for key, each in self._handlers.items() if each.kind != "on")) or "nothing"
             raise AttributeError(
-                f"{self._ref!r} exports {exported}: {name!r} is on the other side, and only @call and @cast methods cross"
+                f"{self._ref!r} has no exported method {name!r}: its @call and @cast methods are {exported}"
             )
         send = self._ref.call if handler.kind == "call" else self._ref.cast
 

@@ -1,10 +1,10 @@
-"""What arrives in ``handle_info`` beside what others send: ends that were watched for, and timers."""
+"""Messages of the runtime in ``handle_info``: `Down`, `Exit` and `TimerFired`."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.core.foreign_errors import name_of, text_of
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ _LONGEST = 1_024
 
 @dataclass(frozen=True, slots=True)
 class Down:
-    """A process that was monitored has ended; told once, after all that it sent to this one.
+    """A monitored process has ended. It arrives once, after all messages of that process.
 
     ``reason`` is "normal", "shutdown", "killed", what `Stop` or ``node.stop`` said, the summary of
     an exception (``"ValueError: text"``), "noproc" when there was no such process, "noconnection"
@@ -49,7 +49,7 @@ class TimerFired:
 
 
 def reason_text(reason: object) -> str:
-    """Say in a line why a process ended.
+    """Return in one line why a process ended.
 
     >>> reason_text("boom"), reason_text(ValueError("no such account"))
     ('boom', 'ValueError: no such account')

@@ -1,4 +1,8 @@
-"""What ends a node, and how its actors stop in time: asked first, then cancelled; what ignores that is logged."""
+"""What ends a node, and how its actors stop in time: asked first, then cancelled; what ignores that is logged.
+
+Why one after the other: an actor may need one that was started before it, in its ``terminate`` too.
+Why there is a deadline: one actor that waits for a dead node would keep the process alive.
+"""
 
 import asyncio
 import logging
@@ -37,7 +41,7 @@ async def stop_all(processes: Iterable[Process], deadline: float, *, drain: bool
 
 
 async def end_in_time(process: Process, timeout: float) -> None:
-    """Wait until an actor that was told to stop has ended; past ``timeout`` seconds cancel it."""
+    """Wait for the end of an actor that was asked to stop; cancel it after ``timeout`` seconds."""
     if not await process.join(timeout):
         process.kill()
         if not await process.join(_PATIENCE):

@@ -1,28 +1,27 @@
-"""What a supervisor does when its children end: Erlang/OTP's supervisor as a machine.
+"""The decisions of a supervisor, without I/O: which children to start, restart and stop. After Erlang/OTP's supervisor.
 
-A supervisor starts its children in order and stops them in reverse. When one ends
-that should run, it starts it again, alone (`one_for_one`), with all (`one_for_all`) or with
-those that were started after it (`rest_for_one`); when that happens too often, it stops them
-all and ends itself, for its own supervisor to decide.
+Children start in order and stop in reverse. When a child fails, it is restarted: alone (`one_for_one`), with all
+others (`one_for_all`), or with those started after it (`rest_for_one`). After too many restarts the supervisor stops
+all children and ends; its own supervisor then decides.
 
 Rules:
 
-- One thing at a time: while children are stopped and started, whatever else happens waits
-  its turn, in the order in which it came. Only `ShutdownRequested` does not wait.
-- A *permanent* child is always started again, a *transient* one unless it ended with "normal" or
-  "shutdown", a *temporary* one never: it leaves the list as soon as it has ended.
-- A start that fails counts as one more restart, and is tried again as one.
-- What is stopped because of another is started again with it, also when it had ended for good before; who
-  is temporary is not.
-- The end of a run is made known (`Release`) only when its successor has its name, or when there
-  will be none.
-- A child that ends by itself, for good, and is *significant*, ends the supervisor as ``auto_shutdown``
-  says. Being stopped by the supervisor does not count.
+- One event at a time: while children start or stop, other events are queued in order. Only `ShutdownRequested` is
+  not.
+- A *permanent* child is always restarted, a *transient* one unless it ended with "normal" or "shutdown", a
+  *temporary* one never: it is removed from the list when it has ended.
+- A restart that fails counts as one more restart, and is tried again.
+- Children that are stopped because of another one are restarted with it, even if they had ended for good before.
+  Temporary children are not.
+- The end of a run is reported (`Release`) when its successor has the name, or when there will be none.
+- When a *significant* child ends by itself and for good, the supervisor ends as ``auto_shutdown`` says. Children that
+  the supervisor stops do not count.
 
-Not promised: that a child's start or stop ever ends; who carries the effects out bounds them.
+The caller must limit how long a start or a stop takes.
 
-Reference: the manual of Erlang/OTP 25, supervisor(3). tests/unit/actors/supervision_table.py
-is run against this machine and against OTP.
+Reference: the manual of Erlang/OTP 25, supervisor(3). tests/unit/actors/supervision_table.py runs against this module
+and against OTP. Unlike OTP, the supervisor learns of the end of a child by a callback, not by a message in its
+mailbox: until that was handled, the name of the child would refer to no process.
 """
 
 from collections import deque
@@ -35,11 +34,12 @@ from clusterkit.actors.supervision_events import (
     Begun,
     Cause,
     ChildEnded,
+    ChildRequest,
     ChildSpec,
     ChildStarted,
     DeleteRequested,
     Effect,
-    End,
+    EndSupervisor,
     Event,
     FinishInit,
     Key,
@@ -47,51 +47,50 @@ from clusterkit.actors.supervision_events import (
     Policy,
     Release,
     ReportRestart,
-    Request,
     RestartRequested,
-    RetryCame,
+    RetryDue,
     ShutdownRequested,
-    Start,
+    StartChild,
     StartRequested,
-    Stop,
+    StopChild,
     StopRequested,
     TryAgain,
 )
 from clusterkit.errors import ConfigError
 
 NORMAL = ("normal", "shutdown")
-"""The reasons of an end that a transient child is not started again for."""
+"""The reasons after which a transient child is not restarted."""
 
 
-class State(Enum):
-    """Where a child is in its life."""
+class ChildState(Enum):
+    """The state of a child."""
 
     STOPPED = auto()
     STARTING = auto()
     RUNNING = auto()
     STOPPING = auto()
-    ENDED = auto()  # by itself; what follows from it waits its turn
-    RESTARTING = auto()  # its start failed and is tried again
+    ENDED = auto()  # by itself; the event is queued
+    RESTARTING = auto()  # its start failed and will be tried again
 
 
-_ALIVE = (State.STARTING, State.RUNNING, State.STOPPING)
-_UNDER_WAY = (State.STARTING, State.STOPPING)
+_ALIVE = (ChildState.STARTING, ChildState.RUNNING, ChildState.STOPPING)
+_UNDER_WAY = (ChildState.STARTING, ChildState.STOPPING)
 
 
 class _Child:
-    """A child on the list. ``held`` is the run whose end is not made known yet."""
+    """A child on the list. ``held`` is the run whose end has not been reported yet."""
 
     __slots__ = ("held", "reason", "run", "spec", "state")
 
     def __init__(self, spec: ChildSpec) -> None:
         self.spec = spec
-        self.state = State.STOPPED
+        self.state = ChildState.STOPPED
         self.run = 0
         self.held: int | None = None
         self.reason = ""
 
 
-_Work = Iterable[_Child]  # yields the child whose start or stop it waits for
+_Work = Iterable[_Child]  # yields each child whose start or stop it awaits
 
 
 class Supervision:
@@ -99,22 +98,22 @@ class Supervision:
 
     >>> supervision = Supervision(Policy(intensity=1), [ChildSpec("a"), ChildSpec("b")])
     >>> supervision.step(Begun(), now=0.0)
-    [Start(key='a', run=1)]
+    [StartChild(key='a', run=1)]
     >>> supervision.step(ChildStarted("a", 1), now=0.1)
-    [Start(key='b', run=2)]
+    [StartChild(key='b', run=2)]
     >>> supervision.step(ChildStarted("b", 2), now=0.2)
     [FinishInit(failed=None)]
     >>> for effect in supervision.step(ChildEnded("a", 1, "boom"), now=0.3):
     ...     print(effect)
     ReportRestart(key='a', reason='boom', restarts=1)
-    Start(key='a', run=3)
+    StartChild(key='a', run=3)
     Release(key='a', run=1)
     >>> supervision.step(ChildStarted("a", 3), now=0.4)
     []
     >>> supervision.step(ChildEnded("b", 2, "boom"), now=0.5)
-    [Release(key='b', run=2), Stop(key='a', run=3)]
+    [Release(key='b', run=2), StopChild(key='a', run=3)]
     >>> supervision.step(ChildEnded("a", 3, "shutdown"), now=0.6)
-    [Release(key='a', run=3), End(cause='intensity')]
+    [Release(key='a', run=3), EndSupervisor(cause='intensity')]
     """
 
     def __init__(self, policy: Policy, children: Iterable[ChildSpec] = ()) -> None:
@@ -133,11 +132,11 @@ class Supervision:
         self._backlog: deque[Event] = deque()
         self._work: Iterator[_Child] | None = None
         self._awaited: _Child | None = None
-        self._request: int | None = None  # the one that the work under way is for
+        self._request: int | None = None  # answered by the current work
         self._works: dict[type[Event], Callable[[Any], _Work]] = {
             Begun: self._begin,
             ChildEnded: self._react,
-            RetryCame: self._retry,
+            RetryDue: self._retry,
             StartRequested: self._start_requested,
             StopRequested: self._stop_requested,
             RestartRequested: self._restart_requested,
@@ -145,12 +144,12 @@ class Supervision:
         }
 
     @property
-    def states(self) -> dict[Key, State]:
-        """The children on the list, in the order of their start, and where each is."""
+    def states(self) -> dict[Key, ChildState]:
+        """The states of the children, in the order in which they start."""
         return {key: child.state for key, child in self._children.items()}
 
     def spec(self, key: Key) -> ChildSpec | None:
-        """A child on the list; None for one that is not there, or no more."""
+        """Return a child of the list, or None."""
         child = self._children.get(key)
         return None if child is None else child.spec
 
@@ -160,7 +159,7 @@ class Supervision:
             raise ConfigError(f"child {spec.key!r} is significant, and auto_shutdown is 'never': one of them is wrong")
 
     def step(self, event: Event, now: float) -> list[Effect]:
-        """Take one event; the effects are carried out in their order, before the next step."""
+        """Handle one event. The caller carries out the effects in order before the next step."""
         self._now = now
         if isinstance(event, ChildStarted):
             self._started(event)
@@ -178,7 +177,7 @@ class Supervision:
         return effects
 
     def _advance(self) -> None:
-        """Go on with the work under way, then with what waits, until a start or stop is awaited."""
+        """Continue the current work, then the queued events, until a start or stop is awaited."""
         while self._awaited is None or self._awaited.state not in _UNDER_WAY:
             if self._work is not None:
                 self._awaited = next(self._work, None)
@@ -190,7 +189,7 @@ class Supervision:
             else:
                 return
 
-    # -- what children do
+    # -- children that start and end
 
     def _at(self, key: Key, run: int) -> _Child | None:
         child = self._children.get(key)
@@ -198,14 +197,14 @@ class Supervision:
 
     def _started(self, event: ChildStarted) -> None:
         child = self._at(event.key, event.run)
-        if child is not None and child.state is State.STARTING:
-            child.state = State.RUNNING
+        if child is not None and child.state is ChildState.STARTING:
+            child.state = ChildState.RUNNING
 
     def _ended(self, event: ChildEnded) -> None:
         child = self._at(event.key, event.run)
         if child is None or child.state not in _ALIVE:
             return
-        child.state, child.held, child.reason = State.ENDED, event.run, event.reason
+        child.state, child.held, child.reason = ChildState.ENDED, event.run, event.reason
         if self._closing:
             self._release(child)
         else:
@@ -213,8 +212,8 @@ class Supervision:
 
     def _react(self, event: ChildEnded) -> _Work:
         child = self._at(event.key, event.run)
-        if child is None or child.state is not State.ENDED:
-            return  # it was awaited, or was stopped or restarted with others since
+        if child is None or child.state is not ChildState.ENDED:
+            return  # handled already: it was awaited, or restarted with others
         restart = child.spec.restart
         if restart == "permanent" or (restart == "transient" and event.reason not in NORMAL):
             yield from self._restart(child)
@@ -224,32 +223,32 @@ class Supervision:
             yield from self._close("significant")
 
     def _is_last(self) -> bool:
-        """Whether the end of a significant child that has just been retired is the one that the supervisor ends with."""
+        """Return whether the supervisor ends, now that a significant child has ended for good."""
         return self._policy.auto_shutdown == "any_significant" or not any(
-            each.spec.significant and each.state is not State.STOPPED for each in self._children.values()
+            each.spec.significant and each.state is not ChildState.STOPPED for each in self._children.values()
         )
 
-    def _retry(self, event: RetryCame) -> _Work:
+    def _retry(self, event: RetryDue) -> _Work:
         child = self._at(event.key, event.run)
-        return self._restart(child) if child is not None and child.state is State.RESTARTING else ()
+        return self._restart(child) if child is not None and child.state is ChildState.RESTARTING else ()
 
     # -- starting and stopping
 
     def _start(self, child: _Child) -> Generator[_Child, None, bool]:
         self._runs += 1
-        child.state, child.run = State.STARTING, self._runs
-        self._effects.append(Start(child.spec.key, child.run))
+        child.state, child.run = ChildState.STARTING, self._runs
+        self._effects.append(StartChild(child.spec.key, child.run))
         self._release(child)
         yield child
-        return child.state is State.RUNNING
+        return child.state is ChildState.RUNNING
 
     def _stop(self, child: _Child) -> _Work:
-        if child.state in (State.STARTING, State.RUNNING):
-            child.state = State.STOPPING
-            self._effects.append(Stop(child.spec.key, child.run))
-        if child.state is State.STOPPING:
+        if child.state in (ChildState.STARTING, ChildState.RUNNING):
+            child.state = ChildState.STOPPING
+            self._effects.append(StopChild(child.spec.key, child.run))
+        if child.state is ChildState.STOPPING:
             yield child
-        child.state = State.STOPPED
+        child.state = ChildState.STOPPED
 
     def _release(self, child: _Child) -> None:
         if child.held is not None:
@@ -257,8 +256,8 @@ class Supervision:
             child.held = None
 
     def _retire(self, child: _Child) -> None:
-        """Nothing runs for a child any more, and nothing is going to."""
-        child.state = State.STOPPED
+        """Note that a child has ended and is not restarted."""
+        child.state = ChildState.STOPPED
         self._release(child)
         if child.spec.restart == "temporary":
             del self._children[child.spec.key]
@@ -285,7 +284,7 @@ class Supervision:
                 self._retire(each)
         for each in group:
             if each.spec.restart != "temporary" and not (yield from self._start(each)):
-                each.state = State.RESTARTING
+                each.state = ChildState.RESTARTING
                 self._effects.append(TryAgain(each.spec.key, each.run))
                 return
 
@@ -297,7 +296,7 @@ class Supervision:
         return len(restarts) <= self._policy.intensity
 
     def _group(self, child: _Child) -> Sequence[_Child]:
-        """Who is started again with a child, in the order of their start."""
+        """Return the children that are restarted with a child, in the order in which they start."""
         if self._policy.strategy == "one_for_one":
             return [child]
         children = list(self._children.values())
@@ -307,7 +306,7 @@ class Supervision:
 
     def _close(self, cause: Cause) -> _Work:
         yield from self._stop_all()
-        self._effects.append(End(cause))
+        self._effects.append(EndSupervisor(cause))
 
     def _stop_all(self) -> _Work:
         self._closing = True
@@ -321,7 +320,7 @@ class Supervision:
             self._retire(child)
 
     def _refuse(self, event: Event) -> None:
-        if isinstance(event, Request):
+        if isinstance(event, ChildRequest):
             self._answer(event.request, "closing")
 
     # -- requests
@@ -334,7 +333,7 @@ class Supervision:
         key = event.spec.key
         present = self._children.get(key)
         if present is not None:
-            is_at_rest = present.state in (State.STOPPED, State.RESTARTING)
+            is_at_rest = present.state in (ChildState.STOPPED, ChildState.RESTARTING)
             self._answer(event.request, "already_present" if is_at_rest else "already_started")
             return
         self._request = event.request
@@ -351,16 +350,16 @@ class Supervision:
             self._answer(event.request, "not_found")
             return
         self._request = event.request
-        if child.state is State.RESTARTING:
+        if child.state is ChildState.RESTARTING:
             self._give_up_restart()
         yield from self._stop(child)
         self._retire(child)
         self._answer(event.request, "ok")
 
     def _give_up_restart(self) -> None:
-        """The restart that others waited for, who had been stopped for it, is not tried again."""
+        """Report the ends of the children that were stopped for a restart that is not tried again."""
         for child in self._children.values():
-            if child.state is State.STOPPED:
+            if child.state is ChildState.STOPPED:
                 self._release(child)
 
     def _restart_requested(self, event: RestartRequested) -> _Work:
@@ -382,12 +381,12 @@ class Supervision:
         return ()
 
     def _stopped(self, event: RestartRequested | DeleteRequested) -> _Child | None:
-        """The child that is meant; None, and answered, when it is not there or not stopped."""
+        """Return the child of a request. If it does not exist or is not stopped, answer the request and return None."""
         child = self._children.get(event.key)
-        if child is not None and child.state is State.STOPPED:
+        if child is not None and child.state is ChildState.STOPPED:
             return child
         outcome: Outcome = "not_found"
         if child is not None:
-            outcome = "restarting" if child.state is State.RESTARTING else "running"
+            outcome = "restarting" if child.state is ChildState.RESTARTING else "running"
         self._answer(event.request, outcome)
         return None

@@ -1,13 +1,14 @@
-"""What a supervisor is told, and what it asks for: the words of `Supervision`.
+"""The events and effects of `clusterkit.actors.supervision`: what happens to a supervisor, and what it does.
 
-Events are past tense, effects imperative. A child is known by its key (its name, or a number
-for one without), each life of it by its run: what is told of a former run is of no account.
+A child is identified by its key: its name, or a number if it has none. Each start of a child is a run with a number
+of its own, and events of earlier runs are ignored.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from math import isfinite
 from typing import Any, Literal, get_args
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 
 Key = str | int
@@ -25,7 +26,7 @@ def _check_word(what: str, word: object, allowed: Any) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """How a supervisor restarts: more than ``intensity`` times within ``period`` seconds, and it ends.
+    """How a supervisor restarts its children. Above ``intensity`` restarts in ``period`` seconds it ends.
 
     >>> Policy(strategy="one_for_many")
     Traceback (most recent call last):
@@ -48,18 +49,20 @@ class Policy:
 
 @dataclass(frozen=True, slots=True)
 class ChildSpec:
-    """A child: when it is started again, and whether its own end may end the supervisor."""
+    """A child: when it is restarted, and whether its end may end the supervisor."""
 
     key: Key
     restart: Restart = "permanent"
     significant: bool = False
     what: Any = field(default=None, compare=False, repr=False)
-    """What the shell starts; the machine only keeps it."""
+    """The `Child` to start; not used for decisions."""
 
     def __post_init__(self) -> None:
         _check_word(f"restart of child {self.key!r}", self.restart, Restart)
         if self.significant and self.restart == "permanent":
-            raise ConfigError(f"child {self.key!r} is permanent: it never ends for good, and cannot be significant")
+            raise ConfigError(
+                f"child {self.key!r} is permanent: only a transient or temporary child can be significant"
+            )
 
 
 # -- events
@@ -67,12 +70,12 @@ class ChildSpec:
 
 @dataclass(frozen=True, slots=True)
 class Begun:
-    """The supervisor's own start began: its first children are to be started."""
+    """The supervisor starts: start its first children."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChildStarted:
-    """The start that was asked for succeeded."""
+    """A child has started."""
 
     key: Key
     run: int
@@ -80,7 +83,7 @@ class ChildStarted:
 
 @dataclass(frozen=True, slots=True)
 class ChildEnded:
-    """The process of a child ended: by itself, because it was stopped, or in its start, which failed then."""
+    """A child has ended: by itself, because it was stopped, or because its start failed."""
 
     key: Key
     run: int
@@ -88,8 +91,8 @@ class ChildEnded:
 
 
 @dataclass(frozen=True, slots=True)
-class RetryCame:
-    """It is the turn of a `TryAgain`."""
+class RetryDue:
+    """A restart that failed is due again, after `TryAgain`."""
 
     key: Key
     run: int
@@ -97,7 +100,7 @@ class RetryCame:
 
 @dataclass(frozen=True, slots=True)
 class StartRequested:
-    """A further child is asked for."""
+    """Start another child."""
 
     request: int
     spec: ChildSpec
@@ -105,7 +108,7 @@ class StartRequested:
 
 @dataclass(frozen=True, slots=True)
 class StopRequested:
-    """A child is to be stopped; it stays in the list unless it is temporary."""
+    """Stop a child. It stays on the list unless it is temporary."""
 
     request: int
     key: Key
@@ -113,7 +116,7 @@ class StopRequested:
 
 @dataclass(frozen=True, slots=True)
 class RestartRequested:
-    """A stopped child is to be started."""
+    """Start a child that is stopped."""
 
     request: int
     key: Key
@@ -121,7 +124,7 @@ class RestartRequested:
 
 @dataclass(frozen=True, slots=True)
 class DeleteRequested:
-    """A stopped child is to be struck off the list."""
+    """Remove a stopped child from the list."""
 
     request: int
     key: Key
@@ -129,27 +132,27 @@ class DeleteRequested:
 
 @dataclass(frozen=True, slots=True)
 class ShutdownRequested:
-    """The supervisor itself was stopped."""
+    """Stop the supervisor."""
 
 
-Request = StartRequested | StopRequested | RestartRequested | DeleteRequested
-Event = Begun | ChildStarted | ChildEnded | RetryCame | Request | ShutdownRequested
+ChildRequest = StartRequested | StopRequested | RestartRequested | DeleteRequested
+Event = Begun | ChildStarted | ChildEnded | RetryDue | ChildRequest | ShutdownRequested
 
 
 # -- effects
 
 
 @dataclass(frozen=True, slots=True)
-class Start:
-    """Start a child; it is answered by `ChildStarted` or `ChildEnded`."""
+class StartChild:
+    """Start a child. `ChildStarted` or `ChildEnded` follows."""
 
     key: Key
     run: int
 
 
 @dataclass(frozen=True, slots=True)
-class Stop:
-    """Stop a child with "shutdown", by force when its time is over; it is answered by `ChildEnded`."""
+class StopChild:
+    """Stop a child with "shutdown", and cancel it if that takes too long. `ChildEnded` follows."""
 
     key: Key
     run: int
@@ -157,7 +160,7 @@ class Stop:
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """Let others know the end of a run: its successor has the name, or there will be none."""
+    """Notify monitors of the end of a run: its successor has the name, or there will be none."""
 
     key: Key
     run: int
@@ -165,7 +168,7 @@ class Release:
 
 @dataclass(frozen=True, slots=True)
 class ReportRestart:
-    """Say that a child is started again, as the ``restarts``-th restart within the period."""
+    """Report that a child is restarted, for the ``restarts``-th time within the period."""
 
     key: Key
     reason: str
@@ -174,7 +177,7 @@ class ReportRestart:
 
 @dataclass(frozen=True, slots=True)
 class TryAgain:
-    """Send `RetryCame` when all that already waits was handled: the start failed."""
+    """Send `RetryDue` after the events that are queued now: a restart failed."""
 
     key: Key
     run: int
@@ -190,16 +193,16 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class FinishInit:
-    """Say that all children run; or, with ``failed``, that this one could not be started and all others are stopped."""
+    """Report that all children are running, or that ``failed`` could not be started and the others are stopped."""
 
     failed: Key | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class End:
+class EndSupervisor:
     """End the supervisor with "shutdown": its children are stopped."""
 
     cause: Cause
 
 
-Effect = Start | Stop | Release | ReportRestart | TryAgain | Answer | FinishInit | End
+Effect = StartChild | StopChild | Release | ReportRestart | TryAgain | Answer | FinishInit | EndSupervisor

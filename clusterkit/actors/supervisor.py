@@ -1,12 +1,8 @@
-"""`Supervisor`: an actor that starts other actors, and starts them again when they end, after Erlang's.
+"""`Supervisor`: an actor that starts other actors and restarts them when they fail, after Erlang's supervisor.
 
-List its children in `Supervisor.children`; it starts them in that order and stops them in
-reverse. What follows when one ends is decided by `clusterkit.actors.supervision`, whose
-rules are OTP's; what it takes to do it, by `clusterkit.actors.supervisor_loop`.
-
-Rules: a child is a fresh object from its factory each time, with a new `Ref`, and a name means the new one
-before anybody hears of the old one's end; a supervisor ends with "shutdown" when it gave up or was told to,
-and its own supervisor goes on from there; nothing that it started outlives it.
+Rules: a restarted child is a new object from its factory, with a new `Ref`; its name refers to the new one before
+anyone is notified of the end of the old one; a supervisor that gives up or is stopped ends with "shutdown"; no child
+outlives it.
 """
 
 from __future__ import annotations
@@ -18,12 +14,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from clusterkit.actors.child import Child, ChildInfo
 from clusterkit.actors.gen_server import GenServer, running
 from clusterkit.actors.handlers import call, check_timeout
+from clusterkit.actors.ref import Ref
 from clusterkit.actors.supervision_events import AutoShutdown, Policy, Strategy
-from clusterkit.actors.supervisor_loop import Supervising
+from clusterkit.actors.supervisor_loop import SupervisorLoop
 from clusterkit.errors import ConfigError, UsageError
 
 if TYPE_CHECKING:
-    from clusterkit.actors.ref import Ref
+    from clusterkit.actors.process import Process
 
 A = TypeVar("A", bound=GenServer)
 
@@ -39,37 +36,44 @@ class Supervisor(GenServer):
             def children(self) -> Sequence[Child[Any]]:
                 return [Child(Database, name="db"), Child(partial(Web, port=80), name="web")]
 
-    It is a `GenServer`: ``await node.start(App(), name="app")`` returns when all children run, and raises what
-    the start of one of them raised, after those before it were stopped. It may have handlers of its own, and the callbacks:
-    its ``init`` runs before the children start, its ``terminate`` after they have stopped.
+        app = await node.start(App(), name="app")
 
-    Not promised: that the state of a child survives; that messages in its mailbox do.
+    The children are started in this order and stopped in reverse. ``node.start`` returns when all are running. If one
+    cannot be started, those before it are stopped, and ``node.start`` raises its error.
+
+    A supervisor is a `GenServer` and may have handlers of its own. Its ``init`` runs before the children start, its
+    ``terminate`` after they have stopped.
+
+    A restart loses the state of the child and the messages in its mailbox.
     """
 
     strategy: Strategy = "one_for_one"
-    """Who is started again with a child: nobody, all ("one_for_all"), or those started after it ("rest_for_one")."""
+    """Which children are restarted when one fails.
+
+    Only that one ("one_for_one"), all ("one_for_all"), or that one and those started after it ("rest_for_one").
+    """
 
     intensity: int = 1
-    """Restarts within `period` that are taken for bad luck; one more, and the supervisor stops all and ends."""
+    """The maximum number of restarts within `period`. At the next one the supervisor stops all children and ends."""
 
     period: float = 5.0
-    """Seconds."""
+    """The time in which restarts are counted, in seconds."""
 
     auto_shutdown: AutoShutdown = "never"
-    """Whether the supervisor stops all and ends when a significant child has ended, or the last of them."""
+    """When to stop all children and end: after any significant child has ended, after all of them have, or never."""
 
     start_timeout: float = 60.0
-    """Seconds that the ``init`` of a child may take; then its start has failed. A supervisor among the
-    children has that for each of its own."""
+    """The time limit for the ``init`` of a child, in seconds. A supervisor among the children has it for each of its own."""
 
-    _clusterkit_supervising: Supervising | None = None
+    _clusterkit_supervising: SupervisorLoop | None = None
 
     def children(self) -> Sequence[Child[Any]]:
-        """List the children to start, in order; called at each start of the supervisor."""
+        """Return the children in the order in which they start. Called each time the supervisor starts."""
         return ()
 
     async def _clusterkit_begin(self) -> None:
-        """Start the children. Raises what the start of one raised, `ConfigError` for what cannot be."""
+        """Start the children. Raises the error of the one that failed, and `ConfigError` for an invalid list."""
+        process: Process = running(self)
         policy = Policy(self.strategy, self.intensity, self.period, self.auto_shutdown)
         timeout = check_timeout(self.start_timeout)
         children = self.children()
@@ -77,9 +81,9 @@ class Supervisor(GenServer):
             if inspect.iscoroutine(children):
                 children.close()
             raise ConfigError(
-                f"{type(self).__name__}.children gives {children!r}: it must be a list of Child, and no coroutine"
+                f"{type(self).__name__}.children returned {children!r}: it must return a list of Child, and not be async"
             )
-        self._clusterkit_supervising = Supervising(running(self), policy, list(children), timeout)
+        self._clusterkit_supervising = SupervisorLoop(process, policy, list(children), timeout)
         await self._clusterkit_supervising.begin()
 
     async def _clusterkit_end(self) -> None:
@@ -89,39 +93,45 @@ class Supervisor(GenServer):
 
     @call(concurrent=True)
     async def start_child(self, child: Child[A]) -> Ref[A]:
-        """Start a further child, as the last one; it is kept running as the others are.
+        """Start another child, after all others, and supervise it like them.
 
-        Callable on this node, by a handler of the supervisor or through its `Ref`. Raises what the start raised (then the
-        child is not kept), `NameInUse` when a child or another actor has the name, `ServerDown` when the supervisor stops.
-        One start follows the other: a child that asks for another in its ``init`` waits for itself.
+        Call this on the supervisor's node, in one of its handlers or through its `Ref`. Raises the error of the
+        child's start, and the child is not kept; `NameInUse` if the name is taken; `ServerDown` if the supervisor is
+        stopping. Children start one after the other: a child must not start another one in its ``init``.
         """
         return await self._clusterkit_active().start(child)
 
     @call(concurrent=True)
     async def stop_child(self, which: str | Ref[Any]) -> None:
-        """Stop a child, given by its name or `Ref`; it stays in the list, unless it is temporary. Raises `NoSuchServer`."""
+        """Stop a child, given by name or `Ref`, and do not restart it. A temporary child is also removed from the list.
+
+        Raises `NoSuchServer` if the supervisor has no such child.
+        """
         await self._clusterkit_active().stop(which)
 
     @call(concurrent=True)
     async def restart_child(self, which: str | Ref[Any]) -> Ref[Any]:
-        """Start a child that was stopped, or has ended for good; a `Ref` of any of its lives will do.
+        """Start a child that is not running, and return its new reference.
 
-        Raises what the start raised, `NoSuchServer`, `UsageError` when the child runs or is being restarted.
+        ``which`` is the name of the child, or a `Ref` of an earlier run.
+
+        Raises the error of the child's start, `NoSuchServer`, and `UsageError` if the child is running or being
+        restarted.
         """
         return await self._clusterkit_active().restart(which)
 
     @call(concurrent=True)
     async def delete_child(self, which: str | Ref[Any]) -> None:
-        """Strike a child that does not run off the list. Raises as `restart_child` does."""
+        """Remove a child that is not running from the list. Raises as `restart_child` does."""
         await self._clusterkit_active().delete(which)
 
     @call(concurrent=True)
     async def which_children(self) -> tuple[ChildInfo, ...]:
-        """All children on the list, in the order of their start, as they are at this moment."""
+        """Return the children in the order in which they start, with their present states."""
         return self._clusterkit_active().list()
 
-    def _clusterkit_active(self) -> Supervising:
+    def _clusterkit_active(self) -> SupervisorLoop:
         running(self)
         if self._clusterkit_supervising is None or self._clusterkit_supervising.is_over:
-            raise UsageError(f"{type(self).__name__}.init did not run: an `init` of one's own calls super().init()")
+            raise UsageError(f"{type(self).__name__} has not started its children yet: they start after its init")
         return self._clusterkit_supervising

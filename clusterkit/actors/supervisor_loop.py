@@ -1,10 +1,10 @@
-"""What a supervisor does about its children: the shell around `clusterkit.actors.supervision`.
+"""Carries out the decisions of `clusterkit.actors.supervision`: starts, stops and restarts children.
 
-All of it happens in callbacks: of a child's process that ends, of its ``init`` that is over, of timers. So
-a supervisor that is busy with a message restarts its children all the same, and there is no task of
-its own that could hang or die. Whatever may take time has an end: a start has `Supervisor.start_timeout`
-seconds, a stop those of its child; then the child is cancelled, and cancelled again; one that swallows
-that too is given up, and the log says so.
+Everything happens in callbacks: when a child ends, when its ``init`` has run, when a timer fires. A supervisor that is
+handling a message therefore restarts its children without delay, and there is no task that could hang.
+
+Each step has a time limit: `Supervisor.start_timeout` for a start, `Child.shutdown` for a stop. After that the child is
+cancelled, and cancelled again. If it ignores that too, an error is logged and the supervisor goes on without it.
 """
 
 from __future__ import annotations
@@ -12,25 +12,26 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 
 from clusterkit.actors.child import Child, ChildInfo
 from clusterkit.actors.ending import advice
 from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.ref import Ref
 from clusterkit.actors.signals import KILLED, SHUTDOWN, reason_text
-from clusterkit.actors.supervision import State, Supervision
+from clusterkit.actors.supervision import ChildState, Supervision
 from clusterkit.actors.supervision_events import (
     Answer,
     Begun,
     ChildEnded,
+    ChildRequest,
     ChildSpec,
     ChildStarted,
     DeleteRequested,
     Effect,
-    End,
+    EndSupervisor,
     Event,
     FinishInit,
     Key,
@@ -38,29 +39,29 @@ from clusterkit.actors.supervision_events import (
     Policy,
     Release,
     ReportRestart,
-    Request,
     RestartRequested,
-    RetryCame,
+    RetryDue,
     ShutdownRequested,
-    Start,
+    StartChild,
     StartRequested,
-    Stop,
+    StopChild,
     StopRequested,
     TryAgain,
 )
 from clusterkit.errors import ConfigError, NameInUse, NoSuchServer, ServerDown, UsageError
+from clusterkit.kernel.stepper import Stepper
 from clusterkit.kernel.telemetry import ACTOR_RESTART
 
 if TYPE_CHECKING:
+    from clusterkit.actors.host import Host
     from clusterkit.actors.process import Process
-    from clusterkit.actors.ref import Ref
 
 A = TypeVar("A", bound=GenServer)
 logger = logging.getLogger("clusterkit.actors")
 
 _Answered = tuple[Outcome, "Ref[Any] | None", BaseException | None]
-_PATIENCE = 5.0  # seconds that a child has to stop
-_KILLS = 2  # how often one is cancelled
+_PATIENCE = 5.0  # seconds in which a child must stop
+_KILLS = 2  # times that a child is cancelled
 _KILL_PATIENCE = 4.0  # seconds to end after that; its own tasks may take 3
 
 
@@ -79,14 +80,14 @@ class _Life:
         self.has_started = self.is_over = False
 
     def clear_timer(self) -> None:
-        """Nothing is to happen to it by time."""
+        """Cancel the timer of the current step."""
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
 
 
-class Supervising:
-    """One life of one supervisor."""
+class SupervisorLoop:
+    """One run of one supervisor."""
 
     def __init__(self, process: Process, policy: Policy, children: Sequence[Child[Any]], start_timeout: float) -> None:
         self._process = process
@@ -97,23 +98,24 @@ class Supervising:
         self._numbers = itertools.count(1)
         self._machine = Supervision(policy, [self._spec(child) for child in children])
         self._lives: dict[Key, _Life] = {}  # the latest of each child
-        self._held: dict[int, Process] = {}  # ended, and not made known yet
+        self._held: dict[int, Process] = {}  # ended, and not reported yet
         self._failed: _Life | None = None  # the start that failed last
         self._crashed = ""  # the child that crashed last, and why
-        self._events: deque[Event] = deque()
-        self._is_stepping = False
+        self._stepper: Stepper[Event, Effect] = Stepper(
+            self._machine, lambda effect: self._effects[type(effect)](effect)
+        )
         self._requests: dict[int, tuple[Key, asyncio.Future[_Answered]]] = {}
         self._begun: asyncio.Future[BaseException | None] = self._loop.create_future()
         self._closed: asyncio.Future[None] = self._loop.create_future()
         self._effects: dict[type[Effect], Callable[[Any], None]] = {
-            Start: self._start,
-            Stop: self._stop,
+            StartChild: self._start,
+            StopChild: self._stop,
             Release: self._release,
             ReportRestart: self._report,
             TryAgain: self._try_again,
             Answer: self._answer,
             FinishInit: self._finish_init,
-            End: self._end,
+            EndSupervisor: self._end,
         }
         self._insistence: asyncio.TimerHandle | None = None
         assert process.task is not None
@@ -121,23 +123,23 @@ class Supervising:
 
     def _spec(self, child: Child[Any]) -> ChildSpec:
         if not isinstance(child, Child):
-            raise ConfigError(f"{self.shown} is given {child!r}: children are given as Child(factory, ...)")
+            raise ConfigError(f"{self.shown} got {child!r}: children are given as Child(factory, ...)")
         return child.spec(child.name or next(self._keys))
 
     @property
     def shown(self) -> str:
-        """What to call the supervisor in a message to people."""
+        """The name of the supervisor in messages to people."""
         return self._process.mailbox.shown
 
     @property
     def is_over(self) -> bool:
-        """Whether the supervisor has ended, in whatever way; what it left behind is being cancelled then."""
+        """Whether the supervisor has ended. Children that are left are then being cancelled."""
         return self._process.actor._clusterkit_process is not self._process  # noqa: SLF001 - the runtime's own mark
 
-    # -- what the supervisor is asked
+    # -- requests
 
     async def begin(self) -> None:
-        """Start the first children; raises what the start of one raised."""
+        """Start the first children. Raises the error of the one that failed."""
         self._happen(Begun())
         if (error := await self._begun) is not None:
             raise error
@@ -148,7 +150,7 @@ class Supervising:
         await self._closed
 
     async def start(self, child: Child[A]) -> Ref[A]:
-        """Start a further child."""
+        """Start another child."""
         spec = self._spec(child)
         self._machine.check(spec)
         ref: Ref[A] = await self._ask(spec.key, lambda number: StartRequested(number, spec))
@@ -160,18 +162,18 @@ class Supervising:
         await self._ask(key, lambda number: StopRequested(number, key))
 
     async def restart(self, which: str | Ref[Any]) -> Ref[Any]:
-        """Start a child that does not run."""
+        """Start a child that is not running."""
         key = self._find(which)
         ref: Ref[Any] = await self._ask(key, lambda number: RestartRequested(number, key))
         return ref
 
     async def delete(self, which: str | Ref[Any]) -> None:
-        """Strike a child off the list."""
+        """Remove a child from the list."""
         key = self._find(which)
         await self._ask(key, lambda number: DeleteRequested(number, key))
 
-    async def _ask(self, key: Key, request: Callable[[int], Request]) -> Any:
-        """Ask the machine; returns the `Ref` of the child's latest process, if it had one."""
+    async def _ask(self, key: Key, request: Callable[[int], ChildRequest]) -> Any:
+        """Pass a request to the machine. Returns the `Ref` of the child's latest run, if there was one."""
         number = next(self._numbers)
         answered: asyncio.Future[_Answered] = self._loop.create_future()
         self._requests[number] = key, answered
@@ -194,7 +196,7 @@ class Supervising:
         raise UsageError(f"{child} of supervisor {self.shown} is {outcome}: stop it first")
 
     def _find(self, which: str | Ref[Any]) -> Key:
-        """The child that is meant: by its name, or by the `Ref` of its latest process."""
+        """Return the key of a child, given by its name or by the `Ref` of its latest run."""
         if isinstance(which, str):
             return which
         address = which.address_for(self._process.kernel)
@@ -207,55 +209,44 @@ class Supervising:
         raise NoSuchServer(f"supervisor {self.shown} has no child {which!r}", target=str(address))
 
     def list(self) -> tuple[ChildInfo, ...]:
-        """All children, in the order of their start."""
+        """Return the children in the order in which they start."""
         return tuple(self._info(key, state) for key, state in self._machine.states.items())
 
-    def _info(self, key: Key, state: State) -> ChildInfo:
+    def _info(self, key: Key, state: ChildState) -> ChildInfo:
         spec, life = self._machine.spec(key), self._lives.get(key)
         assert spec is not None
-        lives = state in (State.STARTING, State.RUNNING, State.STOPPING)
+        lives = state in (ChildState.STARTING, ChildState.RUNNING, ChildState.STOPPING)
         ref = life.process.ref if lives and life is not None and life.process is not None else None
         return ChildInfo(spec.what.name, ref, state.name.lower(), spec.restart, spec.significant)
 
     # -- the machine
 
     def _happen(self, event: Event) -> None:
-        if self.is_over:
-            return
-        self._events.append(event)
-        if self._is_stepping:
-            return
-        self._is_stepping = True
-        try:
-            while self._events:
-                for effect in self._machine.step(self._events.popleft(), self._loop.time()):
-                    self._effects[type(effect)](effect)
-        finally:
-            self._is_stepping = False
+        if not self.is_over:
+            self._stepper.step(event)
 
-    def _start(self, effect: Start) -> None:
+    def _start(self, effect: StartChild) -> None:
         spec = self._machine.spec(effect.key)
         assert spec is not None
         life = self._lives[effect.key] = _Life(spec.what, effect.key, effect.run)
         try:
             actor = life.child.factory()
             if not isinstance(actor, GenServer):
-                raise UsageError(f"the factory of child {life.child.shown!r} made {actor!r}, which is no GenServer")
-            process = self._process.node._spawn(  # noqa: SLF001 - the runtime's own
-                actor, life.child.name, parent=self._process, on_end=partial(self._ended, life)
-            )
+                raise UsageError(f"the factory of child {life.child.shown!r} made {actor!r}, which is not a GenServer")
+            host = cast("Host", self._process.node)
+            process = host.spawn(actor, life.child.name, parent=self._process, on_end=partial(self._ended, life))
         except Exception as error:  # noqa: BLE001 - a start that failed, like any other
             life.error, life.is_over = error, True
-            self._events.append(self._not_started(life))
+            self._stepper.step(self._not_started(life))
             return
         life.process = process
         life.timer = self._loop.call_later(self._start_timeout, self._start_is_late, life)
         process.started.add_done_callback(lambda _: self._init_is_over(life))
 
     def _init_is_over(self, life: _Life) -> None:
-        """A child runs now; one whose start failed says so by its end."""
+        """Handle that the ``init`` of a child has run. A failure is handled when its process ends."""
         if life.has_started or life.error is not None or not _has_started(life):
-            return  # one that is late is being cancelled, and has failed
+            return  # too late: it is being cancelled
         life.has_started = True
         life.clear_timer()
         self._happen(ChildStarted(life.key, life.run))
@@ -267,7 +258,7 @@ class Supervising:
         return ChildEnded(life.key, life.run, reason_text(life.error))
 
     def _ended(self, life: _Life, process: Process, reason: object) -> bool:
-        """Take the end of a child's process, before others hear of it; True when they are not to yet."""
+        """Handle the end of a child before monitors are notified. Returns True if they must wait for `Release`."""
         life.clear_timer()
         if self.is_over or life.is_over:
             return False
@@ -284,7 +275,7 @@ class Supervising:
         return life.run in self._held
 
     def _abandon(self) -> None:
-        """Leave nothing behind; nobody is kept waiting by a supervisor that was cancelled."""
+        """Release everything when the supervisor has ended, even by cancellation, so that no monitor waits forever."""
         for process in self._held.values():
             process.release()
         self._held.clear()
@@ -307,7 +298,7 @@ class Supervising:
         if self._machine.spec(key) is None:
             self._lives.pop(key, None)
 
-    # -- what takes its time
+    # -- time limits
 
     def _start_is_late(self, life: _Life) -> None:
         nested = _nested(life.process)
@@ -319,14 +310,14 @@ class Supervising:
 
     @property
     def is_starting(self) -> bool:
-        """Whether the first children are being started, each of which has its own time."""
+        """Whether the first children are starting. Each has a time limit of its own."""
         return not self._begun.done() and bool(self._lives)
 
-    def _stop(self, effect: Stop) -> None:
+    def _stop(self, effect: StopChild) -> None:
         life = self._lives[effect.key]
         assert life.process is not None
         if life.is_over:
-            return  # it started and ended in one go: its end is told next
+            return  # it has ended already: that event is queued
         life.clear_timer()
         patience = _patience(life)
         if not patience:
@@ -337,7 +328,7 @@ class Supervising:
 
     @property
     def patience(self) -> float:
-        """Seconds that the supervisor may take to stop."""
+        """The maximum time in which the supervisor stops, in seconds."""
         return _PATIENCE + sum(
             _patience(life) + _KILLS * _KILL_PATIENCE for life in self._lives.values() if not life.is_over
         )
@@ -353,9 +344,9 @@ class Supervising:
         self._happen(self._not_started(life) if life.error else ChildEnded(life.key, life.run, KILLED))
 
     def _try_again(self, effect: TryAgain) -> None:
-        self._loop.call_soon(self._happen, RetryCame(effect.key, effect.run))
+        self._loop.call_soon(self._happen, RetryDue(effect.key, effect.run))
 
-    # -- who is told
+    # -- reports and answers
 
     def _report(self, effect: ReportRestart) -> None:
         shown = self._lives[effect.key].child.shown
@@ -390,7 +381,7 @@ class Supervising:
         if not self._begun.done():
             self._begun.set_result(error)
 
-    def _end(self, effect: End) -> None:
+    def _end(self, effect: EndSupervisor) -> None:
         self._closed.set_result(None)
         if effect.cause == "requested":
             return
@@ -405,10 +396,10 @@ class Supervising:
         self._insistence = self._loop.call_later(_PATIENCE, self._process.kill)
 
 
-def _nested(process: Process | None) -> Supervising | None:
-    """What a child supervises, if it is a supervisor."""
+def _nested(process: Process | None) -> SupervisorLoop | None:
+    """Return the loop of a child that is a supervisor, or None."""
     found = getattr(process.actor, "_clusterkit_supervising", None) if process is not None else None
-    return found if isinstance(found, Supervising) and found._process is process else None  # noqa: SLF001 - its own class
+    return found if isinstance(found, SupervisorLoop) and found._process is process else None  # noqa: SLF001 - its own class
 
 
 def _has_started(life: _Life) -> bool:
@@ -417,7 +408,7 @@ def _has_started(life: _Life) -> bool:
 
 
 def _patience(life: _Life) -> float:
-    """Seconds that a child has to stop."""
+    """Return the seconds in which a child must stop."""
     if life.child.shutdown is not None:
         return life.child.shutdown
     nested = _nested(life.process)
@@ -425,6 +416,6 @@ def _patience(life: _Life) -> float:
 
 
 def _why(process: Process) -> BaseException:
-    """Why a process could not be started."""
+    """Return the error of a start that failed."""
     error = process.started.exception() if process.started.done() else None
     return error or RuntimeError("it was cancelled before it began")

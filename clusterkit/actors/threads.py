@@ -1,11 +1,10 @@
-"""Handlers that block: plain functions that run in a thread, while their actor keeps its turn.
+"""Handlers that run in threads: ``@call(thread=True)`` on a plain function that blocks.
 
-To everybody else such a handler is an ``async def``: it is called, awaited and overridden like one.
-Its thread is not one of asyncio's, nor one of those that resolve names and write files.
+The actor handles no other message in the meantime. For callers and subclasses the handler is an ``async def``. The
+threads are not those of asyncio, nor those that resolve names and write files.
 
-A thread cannot be cancelled. When an actor is cancelled while its handler runs in one, the actor ends, the
-thread goes on to its end, and what it returns is dropped. `on_loop` raises `asyncio.CancelledError` in it
-from then on.
+A thread cannot be cancelled. If an actor is cancelled while a handler runs in a thread, the actor ends, the thread
+runs on, and its result is dropped. From then on `on_loop` raises `asyncio.CancelledError` in that thread.
 """
 
 import asyncio
@@ -28,15 +27,15 @@ T = TypeVar("T")
 
 logger = logging.getLogger("clusterkit.actors")
 
-_MOST = 64  # handlers of one loop that run in threads at the same time; more wait
-_CHECK = 1.0  # seconds between two looks whether the loop is still there
+_MOST = 64  # threads per event loop; more handlers wait
+_CHECK = 1.0  # seconds between checks whether the loop was closed
 _threads: WeakKeyDictionary[asyncio.AbstractEventLoop, Threads] = WeakKeyDictionary()
 
 _Answer = concurrent.futures.Future[Any]
 
 
 def threaded(function: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:
-    """Make an async method of a plain one, which runs in a thread."""
+    """Return an async method that runs a plain function in a thread."""
 
     @functools.wraps(function)
     async def method(self: S, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -46,7 +45,7 @@ def threaded(function: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S
 
 
 async def _run(work: Callable[[], T], shown: str) -> T:
-    """Run ``work`` in a thread, and in the meantime here what it asks for by `on_loop`."""
+    """Run ``work`` in a thread. Meanwhile run here what it passes to `on_loop`."""
     loop = asyncio.get_running_loop()
     if (threads := _threads.get(loop)) is None:
         threads = _threads[loop] = Threads(_MOST, "clusterkit/handler")
@@ -64,12 +63,12 @@ async def _run(work: Callable[[], T], shown: str) -> T:
     finally:
         bridge.close()
         if not thread.done():
-            logger.warning("%s was cancelled; its thread goes on, and its result will be dropped", shown)
+            logger.warning("%s was cancelled; its thread keeps running, and its result will be discarded", shown)
             await tasks.aclose()
 
 
 class _Here(threading.local):
-    """The bridge of the handler that runs in this thread."""
+    """The bridge of the handler that runs in the current thread."""
 
     bridge: "_Bridge | None" = None
 
@@ -78,7 +77,7 @@ _here = _Here()
 
 
 class _Bridge:
-    """The way back to the loop for one handler in a thread."""
+    """The connection from a handler in a thread to the event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.asked: asyncio.Future[tuple[Any, _Answer]] = loop.create_future()
@@ -88,7 +87,7 @@ class _Bridge:
     # -- in the thread
 
     def cross(self, work: Callable[[], T]) -> T:
-        """Run the handler."""
+        """Run the handler, with this bridge for `on_loop`."""
         _here.bridge = self
         try:
             return work()
@@ -96,7 +95,7 @@ class _Bridge:
             _here.bridge = None
 
     def ask(self, work: Any) -> Any:
-        """Have ``work`` done on the loop, and wait for it."""
+        """Run ``work`` on the loop and wait for its result."""
         answer = _Answer()
         try:
             self._loop.call_soon_threadsafe(self._take, work, answer)
@@ -117,7 +116,7 @@ class _Bridge:
             self.asked.set_result((work, answer))
 
     async def serve(self) -> None:
-        """Do what the thread asked for, as a part of its actor's turn."""
+        """Run what the thread asked for, as part of the handler."""
         work, answer = self.asked.result()
         self.asked = self._loop.create_future()
         try:
@@ -130,7 +129,7 @@ class _Bridge:
                 raise
 
     def close(self) -> None:
-        """Do nothing more for the thread."""
+        """Refuse further requests of the thread."""
         self._closed = True
         if self.asked.done():
             _refuse(*self.asked.result())
@@ -151,10 +150,11 @@ def on_loop(work: Callable[[], T]) -> T: ...
 def on_loop(work: Any) -> Any:
     """Run something on the node's event loop, from a handler with ``thread=True``, and return its result.
 
-    ``work`` is awaited, as in ``on_loop(self.audit.call(Audit.note, text))``, or called, as in
-    ``on_loop(lambda: self.send_after(5, "again"))``. It runs as a part of the handler: under its caller's deadline, and
-    while the actor takes no other message. Raises `UsageError` outside of such handlers, and `asyncio.CancelledError`
-    when the actor was cancelled.
+    ``work`` is an awaitable, as in ``on_loop(self.audit.call(Audit.note, text))``, or a function, as in
+    ``on_loop(lambda: self.send_after(5, "again"))``. It runs as part of the handler: within the caller's deadline,
+    and before the actor handles another message.
+
+    Raises `UsageError` outside of such handlers, and `asyncio.CancelledError` if the actor was cancelled.
     """
     if (bridge := _here.bridge) is None or asyncio._get_running_loop() is not None:  # noqa: SLF001 - documented for this
         if asyncio.iscoroutine(work):

@@ -1,4 +1,4 @@
-"""The timers of one actor: they end with it, and one that is late does not pile up."""
+"""The timers of one actor: `GenServer.send_after` and `GenServer.every`. They end with the actor."""
 
 import asyncio
 from collections.abc import Callable
@@ -9,11 +9,11 @@ _SHORTEST = 0.001  # seconds; a shorter period would leave the loop no time for 
 
 
 class Timer:
-    """One timer, as `GenServer.send_after` and `GenServer.every` return it."""
+    """A timer of an actor, as returned by `GenServer.send_after` and `GenServer.every`."""
 
     __slots__ = ("_at", "_handle", "_period", "_timers", "tag", "waits")
 
-    def __init__(self, timers: "Timers", tag: object, at: float, period: float | None) -> None:
+    def __init__(self, timers: "ActorTimers", tag: object, at: float, period: float | None) -> None:
         self.tag = tag
         self.waits = False  # its TimerFired is in the mailbox
         self._timers = timers
@@ -27,11 +27,11 @@ class Timer:
 
     @property
     def is_live(self) -> bool:
-        """Whether it may still be heard of."""
+        """Whether the timer may still fire, or has fired and its message is queued."""
         return self in self._timers.live
 
     def arm(self) -> None:
-        """Run from now on."""
+        """Schedule the next time at which the timer fires."""
         self._handle = self._timers.loop.call_at(self._at, self._due)
 
     def _due(self) -> None:
@@ -44,21 +44,21 @@ class Timer:
             self.arm()
 
     def taken(self) -> bool:
-        """The message is taken from the mailbox: say whether it is to be handled."""
+        """Note that the message is taken from the mailbox. Returns False if the timer was cancelled in the meantime."""
         self.waits = False
         if self._period is None:
             return self._timers.live.pop(self, False) is None
         return self.is_live
 
     def cancel(self) -> bool:
-        """Stop it; False when it had fired for good, or was stopped."""
+        """Cancel the timer. Returns False if its message was handled, or it was cancelled before."""
         if self._handle is not None:
             self._handle.cancel()
         return self._timers.live.pop(self, False) is None
 
 
-class Timers:
-    """All timers of one actor; ``fired`` puts the message of one into the mailbox."""
+class ActorTimers:
+    """The timers of one actor. ``fired`` puts the message of a timer into the mailbox."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, fired: Callable[[Timer], None]) -> None:
         self.loop = loop
@@ -66,11 +66,11 @@ class Timers:
         self.live: dict[Timer, None] = {}
 
     def after(self, delay: float, tag: object) -> Timer:
-        """Fire once, ``delay`` seconds from now; raises `ConfigError`."""
+        """Fire once after ``delay`` seconds. Raises `ConfigError` for an invalid delay."""
         return self._begin(tag, check_timeout(delay, "delay", least=0.0), None)
 
     def every(self, period: float, tag: object) -> Timer:
-        """Fire each ``period`` seconds; raises `ConfigError`."""
+        """Fire every ``period`` seconds. Raises `ConfigError` for an invalid period."""
         return self._begin(tag, period, check_timeout(period, "period", _SHORTEST))
 
     def _begin(self, tag: object, delay: float, period: float | None) -> Timer:
@@ -80,6 +80,6 @@ class Timers:
         return timer
 
     def close(self) -> None:
-        """Stop them all."""
+        """Cancel all timers."""
         for timer in list(self.live):
             timer.cancel()

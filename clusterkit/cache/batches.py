@@ -1,42 +1,38 @@
-"""Questions to one owner, several keys in one message.
+"""Batches the questions to one owner: several keys in one message.
 
-A question alone costs both ends a whole call; thirty more in the same message cost little.
-So the first goes at once and alone, and those that come while it is awaited are gathered.
-They go when the turn of the loop has ended, or before when they are enough for a message; while two
-messages are on their way, when the first of these is answered. An owner answers such a
-message at once, with what it holds; for any other key it is asked alone, and loads it.
+A question alone costs both ends a whole call, but thirty more in the same message cost little. So the first question is
+sent at once and alone, and those that come while it is answered are collected. A batch is sent when the current turn of
+the event loop ends, or earlier if it is full; while two batches are on their way, when one of these is answered. The
+owner answers a batch at once, from what it holds. It is asked for any other key alone, and then loads it.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from clusterkit.cache.loads import Loaded
+from clusterkit.cache.replies import MAX_BATCH, MAX_KEYS, Answers
 from clusterkit.core.identity import NodeId
 from clusterkit.runtime import Tasks
 
-MOST_KEYS = 32
-MOST_BYTES = 64 << 10  # of values in one answer: what one record carries
-_ON_THE_WAY = 2  # messages: the owner works on one while the answer to the other is read
-_HARDLY_WORTH = 3  # keys that fit into an answer, from whose size on each goes alone
+_MAX_IN_FLIGHT = 2  # batches: the owner works on one while the answer to the other is read
+_MIN_KEYS = 3  # if fewer values fit into an answer, each key is asked for alone
 
 Waiting = list[asyncio.Future[Any]]
-Gathered = dict[str, Waiting]
-Answers = list[Loaded | None]
+Batch = dict[str, Waiting]
 
 
 class Batches:
     """The questions of one node to one owner.
 
-    ``send`` asks for some keys, and gives what came, in order, None for what is to be asked for alone; ``done`` is
-    told of each batch what came of it, None for all when the owner gave no word. It resolves the futures.
+    ``send`` asks for the keys of a batch. It returns their values in order, with None for keys to ask for alone, or None
+    if the owner gave no answer. ``done`` gets each batch with that result, and resolves its futures.
     """
 
     def __init__(
         self,
         owner: NodeId,
-        send: Callable[[NodeId, Gathered], Awaitable[Answers | None]],
-        done: Callable[[Gathered, Answers | None], None],
+        send: Callable[[NodeId, Batch], Awaitable[Answers | None]],
+        done: Callable[[Batch, Answers | None], None],
         tasks: Tasks,
     ) -> None:
         self.owner = owner
@@ -44,61 +40,61 @@ class Batches:
         self._done = done
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
-        self._gathered: Gathered = {}
-        self._away: dict[asyncio.Task[Answers | None], Gathered] = {}
+        self._next: Batch = {}
+        self._in_flight: dict[asyncio.Task[Answers | None], Batch] = {}
         self._in_turn = False
-        self._most = MOST_KEYS
+        self._limit = MAX_KEYS
 
     def join(self, key: str) -> Waiting | None:
-        """Ask for a key with others; returns who waits for it, or None: it is to be asked for alone."""
-        if self._most < _HARDLY_WORTH:
-            self._most += 1  # so that after a few of them values are measured again
+        """Add a key to the next batch and return its futures, or return None: ask for it alone."""
+        if self._limit < _MIN_KEYS:
+            self._limit += 1  # so the sizes of values are measured again after some questions
             return None
-        if not (self._away or self._in_turn):
+        if not (self._in_flight or self._in_turn):
             self._end_turn_later()
             return None
-        waiting = self._gathered[key] = [self._loop.create_future()]
-        if len(self._gathered) >= self._most:
-            self._go()
+        waiting = self._next[key] = [self._loop.create_future()]
+        if len(self._next) >= self._limit:
+            self._send_next()
         elif not self._in_turn:
             self._end_turn_later()
         return waiting
 
     def _end_turn_later(self) -> None:
         self._in_turn = True
-        self._loop.call_soon(self._turn_over)
+        self._loop.call_soon(self._end_turn)
 
-    def _turn_over(self) -> None:
+    def _end_turn(self) -> None:
         self._in_turn = False
-        if self._gathered and len(self._away) < _ON_THE_WAY:
-            self._go()
+        if self._next and len(self._in_flight) < _MAX_IN_FLIGHT:
+            self._send_next()
 
-    def _go(self) -> None:
-        gathered, self._gathered = self._gathered, {}
-        task = self._tasks.spawn(self._ask(gathered), "ask")
-        self._away[task] = gathered
-        task.add_done_callback(self._answered)  # which is called for a task, too, that never began
+    def _send_next(self) -> None:
+        batch, self._next = self._next, {}
+        task = self._tasks.spawn(self._ask(batch), "ask")
+        self._in_flight[task] = batch
+        task.add_done_callback(self._answered)  # called even if the task is cancelled before it starts
 
-    async def _ask(self, gathered: Gathered) -> Answers | None:
-        return await self._send(self.owner, gathered)
+    async def _ask(self, batch: Batch) -> Answers | None:
+        return await self._send(self.owner, batch)
 
     def _answered(self, task: "asyncio.Task[Answers | None]") -> None:
-        gathered = self._away.pop(task)
+        batch = self._in_flight.pop(task)
         answers = None if task.cancelled() or task.exception() is not None else task.result()
-        self._done(gathered, answers)
+        self._done(batch, answers)
         if answers is None:
             self.give_up()
             return
-        self._learn(answers)
-        if self._gathered and not self._in_turn:
+        self._adjust_limit(answers)
+        if self._next and not self._in_turn:
             self._end_turn_later()
 
     def give_up(self) -> None:
-        """Ask nothing of what is gathered: the owner gives no word, or the group ends."""
-        gathered, self._gathered = self._gathered, {}
-        self._done(gathered, None)
+        """Drop the next batch: the owner does not answer, or the group closes."""
+        batch, self._next = self._next, {}
+        self._done(batch, None)
 
-    def _learn(self, answers: Answers) -> None:
-        """See how many values go into one answer."""
+    def _adjust_limit(self, answers: Answers) -> None:
+        """Estimate from the last answer how many values fit into one."""
         size = sum(len(each.entry.body) for each in answers if each is not None)
-        self._most = min(MOST_KEYS, max(1, MOST_BYTES * len(answers) // max(1, size)))
+        self._limit = min(MAX_KEYS, max(1, MAX_BATCH * len(answers) // max(1, size)))

@@ -1,35 +1,33 @@
-"""`CacheGroup`: a read-through cache that the members of a ring hold together.
+"""`CacheGroup`: a read-through cache, distributed over the members of a ring.
 
-A key has one owner, the first in its preference order among the nodes that serve the
-group. Who misses a key asks its owner, and the owner loads it: once, however many ask.
+Each key has one owner: the first node in its preference order among those that serve the group. A node that lacks a key
+asks the owner, which loads it: once, however many nodes ask.
 
-- One hop: who is asked answers, also when it would have asked somebody else.
-- An owner that gives no word for ``patience`` seconds is passed over: the key is
-  loaded here, and kept for ``hot_ttl`` seconds.
-- Hot keys are copied near, for ``hot_ttl`` seconds, when their owner says so.
-- `CacheGroup.invalidate` reaches every node of the group, and says whom it missed.
-- A new owner asks the old one before the source.
+- A question takes one hop: the asked node answers even if it thinks that another node is the owner.
+- An owner that does not answer for ``patience`` seconds is passed over. The key is then loaded here, and kept for
+  ``hot_ttl`` seconds.
+- Nodes that often ask for a key keep a copy for ``hot_ttl`` seconds, if the owner asks for it.
+- `CacheGroup.invalidate` notifies every node of the group, and returns which nodes it could not reach.
+- A new owner asks the former one before the source.
 
-A cache is not a store: docs/cache.md has what is promised, and what is not.
+A cache is not a store: docs/cache.md lists what it promises, and what it does not.
 """
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
+from clusterkit.actors.host import Host
 from clusterkit.cache.handover import Handover
-from clusterkit.cache.invalidations import ALL, KEY, PREFIX, Invalidation, Invalidations
-from clusterkit.cache.loads import Failure, Loaded, Loader, Loads, Outcome
+from clusterkit.cache.invalidations import ALL, KEY, PREFIX, Invalidation, InvalidationLog
+from clusterkit.cache.loads import Failed, Loaded, Loader, Loads, Outcome
 from clusterkit.cache.peers import CachePeers, PeerPicker
+from clusterkit.cache.propagation import Messenger, Propagation
 from clusterkit.cache.questions import Questions
 from clusterkit.cache.results import CacheStats, Fetched, Found, Invalidated
-from clusterkit.cache.server import (
-    CacheServer,
-)
-from clusterkit.cache.spread import Messenger, Spread
-from clusterkit.cache.store import CacheStore, Entry, Limits, checked_key, checked_seconds
+from clusterkit.cache.server import CacheServer, Parts
+from clusterkit.cache.store import CacheEntry, CacheStore, Limits, checked_key, checked_seconds
 from clusterkit.core.identity import NodeId, check_name
 from clusterkit.errors import (
     ConfigError,
@@ -43,37 +41,37 @@ from clusterkit.kernel.turns import AMBIENT, inherited
 from clusterkit.runtime import until
 from clusterkit.wire.payload import PayloadError
 
-if TYPE_CHECKING:
-    from clusterkit.node import Node
-
-logger = logging.getLogger("clusterkit.cache")
-
-_AT_ONCE = 256  # keys that `get_many` fetches side by side
-_ROOM = 1_024  # bytes of a message beside the value
-_GIVEN, _TOLD = 256 << 10, 64 << 10  # bytes of values, and of invalidations, that one message takes
+_MAX_PARALLEL = 256  # keys that `get_many` fetches at the same time
+_MARGIN = 1_024  # bytes of a message beside the value
+_MAX_VALUES, _MAX_INVALIDATIONS = 256 << 10, 64 << 10  # bytes in one message
 
 T = TypeVar("T")
 
 
 class CacheGroup:
-    """One node's part of a cache, for as long as its node runs, or until `aclose`.
+    """This node's part of a distributed cache. It lives until `aclose`, or until the node closes.
 
-    All nodes give a group of one name the same loader and times. ``loader`` takes a key: a coroutine function, or a
-    plain one, which runs in a thread. It returns bytes or what a message may hold, at most `Config.message_limit`, and
-    raises `KeyError` or `UnknownKey` for a key that there is not. With ``owns=False`` this node only
-    asks, and needs no loader.
+    Give a group the same loader and times on all nodes. ``loader`` takes a key; it is a coroutine function, or a plain
+    function, which runs in a thread. It returns bytes or any value that can be sent, up to `Config.message_limit`, and
+    raises `KeyError` or `UnknownKey` for a missing key. With ``owns=False`` this node only asks others, and needs no loader.
 
-    ``max_bytes`` bounds what this node holds, ``hot_fraction`` of it copies. ``ttl`` None: values live until they are
-    invalidated or pushed out. ``negative_ttl``: for how long it is remembered that there is no such key;
-    ``stale_if_error``: for how long after its ttl a value is served when the source fails. At most ``load_limit`` loads
-    run at once, each for ``load_timeout`` seconds at the most. From ``hot_rate`` questions a second a key is copied by
-    those who ask for it. Durations are in seconds. Raises `ConfigError`, `UsageError` when the node does not run,
-    `NameInUse` for a second group of one name on a node.
+    - ``max_bytes``: the maximum size of the values on this node; ``hot_fraction`` of it is for copies
+    - ``ttl``: how long a value is kept; None: until it is invalidated or evicted
+    - ``negative_ttl``: how long a missing key is remembered
+    - ``stale_if_error``: how long after its ttl a value is still served if the source fails
+    - ``hot_ttl``: how long a copy is kept
+    - ``hot_rate``: from this many questions a second, other nodes keep a copy of a key
+    - ``load_limit``, ``load_timeout``: the maximum number of loads at once, and the maximum time of each
+    - ``patience``: how long to wait for a sign of life of an owner
+    - ``picker``: chooses the owners of keys in place of the ring
+
+    Durations are in seconds. Raises `ConfigError` for invalid values, `UsageError` if the node is not running, and
+    `NameInUse` if the node has a group of this name.
     """
 
-    def __init__(  # noqa: PLR0913 - each has its own reason, and a default
+    def __init__(  # noqa: PLR0913 - options, with defaults
         self,
-        node: "Node",
+        node: Host,
         name: str,
         loader: Loader | None,
         *,
@@ -96,12 +94,12 @@ class CacheGroup:
             raise ConfigError(f"loader is {loader!r}: it must be a function of a key, or None with owns=False")
         self._node = node
         self._ring = node.ring
-        self._kernel = node._open_kernel()
+        self._kernel = node.kernel
         self._kernel.check_loop()
         me = self._kernel.id
         self._run = self._ring.id, me.incarnation
         if self._kernel.closed or self._kernel.links.leaving:
-            raise UsageError(f"node {me.name} is closing or closed: it takes part in no cache")
+            raise UsageError(f"node {me.name} is closing or closed, and cannot join a cache")
         self._time = self._kernel.loop.time
         self._server = f"clusterkit.cache.{name}"
         checked_seconds("patience", patience)
@@ -111,103 +109,116 @@ class CacheGroup:
         self._handing_over = self._closed = False
         self._closing = asyncio.Lock()
         limit = self._kernel.config.message_limit
-        self.most_given = min(_GIVEN, limit // 4)
-        log = Invalidations(me.name, me.incarnation, self._kernel.new_number, most_told=min(_TOLD, self.most_given))
-        self.store = CacheStore(limits, log, self._time())
-        self.loads = Loads(
+        max_message = min(_MAX_VALUES, limit // 4)
+        log = InvalidationLog(
+            me.name, me.incarnation, self._kernel.new_number, max_message=min(_MAX_INVALIDATIONS, max_message)
+        )
+        self._store = CacheStore(limits, log, self._time())
+        self._loads = Loads(
             name,
-            self.store,
+            self._store,
             loader,
             self._ask_former,
             limit=load_limit,
             timeout=load_timeout,
-            most=limit - _ROOM,
-            notice=patience / 2,
+            max_value=limit - _MARGIN,
+            slow_after=patience / 2,
         )
-        self._actor = CacheServer(self)
-        self._process = node._spawn(self._actor, self._server)
+        parts = Parts(
+            self._store,
+            self._loads,
+            max_message,
+            is_owner=self.is_owner,
+            apply=self._apply,
+            relay=self._relay,
+            caught_up=self._caught_up,
+            fetch_from=self._fetch_from,
+            close=self._close,
+        )
+        self._actor = CacheServer(self, parts)
+        self._process = node.spawn(self._actor, self._server)
         self._peers = CachePeers(self._ring, me.name, name, self._kernel.new_number())
         self._picker = picker or self._peers
-        self._spread = Spread(
-            name, log, Messenger(self._call, self.apply, self.store), self._peers, patience=patience / 2
+        self._propagation = Propagation(
+            name, log, Messenger(self._call, self._apply, self._store), self._peers, patience=patience / 2
         )
         self._questions = Questions(
             name,
-            self.store,
-            self._spread,
+            self._store,
+            self._propagation,
             self._call,
             patience=patience,
             time=self._time,
             is_over=lambda: self._kernel.closed,
         )
         self._handover = Handover(
-            self.store, self._peers, self._spread, self._call, patience=patience, most=self.most_given
+            self._store, self._peers, self._propagation, self._call, patience=patience, max_message=max_message
         )
         self._peers.follow(self._changed)
-        self._end = self._ring.presence.before_leave(self._hand_over)
+        self._unsubscribe = self._ring.presence.before_leave(self._hand_over)
         try:
             self._peers.announce(owns)
-        except UsageError:  # no room for it in the ring entry
+        except UsageError:  # the ring entry is full
             self._process.kill()
             self._peers.close()
-            self._end()
+            self._unsubscribe()
             raise
 
     def __repr__(self) -> str:
-        return f"<CacheGroup {self.name!r} of {self._kernel.id.name}, {len(self.store.own)} entries>"
+        return f"<CacheGroup {self.name!r} of {self._kernel.id.name}, {len(self._store.own)} entries>"
 
-    # -- getting
+    # -- reading
 
     async def get(self, key: str, *, timeout: float = 5.0) -> Any:
-        """Return the value of a key, from here, from its owner, or from the source.
+        """Return the value of a key, from this node, its owner, or the source. Each caller gets its own copy.
 
-        Each caller gets a copy of its own. Raises `UnknownKey`, `LoadFailed`, `CallTimeout` after ``timeout`` seconds (the
-        load goes on), `ConfigError` for what is no key: a str of 1 to 1,024 bytes.
+        Raises `UnknownKey` for a missing key, `LoadFailed`, `CallTimeout` after ``timeout`` seconds (the load continues), and
+        `ConfigError` unless the key is a str of 1 to 1,024 bytes.
         """
-        entry = self._held(key) or (await self._wanted(key, timeout)).entry
+        entry = self._find(key) or (await self._fetch_missing(key, timeout)).entry
         return entry.body if entry.is_bytes else self._value(key, entry)
 
     async def fetch(self, key: str, *, timeout: float = 5.0) -> Fetched:
-        """Return the value of a key as `get` does, and where it came from."""
-        if (entry := self._held(key)) is not None:
+        """Return the value of a key like `get`, and where it came from."""
+        if (entry := self._find(key)) is not None:
             return Fetched(self._value(key, entry), "hit")
-        loaded = await self._wanted(key, timeout)
+        loaded = await self._fetch_missing(key, timeout)
         return Fetched(self._value(key, loaded.entry), loaded.source)
 
-    def _held(self, key: str) -> Entry | None:
-        """What is here of a key, and fresh."""
+    def _find(self, key: str) -> CacheEntry | None:
+        """Return the fresh entry of a key that this node holds, or None."""
         if type(key) is not str:
             key = checked_key(key)
         at = self._time()
-        if (entry := self.store.find(key, at)) is not None:
+        if (entry := self._store.find(key, at)) is not None:
             self._hits += 1
-        elif self.store.copies.size and (entry := self.store.find_copy(key, at)) is not None:
+        elif self._store.copies.size and (entry := self._store.find_copy(key, at)) is not None:
             self._hot_hits += 1
         return entry
 
-    def _wanted(self, key: str, timeout: float) -> Awaitable[Loaded]:
-        """Get what is not here, in time."""
+    def _fetch_missing(self, key: str, timeout: float) -> Awaitable[Loaded]:
+        """Fetch a key that this node does not hold."""
         return self._miss(checked_key(key), self._deadline(timeout))
 
     def _deadline(self, timeout: float) -> float:
         deadline = self._time() + checked_seconds("timeout", timeout)
         return deadline if AMBIENT.get() is None else inherited(deadline)[0]
 
-    def _value(self, key: str, entry: Entry) -> Any:
+    def _value(self, key: str, entry: CacheEntry) -> Any:
         if entry.is_missing:
-            raise UnknownKey(f"there is no {key!r} in the source of cache {self.name!r}")
+            raise UnknownKey(f"the source of cache {self.name!r} has no key {key!r}")
         try:
             return entry.value
         except PayloadError as error:
-            raise LoadFailed(f"{key!r} of cache {self.name!r} cannot be read here: {error}") from None
+            raise LoadFailed(f"this node cannot read the value of {key!r} of cache {self.name!r}: {error}") from None
 
     async def get_many(self, keys: Iterable[str], *, timeout: float = 5.0) -> Found:
-        """Return the values of many keys as a dict; its ``failed`` says of each of the others why it is not there.
+        """Return the values of many keys as a dict, whose ``failed`` has the error of each other key.
 
-        ``timeout`` is for all of them together. Raises for what is no key, as `get` does, and `UsageError`.
+        ``timeout`` is for all keys together. Raises `ConfigError` for an invalid key, and `UsageError` after `aclose`.
         """
         if isinstance(keys, str | bytes):
-            raise ConfigError(f"keys is a list of them: [{keys!r}]")
+            raise ConfigError(f"keys must be a list, for example [{keys!r}]")
         wanted = list(dict.fromkeys(checked_key(key) for key in keys))
         deadline, found, came = self._deadline(timeout), Found(), dict[str, Any]()
         waiting = iter(wanted)
@@ -215,40 +226,40 @@ class CacheGroup:
         async def fetch() -> None:
             for key in waiting:
                 try:
-                    entry = self._held(key)
+                    entry = self._find(key)
                     came[key] = self._value(key, entry or (await self._miss(key, deadline)).entry)
                 except Exception as error:  # noqa: BLE001 - each failure is a result
                     found.failed[key] = error
 
         self._check_open()
         async with asyncio.TaskGroup() as group:
-            for _ in range(min(len(wanted), _AT_ONCE)):
+            for _ in range(min(len(wanted), _MAX_PARALLEL)):
                 group.create_task(fetch())
         found.update({key: came[key] for key in wanted if key in came})
         return found
 
     async def _miss(self, key: str, deadline: float) -> Loaded:
-        """Get what is not here: ask its owner, or wait for who asks already; else load it."""
-        if not self._spread.informed.is_set():  # this node came just now
+        """Ask the owner of a key, or load it here if there is none to ask."""
+        if not self._propagation.informed.is_set():  # this node is new, and may lack invalidations
             with suppress(TimeoutError):
-                await until(deadline, self._spread.informed.wait())
+                await until(deadline, self._propagation.informed.wait())
         while (owner := self._owner(key)) is not None:
             outcome = await self._questions.ask(key, owner, deadline)
             if outcome is not None:
                 return self._settle(outcome)
-        loading = self.loads.wait(key, brief=not self.is_owner(key))
+        loading = self._loads.wait(key, brief=not self.is_owner(key))
         return self._settle(await self._questions.in_time(key, loading, deadline))
 
     def _owner(self, key: str) -> NodeId | None:
-        """Whom to ask for a key; None when this node loads it itself."""
+        """Return the node to ask for a key, or None to load it here."""
         self._check_open()
         owner = self._pick(key)
         if owner is None or not self._questions.is_silent(owner.name):
             return owner
-        return None if self.loads.has_loader else self._peers.next_owner(key, self._questions.is_silent)
+        return None if self._loads.has_loader else self._peers.next_owner(key, self._questions.is_silent)
 
     def is_owner(self, key: str) -> bool:
-        """Whether this node owns a key, as it sees it."""
+        """Return whether this node owns a key. Other nodes may see it differently while the ring changes."""
         return self._pick(key) is None
 
     def _pick(self, key: str) -> NodeId | None:
@@ -266,104 +277,103 @@ class CacheGroup:
         return self._kernel.call(address, event, args, {}, timeout)
 
     def _settle(self, outcome: Outcome) -> Loaded:
-        if isinstance(outcome, Failure):
+        if isinstance(outcome, Failed):
             self._check_open()
             raise outcome.error()
         return outcome
 
-    # -- invalidating
+    # -- invalidation
 
     async def invalidate(
         self,
         key: str | None = None,
         *,
         prefix: str | None = None,
-        all: bool = False,  # noqa: A002 - as it is said
+        all: bool = False,  # noqa: A002 - the natural name
         timeout: float = 5.0,
     ) -> Invalidated:
-        """Forget a key, all that begin with a prefix, or all, on every node of the group; say who knows of it.
+        """Remove a key, all keys with a prefix, or all keys, on every node of the group. Return which nodes were reached.
 
-        Whoever asks one of those that know of it, from then on, gets nothing that was loaded before. The others are told
-        as soon as they can be reached; till then they may serve what they hold, copies for ``hot_ttl`` seconds. Waits
-        ``timeout`` seconds at the most. Raises `UsageError` unless one of the three is given.
+        A reached node serves no value that was loaded before. The others are notified as soon as they can be reached;
+        until then they may serve their old values, and copies for ``hot_ttl`` seconds. Waits at most ``timeout`` seconds.
+        Raises `UsageError` unless exactly one of ``key``, ``prefix`` and ``all`` is given.
         """
-        kind, text = _meant(key, prefix, everything=all)
+        kind, text = _scope(key, prefix, everything=all)
         self._check_open()
         deadline = self._deadline(timeout)
-        after = self.store.log.seq
-        self._forget(self.store.log.make(kind, text, self._time()))
+        after = self._store.log.seq
+        self._forget(self._store.log.make(kind, text, self._time()))
         peers = sorted(self._peers.members.items())
-        told = {name: self._spread.tell(name, after) for name, _ in peers}
-        if told:
-            await asyncio.wait(told.values(), timeout=max(0.0, deadline - self._time()))
-        known = [told[name].done() and told[name].result() for name, _ in peers]
-        reached = tuple(node for (_, node), knows in zip(peers, known, strict=True) if knows)
+        arrivals = {name: self._propagation.send(name, after) for name, _ in peers}
+        if arrivals:
+            await asyncio.wait(arrivals.values(), timeout=max(0.0, deadline - self._time()))
+        reached = tuple(node for name, node in peers if arrivals[name].done() and arrivals[name].result())
         return Invalidated(reached, tuple(node for _, node in peers if node not in reached))
 
-    def apply(self, told: Iterable[Invalidation]) -> None:
-        """Apply invalidations, of this node or another."""
-        for what in told:
-            if self.store.log.apply(what, self._time()):
-                self._forget(what)
-                self._spread.heard(what)
+    def _apply(self, invalidations: Iterable[Invalidation]) -> None:
+        """Apply the invalidations of other nodes."""
+        for invalidation in invalidations:
+            if self._store.log.apply(invalidation, self._time()):
+                self._forget(invalidation)
+                self._propagation.received(invalidation)
 
-    def _forget(self, what: Invalidation) -> None:
-        self.store.forget(what, self._time())
-        self.loads.forget(what)
-        self._questions.forget(what)
+    def _forget(self, invalidation: Invalidation) -> None:
+        self._store.forget(invalidation, self._time())
+        self._loads.forget(invalidation)
+        self._questions.forget(invalidation)
 
-    async def relay(self, name: str, told: list[Invalidation]) -> bool:
-        """Tell a node for another one; whether it knows now."""
-        self.apply(told)
-        return await self._spread.relay(name, told)
+    async def _relay(self, name: str, invalidations: list[Invalidation]) -> bool:
+        """Send invalidations to a node for another one; return whether they arrived."""
+        self._apply(invalidations)
+        return await self._propagation.relay(name, invalidations)
 
-    def caught_up(self, node: NodeId) -> None:
-        """Take note that a node knows all that was made invalid here."""
-        self._spread.caught_up(node)
+    def _caught_up(self, node: NodeId) -> None:
+        """Note that a node has all invalidations made here."""
+        self._propagation.caught_up(node)
 
-    # -- the ring changes
+    # -- ring changes
 
-    async def _ask_former(self, key: str) -> Entry | None:
+    async def _ask_former(self, key: str) -> CacheEntry | None:
         if self._picker is not self._peers:
             return None
         return await self._handover.ask_former(key, self._questions.is_silent, self._questions.pass_over)
 
     async def _hand_over(self, deadline: float) -> None:
-        """Own nothing from now on, and let the new owners have what is held here."""
+        """Stop owning keys, and offer the values of this node to the new owners."""
         if self._owns and not self._handing_over:
             self._handing_over = True
             self._peers.announce(False)
             if self._picker is self._peers:
                 await self._handover.offer_all(deadline)
 
-    async def fetch_from(self, giver: NodeId, keys: list[str]) -> int:
-        """Fetch what a node that leaves has of some keys."""
+    async def _fetch_from(self, giver: NodeId, keys: list[str]) -> int:
+        """Fetch the values of some keys from a node that leaves; return how many were stored."""
         return await self._handover.fetch(giver, keys)
 
     def _changed(self, name: str) -> None:
-        """Take note that a node of the group changed, or this one."""
-        self.store.log.boot = self._kernel.id.incarnation  # another, when it joined
+        """Handle a change of a member of the group, or of this node."""
+        self._store.log.boot = self._kernel.id.incarnation  # joining may change it
         if (self._ring.id, self._kernel.id.incarnation) != self._run:
-            self._moved()
-        self._spread.changed(name)
+            self._ring_changed()
+        self._propagation.member_changed(name)
         self._questions.changed(name)
         self._addresses.pop(name, None)
 
-    def _moved(self) -> None:
-        """This node is in another ring now, or in none: it may have missed what was invalidated there."""
+    def _ring_changed(self) -> None:
+        """Forget all values, in another ring or in none: this node may have missed invalidations there."""
         self._run = self._ring.id, self._kernel.id.incarnation
-        self.store.forget_all(self._time())
-        self._spread.moved()
+        self._store.forget_all(self._time())
+        self._propagation.ring_changed()
         if self._handing_over and not self._closed:
             self._handing_over = False
             self._peers.announce(self._owns)
 
-    # -- the end
+    # -- status and closing
 
     @property
     def stats(self) -> CacheStats:
-        """What was counted and is held here, now."""
-        counts, store = self.loads.counts, self.store
+        """The counters of this node, and what it holds now."""
+        counts, store = self._loads.counts, self._store
         return CacheStats(
             hits=self._hits,
             hot_hits=self._hot_hits,
@@ -383,9 +393,9 @@ class CacheGroup:
         )
 
     async def aclose(self, *, timeout: float = 5.0) -> None:
-        """Take part no more: hand over what others will own, for ``timeout`` seconds at the most, and forget all.
+        """Leave the group: hand the values over to the new owners, for at most ``timeout`` seconds, and forget them.
 
-        May be called twice.
+        Calling it again has no effect.
         """
         async with self._closing:
             if not self._closed:
@@ -395,22 +405,24 @@ class CacheGroup:
                 with suppress(NoSuchServer):
                     await self._node.stop(self._process.ref)
 
-    async def close(self) -> None:
-        """End at once, with the actor; `aclose` does it in order."""
+    async def _close(self) -> None:
+        """Close at once. The actor calls this when it ends."""
         self._closed = True
-        self._end()
+        self._unsubscribe()
         self._peers.announce(None)
         self._peers.close()
-        await self._spread.aclose()
+        await self._propagation.aclose()
         await self._questions.aclose()
-        await self.loads.aclose()
-        for room in (self.store.own, self.store.copies):
+        await self._loads.aclose()
+        for room in (self._store.own, self._store.copies):
             room.clear()
 
+    close = _close  # its name in earlier releases
 
-def _meant(key: str | None, prefix: str | None, *, everything: bool) -> tuple[int, str]:
+
+def _scope(key: str | None, prefix: str | None, *, everything: bool) -> tuple[int, str]:
     if (key is not None) + (prefix is not None) + everything != 1:
-        raise UsageError("invalidate takes a key, a prefix=, or all=True: one of them")
+        raise UsageError("invalidate takes exactly one of: a key, prefix=, all=True")
     if everything:
         return ALL, ""
     if prefix is not None:

@@ -1,24 +1,23 @@
-"""How values follow the ownership of their keys, so that the source is not asked for what a node has already.
+"""Moves values to the new owners of their keys, so the source is not asked for what a node has already.
 
-- A new owner asks those that owned the key before it, when it misses it.
-- A node that leaves owns nothing from then on, and offers what it holds to the new
-  owners, the latest used first; they fetch what they lack. Whoever wants a key meanwhile
-  finds it with the first rule.
+- A new owner that misses a key first asks the nodes that owned it before.
+- A node that leaves stops owning keys, and offers its values to their new owners, the most recently used first. They
+  fetch what they lack. Until then, the first rule finds the values.
 
-Every value is fetched by a question of the one that will hold it, never pushed: so it
-is known which invalidations overtook it (`clusterkit.cache.invalidations`).
+Values are always fetched by the node that will hold them, never pushed. So that node knows which invalidations came
+while it fetched (`clusterkit.cache.invalidations`).
 """
 
 import asyncio
 import logging
 from collections.abc import Callable, Iterator
 
-from clusterkit.cache.invalidations import Invalidation, pack_told, size_of
+from clusterkit.cache.invalidations import Invalidation, pack_invalidations, packed_size
 from clusterkit.cache.loads import Loaded
 from clusterkit.cache.peers import CachePeers
-from clusterkit.cache.server import MOST_OFFERED, read_entry, read_reply
-from clusterkit.cache.spread import Call, Spread
-from clusterkit.cache.store import CacheStore, Entry
+from clusterkit.cache.propagation import Call, Propagation
+from clusterkit.cache.replies import MAX_OFFERED, read_entry, read_reply
+from clusterkit.cache.store import CacheEntry, CacheStore
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import CallError
 from clusterkit.runtime import now
@@ -26,33 +25,44 @@ from clusterkit.runtime import now
 logger = logging.getLogger("clusterkit.cache")
 
 _COST = 5  # bytes of a key in a message, beside its text
-_GIVING = 2.0  # seconds for one message of values
+_TIMEOUT = 2.0  # seconds for one message of values
 
 
 class Handover:
-    """The values of one group that come to this node, or leave with it. ``ask`` calls the group's actor on another node."""
+    """Fetches the values of one group from former owners, and offers those of this node to new ones.
+
+    ``ask`` calls the group's actor on another node. ``max_message`` limits the bytes of one message.
+    """
 
     def __init__(
-        self, store: CacheStore, peers: CachePeers, spread: Spread, ask: Call, *, patience: float, most: int
+        self,
+        store: CacheStore,
+        peers: CachePeers,
+        propagation: Propagation,
+        ask: Call,
+        *,
+        patience: float,
+        max_message: int,
     ) -> None:
         self._store = store
-        self._most = most
-        self._spread = spread
+        self._max_message = max_message
+        self._propagation = propagation
         self._peers = peers
         self._ask = ask
         self._patience = patience
 
     async def ask_former(
         self, key: str, skip: Callable[[str], bool], pass_over: Callable[[NodeId, Exception], None]
-    ) -> Entry | None:
-        """What a node that owned a key before still holds of it; those that give no word are passed over from then on."""
+    ) -> CacheEntry | None:
+        """Return the value that a former owner still holds, or None. Former owners that do not answer are passed over."""
         for node in self._peers.former(key):
             if skip(node.name):
                 continue
-            question = key, pack_told(self._store.log.about(key, now(), self._spread.behind(node.name)))
+            invalidations = self._store.log.about(key, now(), self._propagation.behind(node.name))
+            question = key, pack_invalidations(invalidations)
             try:
                 _, found, _ = read_reply(await self._ask(node, "peek", question, self._patience / 2), now)
-            except Exception as error:  # noqa: BLE001 - then the next is asked, and at last the source
+            except Exception as error:  # noqa: BLE001 - ask the next one, and finally the source
                 pass_over(node, error)
                 continue
             if isinstance(found, Loaded):
@@ -60,8 +70,8 @@ class Handover:
         return None
 
     async def offer_all(self, deadline: float) -> None:
-        """Have the owners of what is held here fetch it, until the deadline."""
-        for keys in self._parts(list(self._store.own.newest())):
+        """Let the new owners fetch the values held here, until the deadline."""
+        for keys in self._chunks(list(self._store.own.newest())):
             offers: dict[NodeId, list[str]] = {}
             for key in keys:
                 if (owner := self._peers.pick(key)) is not None:
@@ -71,18 +81,18 @@ class Handover:
                 return
             await asyncio.gather(*(self._offer(owner, some, left) for owner, some in offers.items()))
 
-    def _parts(self, keys: list[str]) -> Iterator[list[str]]:
-        """Keys, as many as one message takes at a time."""
-        part: list[str] = []
+    def _chunks(self, keys: list[str]) -> Iterator[list[str]]:
+        """Yield the keys in lists that fit into one message each."""
+        chunk: list[str] = []
         size = 0
         for key in keys:
             size += len(key.encode()) + _COST
-            if part and (size > self._most or len(part) == MOST_OFFERED):
-                yield part
-                part, size = [], len(key.encode()) + _COST
-            part.append(key)
-        if part:
-            yield part
+            if chunk and (size > self._max_message or len(chunk) == MAX_OFFERED):
+                yield chunk
+                chunk, size = [], len(key.encode()) + _COST
+            chunk.append(key)
+        if chunk:
+            yield chunk
 
     async def _offer(self, owner: NodeId, keys: list[str], timeout: float) -> None:
         try:
@@ -91,26 +101,26 @@ class Handover:
             logger.info("%s does not take over %d values: %s", owner, len(keys), error)
 
     async def fetch(self, giver: NodeId, keys: list[str]) -> int:
-        """Fetch what another node has of some keys; return how many are stored."""
+        """Fetch the values of some keys from another node; return how many were stored."""
         log, stored = self._store.log, 0
-        while keys and (told := self._told(giver)) is not None:
+        while keys and (invalidations := self._invalidations_for(giver)) is not None:
             began = log.seq
-            given = await self._ask(giver, "give", (keys, pack_told(told)), _GIVING)
+            values = await self._ask(giver, "give", (keys, pack_invalidations(invalidations)), _TIMEOUT)
             at = now()
-            for key, kind, body, left in zip(*[iter(given)] * 4, strict=True):
+            for key, kind, body, left in zip(*[iter(values)] * 4, strict=True):
                 stored += self._store.keep(key, read_entry(kind, body, left, now), began, at)
-            if not given:
+            if not values:
                 break
-            keys = keys[keys.index(given[-4]) + 1 :]
+            keys = keys[keys.index(values[-4]) + 1 :]
         return stored
 
-    def _told(self, giver: NodeId) -> list[Invalidation] | None:
-        """The invalidations to tell with a question about many keys; None when they are too many."""
-        log, behind = self._store.log, self._spread.behind(giver.name)
-        told = log.recent(now())
+    def _invalidations_for(self, giver: NodeId) -> list[Invalidation] | None:
+        """Return the invalidations to send with a question about many keys; None if they do not fit into a message."""
+        log, behind = self._store.log, self._propagation.behind(giver.name)
+        invalidations = log.recent(now())
         if behind is not None:
             more, seq = log.after(behind)
             if seq != log.seq:
                 return None
-            told = [*more, *told]
-        return told if sum(map(size_of, told)) <= self._most else None
+            invalidations = [*more, *invalidations]
+        return invalidations if sum(map(packed_size, invalidations)) <= self._max_message else None

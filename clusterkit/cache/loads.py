@@ -1,9 +1,8 @@
-"""The loads of one node: one at a time for each key, a bounded number together.
+"""Loads values from the source: one load at a time for each key, and a limited number together.
 
-Whoever wants a key that is being loaded waits for that load, callers here and other
-nodes alike; who gives up waiting ends nothing for the others. Before the source is asked,
-nodes that owned the key before are. A load that an invalidation overtook goes on for
-those who wait, and nobody joins it any more.
+All callers that want a key, on this node and others, share its load. If one gives up, the load continues for the others.
+Nodes that owned the key before are asked first, then the source. If the key is invalidated during a load, the current
+callers still get its value, but new callers start a new load.
 """
 
 import asyncio
@@ -15,21 +14,21 @@ from typing import Any, NamedTuple
 from clusterkit.actors.dispatch import is_cancelled
 from clusterkit.cache.invalidations import Invalidation
 from clusterkit.cache.results import Source
-from clusterkit.cache.store import CacheStore, Entry, checked_seconds, entry_of, missing
+from clusterkit.cache.store import CacheEntry, CacheStore, checked_seconds, entry_of, missing
 from clusterkit.errors import ConfigError, LoadFailed, NoSuchServer, RemoteError, UnknownKey, UnsupportedPayload
 from clusterkit.runtime import Tasks, Threads, now
 
 Loader = Callable[[str], Awaitable[Any] | Any]
 
 
-class Failure(NamedTuple):
-    """Why there is no value; each who waits gets an error of its own."""
+class Failed(NamedTuple):
+    """The reason why there is no value. Each caller gets its own error object."""
 
     text: str
     cause: BaseException | None = None
 
     def error(self) -> LoadFailed:
-        """Make the error."""
+        """Return a new error."""
         error = LoadFailed(self.text)
         error.__cause__ = self.cause
         return error
@@ -37,31 +36,31 @@ class Failure(NamedTuple):
 
 @dataclass(slots=True)
 class Loaded:
-    """What a load came to: an entry (of a missing key, too), and where it is from ("hit": an old one held here)."""
+    """The result of a load: an entry, also for a missing key, and its source ("hit": a stale one held here)."""
 
-    entry: Entry
+    entry: CacheEntry
     source: Source
 
 
-Outcome = Loaded | Failure
-_MOST_TEXT = 1_000  # characters of an error's text
-_IDLE = 5.0  # seconds that a thread waits for another load
-_ENDED = Failure("the load was ended")  # other nodes are told that the actor ended, and pass it over
-Told = Callable[[Outcome | None], object]
+Outcome = Loaded | Failed
+_MAX_TEXT = 1_000  # characters of an error's text
+_IDLE = 5.0  # seconds until an idle thread ends
+_CLOSED = Failed("the cache group was closed")  # other nodes get no reply: they see that the actor ended
+Callback = Callable[[Outcome | None], object]
 
 
 @dataclass(slots=True)
 class Load:
-    """One load, and who waits for it: functions, called with its outcome; None says that it takes long."""
+    """One load, the callers here that wait for it, and callbacks for other nodes. These get None if it takes long."""
 
     waiting: list[asyncio.Future[Outcome]] = field(default_factory=list)
-    askers: list[Told] = field(default_factory=list)
+    callbacks: list[Callback] = field(default_factory=list)
     timer: asyncio.TimerHandle | None = None
 
 
 @dataclass(slots=True)
 class LoadCounts:
-    """What was counted."""
+    """Counters of the loads."""
 
     loads: int = 0
     errors: int = 0
@@ -71,19 +70,23 @@ class LoadCounts:
 
 
 class Loads:
-    """The loads of one node for one group."""
+    """The loads of one node for one group.
+
+    ``ask_former`` returns the entry of a former owner, or None. ``limit`` loads run at once, each for ``timeout`` seconds.
+    A packed value has at most ``max_value`` bytes. After ``slow_after`` seconds, waiting nodes learn that a load continues.
+    """
 
     def __init__(
         self,
         group: str,
         store: CacheStore,
         loader: Loader | None,
-        former: Callable[[str], Awaitable[Entry | None]],
+        ask_former: Callable[[str], Awaitable[CacheEntry | None]],
         *,
         limit: int,
         timeout: float,
-        most: int,
-        notice: float,
+        max_value: int,
+        slow_after: float,
     ) -> None:
         self.counts = LoadCounts()
         self._group = group
@@ -91,12 +94,12 @@ class Loads:
         self.has_loader = loader is not None
         self._loader = loader
         self._is_async = iscoroutinefunction(loader) or iscoroutinefunction(
-            getattr(type(loader), "__call__", None)  # noqa: B004 - an object of the user's may be a loader
+            getattr(type(loader), "__call__", None)  # noqa: B004 - a loader may be an object with __call__
         )
-        self._former = former
+        self._ask_former = ask_former
         self._timeout = checked_seconds("load_timeout", timeout)
-        self._most = most
-        self._notice = notice
+        self._max_value = max_value
+        self._slow_after = slow_after
         if type(limit) is not int or limit < 1:
             raise ConfigError(f"load_limit is {limit!r}: it must be a positive whole number")
         self._free = asyncio.Semaphore(limit)
@@ -105,25 +108,25 @@ class Loads:
         self._tasks = Tasks(f"cache/{group}")
 
     def wait(self, key: str, *, brief: bool) -> asyncio.Future[Outcome]:
-        """Load a key, or join its load; ``brief`` when this node is not its owner, and keeps it for seconds only."""
+        """Load a key, or join its load. ``brief``: this node is not the owner, and keeps the value for `Limits.hot_ttl`."""
         future: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         self._load(key, brief=brief).waiting.append(future)
         return future
 
-    def tell(self, key: str, told: Told, *, brief: bool) -> None:
-        """Load a key for another node: it is told the outcome, or within ``notice`` seconds that it takes longer."""
+    def call_back(self, key: str, callback: Callback, *, brief: bool) -> None:
+        """Load a key for another node. The callback gets the outcome, and before that None if the load is slow."""
         load = self._load(key, brief=brief)
-        load.askers.append(told)
+        load.callbacks.append(callback)
         if load.timer is None:
-            load.timer = asyncio.get_running_loop().call_later(self._notice, self._takes_long, load)
+            load.timer = asyncio.get_running_loop().call_later(self._slow_after, self._report_slow, load)
 
-    def forget(self, what: Invalidation) -> None:
-        """Let nobody join a load that an invalidation overtook."""
-        for key in [key for key in self._running if what.covers(key)]:
+    def forget(self, invalidation: Invalidation) -> None:
+        """Let new callers start a new load of the invalidated keys."""
+        for key in [key for key in self._running if invalidation.covers(key)]:
             del self._running[key]
 
     async def aclose(self) -> None:
-        """End all loads; who waits gets a failure."""
+        """Cancel all loads. Their callers get a `Failed`."""
         await self._tasks.aclose()
         self._threads.close()
 
@@ -134,14 +137,14 @@ class Loads:
             self._tasks.spawn(self._run(key, load, brief=brief), "load")
         return load
 
-    def _takes_long(self, load: Load) -> None:
+    def _report_slow(self, load: Load) -> None:
         load.timer = None
-        askers, load.askers = load.askers, []
-        for told in askers:
-            told(None)
+        callbacks, load.callbacks = load.callbacks, []
+        for callback in callbacks:
+            callback(None)
 
     async def _run(self, key: str, load: Load, *, brief: bool) -> None:
-        outcome: Outcome = _ENDED
+        outcome: Outcome = _CLOSED
         try:
             outcome = await self._obtain(key, brief=brief)
         finally:
@@ -152,15 +155,15 @@ class Loads:
             for future in load.waiting:
                 if not future.done():
                     future.set_result(outcome)
-            for told in load.askers if outcome is not _ENDED else ():
-                told(outcome)
+            for callback in load.callbacks if outcome is not _CLOSED else ():
+                callback(outcome)
 
     async def _obtain(self, key: str, *, brief: bool) -> Outcome:
-        most = self._store.limits.hot_ttl if brief else None
+        max_age = self._store.limits.hot_ttl if brief else None
         began = self._store.log.seq
-        if (entry := await self._former(key)) is not None:
+        if (entry := await self._ask_former(key)) is not None:
             self.counts.handed_over += 1
-            self._store.keep(key, entry, began, now(), most=most)
+            self._store.keep(key, entry, began, now(), max_age=max_age)
             return Loaded(entry, "peer")
         async with self._free:
             began = self._store.log.seq
@@ -169,19 +172,21 @@ class Loads:
             except (KeyError, UnknownKey):
                 self.counts.unknown += 1
                 entry = missing()
-            except Exception as error:  # noqa: BLE001 - the loader is the user's own code
+            except Exception as error:  # noqa: BLE001 - the loader is the user's code
                 return self._failed(key, error)
             except BaseException as error:
                 if is_cancelled() or isinstance(error, KeyboardInterrupt):
                     raise
-                return self._failed(key, RemoteError(type(error).__name__, str(error)))  # `SystemExit` ends no node
-        self._store.keep(key, entry, began, now(), most=most)
+                return self._failed(
+                    key, RemoteError(type(error).__name__, str(error))
+                )  # a loader's `SystemExit` must not end the node
+        self._store.keep(key, entry, began, now(), max_age=max_age)
         return Loaded(entry, "load")
 
     async def _ask_source(self, key: str) -> Any:
         loader = self._loader
         if loader is None:
-            raise NoSuchServer("no owner of it can be reached, and this node has no loader")
+            raise NoSuchServer("no owner of the key can be reached, and this node has no loader")
         self.counts.loads += 1
         try:
             async with asyncio.timeout(self._timeout) as limit:
@@ -194,15 +199,13 @@ class Loads:
                 return await value if isawaitable(value) else value
         except TimeoutError:
             if limit.expired():
-                raise TimeoutError(f"no value within {self._timeout:g} s") from None
+                raise TimeoutError(f"the loader took longer than {self._timeout:g} s") from None
             raise
 
-    def _checked(self, key: str, value: Any) -> Entry:
+    def _checked(self, key: str, value: Any) -> CacheEntry:
         entry = entry_of(value)
-        if len(entry.body) + len(key.encode()) > self._most:
-            raise UnsupportedPayload(
-                f"its value of {len(entry.body)} bytes is over what a message carries, {self._most}"
-            )
+        if len(entry.body) + len(key.encode()) > self._max_value:
+            raise UnsupportedPayload(f"the value has {len(entry.body)} bytes; the maximum is {self._max_value}")
         return entry
 
     def _failed(self, key: str, error: Exception) -> Outcome:
@@ -210,24 +213,24 @@ class Loads:
         if (stale := self._store.find_stale(key, now())) is not None:
             self.counts.stale += 1
             return Loaded(stale, "hit")
-        return Failure(f"{key!r} of cache {self._group!r} could not be loaded: {_text_of(error)}", error)
+        return Failed(f"{key!r} of cache {self._group!r} could not be loaded: {_text_of(error)}", error)
 
 
 def _text_of(error: Exception) -> str:
-    """Tell an error so that it can cross, whatever the user's class makes of it."""
+    """Describe an error in text that can be sent, even if its class has a broken ``__str__``."""
     name = type(error).__name__
     try:
         text = str(error)
-    except Exception:  # noqa: BLE001 - its own method
+    except Exception:  # noqa: BLE001 - a user's __str__
         return name
-    if len(text) > _MOST_TEXT:
-        text = f"{text[:_MOST_TEXT]}..."
+    if len(text) > _MAX_TEXT:
+        text = f"{text[:_MAX_TEXT]}..."
     return f"{name}: {text}".encode("utf-8", "backslashreplace").decode() if text else name
 
 
 def _try(loader: Loader, key: str) -> tuple[Any, BaseException | None]:
-    """Call a plain loader in its thread: an error comes back as a value, for a future refuses `StopIteration`."""
+    """Call a plain loader in its thread. Errors are returned, because a future refuses `StopIteration`."""
     try:
         return loader(key), None
-    except BaseException as error:  # noqa: BLE001 - the loader is the user's own code
+    except BaseException as error:  # noqa: BLE001 - the loader is the user's code
         return None, error

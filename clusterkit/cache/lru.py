@@ -1,8 +1,7 @@
-"""A map that is bounded in bytes: past the bound it forgets what was used longest ago.
+"""A map with a maximum size in bytes, which evicts the least recently used entries.
 
-Sizes are what the user of the map says, plus what Python's objects around an entry
-take, so that the bound is near what the process pays. One entry larger than all of the
-room is not taken, and pushes nothing out.
+The size of an entry is the size given to `put`, plus an estimate of the Python objects around it, so the maximum is
+close to the memory used. An entry larger than the maximum is not stored, and evicts nothing.
 """
 
 from collections import OrderedDict
@@ -11,7 +10,7 @@ from typing import Generic, TypeVar
 
 V = TypeVar("V")
 OVERHEAD = 350
-"""Bytes that an entry takes beside its key and its value."""
+"""Bytes of an entry beside its key and value."""
 
 
 class Lru(Generic[V]):
@@ -24,12 +23,11 @@ class Lru(Generic[V]):
     (['a', 'c'], 1)
     """
 
-    def __init__(self, most: int) -> None:
+    def __init__(self, max_bytes: int) -> None:
         self.size = 0
-        """Bytes that all entries take."""
+        """Bytes of all entries."""
         self.evicted = 0
-        self.most = most
-        """The bound."""
+        self.max_bytes = max_bytes
         self._entries: OrderedDict[str, tuple[V, int]] = OrderedDict()
 
     def __len__(self) -> int:
@@ -39,16 +37,16 @@ class Lru(Generic[V]):
         return iter(self._entries)
 
     def newest(self) -> Iterator[str]:
-        """The keys, the most recently used first."""
+        """Return the keys, the most recently used first."""
         return reversed(self._entries)
 
     def peek(self, key: str) -> V | None:
-        """What stands under a key; it counts as no use."""
+        """Return the value of a key, or None. This does not count as a use."""
         found = self._entries.get(key)
         return None if found is None else found[0]
 
     def get(self, key: str) -> V | None:
-        """What stands under a key, which is the most recently used from now on."""
+        """Return the value of a key, or None, and make it the most recently used."""
         found = self._entries.get(key)
         if found is None:
             return None
@@ -56,21 +54,21 @@ class Lru(Generic[V]):
         return found[0]
 
     def put(self, key: str, value: V, size: int) -> bool:
-        """Put a value of ``size`` bytes in the place of what was there; False when it is too large for all the room."""
+        """Store a value of ``size`` bytes, in place of the former one; return False if it is larger than the maximum."""
         self.drop(key)
         size += (len(key) if key.isascii() else 4 * len(key)) + OVERHEAD
-        if size > self.most:
+        if size > self.max_bytes:
             return False
         self._entries[key] = value, size
         self.size += size
-        while self.size > self.most:
+        while self.size > self.max_bytes:
             _, (_, freed) = self._entries.popitem(last=False)
             self.size -= freed
             self.evicted += 1
         return True
 
     def drop(self, key: str) -> bool:
-        """Forget a key; tell whether it was there."""
+        """Remove a key; return whether it was there."""
         found = self._entries.pop(key, None)
         if found is None:
             return False
@@ -78,6 +76,6 @@ class Lru(Generic[V]):
         return True
 
     def clear(self) -> None:
-        """Forget all."""
+        """Remove all keys."""
         self._entries.clear()
         self.size = 0

@@ -1,12 +1,10 @@
-"""Which nodes take part in a cache group, who owns a key, and who owned it before.
+"""The nodes of a cache group: which node owns a key, and which nodes owned it before.
 
-Each node tells in its ring entry which groups it serves. The owner of a key is the
-first that serves the group in the key's preference order, among those that are up and
-ready: nobody is asked, and peers change when the ring does.
+Each node announces its groups in its ring entry. The owner of a key is the first node in the key's preference order
+that serves the group and is up and ready. So every node computes the owners itself, and updates them when the ring changes.
 
-When the ring changed, what the new owner of a key lacks the old one may still have.
-Who that is, is read from the rings of the last ten minutes, and, while this node is new
-in the group, from the next nodes in the key's order: they owned it without this one.
+After a change, the former owner of a key may still hold its value. Former owners are computed from the rings of the last
+ten minutes. While this node is new in the group, they are the next nodes in the key's order: they owned it without this one.
 """
 
 from collections import deque
@@ -22,20 +20,20 @@ from clusterkit.hashring.ring import HashRing
 from clusterkit.runtime import now
 
 META = "clusterkit.cache"
-_REMEMBER = 600.0  # seconds for which an old owner is asked
-_RINGS = 4  # changes that are remembered
-_MOST_FORMER = 3
+_MEMORY = 600.0  # seconds for which a former owner is asked
+_RINGS = 4  # former rings that are remembered
+_MAX_FORMER = 3
 
 
 class PeerPicker(Protocol):
-    """Says who owns a key. The default asks the ring; give a `CacheGroup` another to shard otherwise."""
+    """Chooses the owners of keys. Give a `CacheGroup` your own picker to replace the hash ring."""
 
     def pick(self, key: str) -> NodeId | None:
-        """The node that owns a key, None for this one. Called at each miss: it must not block."""
+        """Return the node that owns a key, or None for this node. Called for each key that this node lacks: it must not block."""
 
 
 class CachePeers:
-    """The nodes of one group as the node named ``me`` sees them; ``life`` is another for each group that it opens."""
+    """The nodes of one group, as the node named ``me`` sees them. ``life`` is a new number for each `CacheGroup` there."""
 
     def __init__(self, ring: GossipRing, me: str, group: str, life: int) -> None:
         self._ring = ring
@@ -43,39 +41,39 @@ class CachePeers:
         self._group = group
         self._life = life
         self._owners: HashRing[NodeId] = HashRing()
-        self._noted: dict[str, None] = {}
+        self._pending: dict[str, None] = {}
         self._former: deque[tuple[float, HashRing[NodeId]]] = deque(maxlen=_RINGS)
         self._new_since = now()
         self.members: dict[str, NodeId] = {}
-        """All others that serve the group or ask it, those that are down included, by name."""
+        """All other nodes of the group by name, also those that are down or only ask."""
         self.lives: dict[str, tuple[int, int]] = {}
-        """Of each of them, its incarnation and the number of its group there."""
-        self._changed: Callable[[str], None] = lambda _name: None
-        self._end = ring.presence.follow(self._look)
+        """The incarnation and the ``life`` of each member."""
+        self._callback: Callable[[str], None] = lambda _name: None
+        self._unsubscribe = ring.presence.follow(self._update_member)
 
-    def follow(self, changed: Callable[[str], None]) -> None:
-        """Call ``changed`` with the name of each node that is there, and of each that came, went or changed."""
-        self._changed = changed
+    def follow(self, callback: Callable[[str], None]) -> None:
+        """Call ``callback`` with the name of each node of the ring, and again whenever one comes, leaves or changes."""
+        self._callback = callback
         for member in self._ring.members:
-            self._look(member.name)
+            self._update_member(member.name)
 
     def close(self) -> None:
-        """Follow no more."""
-        self._end()
+        """Stop following the ring."""
+        self._unsubscribe()
 
     def announce(self, owns: bool | None) -> None:
-        """Tell the ring that this node serves the group, or only asks it; None: neither."""
+        """Announce that this node owns keys of the group (True), only asks (False), or has left it (None)."""
         groups = dict(self._ring.presence.meta.get(META, {}))
         groups.pop(self._group, None)
         if owns is not None:
             groups[self._group] = [owns, self._life]
         self._ring.presence.put(META, groups or None)
 
-    # -- following
+    # -- ring changes
 
-    def _look(self, name: str) -> None:
+    def _update_member(self, name: str) -> None:
         member = self._ring.member(name)
-        self._noted[name] = None
+        self._pending[name] = None
         role = self._role(member)
         if member is None or role is None:
             self.members.pop(name, None)
@@ -83,10 +81,10 @@ class CachePeers:
         elif name != self._me:
             self.members[name] = member.node
             self.lives[name] = member.node.incarnation, role[1]
-        self._changed(name)
+        self._callback(name)
 
     def _role(self, member: Member | None) -> tuple[bool, int] | None:
-        """Whether a member owns keys of the group, and which of its lives this is; None when it is no part of it."""
+        """Return whether a member owns keys of the group, and its ``life``; None if it is not in the group."""
         groups = None if member is None else member.meta.get(META)
         match groups.get(self._group) if isinstance(groups, dict) else None:
             case [bool(owns), int(life)]:
@@ -95,15 +93,15 @@ class CachePeers:
 
     @property
     def owners(self) -> HashRing[NodeId]:
-        """The nodes that own keys now."""
-        if self._noted:
-            self._follow()
+        """The hash ring of the nodes that own keys now."""
+        if self._pending:
+            self._update_owners()
         return self._owners
 
-    def _follow(self) -> None:
+    def _update_owners(self) -> None:
         before = self._owners.copy()
-        while self._noted:
-            name, _ = self._noted.popitem()
+        while self._pending:
+            name, _ = self._pending.popitem()
             member = self._ring.member(name)
             role = self._role(member)
             if member is not None and member.available and role is not None and role[0]:
@@ -117,12 +115,12 @@ class CachePeers:
         else:
             self._former.append((now(), before))
 
-    # -- asking
+    # -- owners
 
     def pick(self, key: str) -> NodeId | None:
-        """The owner of a key, None for this node; also when nobody owns any."""
-        if self._noted:
-            self._follow()
+        """Return the owner of a key; None for this node, and if no node owns keys."""
+        if self._pending:
+            self._update_owners()
         try:
             owner = self._owners.find(key)
         except EmptyRing:
@@ -130,27 +128,27 @@ class CachePeers:
         return None if owner.name == self._me else owner
 
     def next_owner(self, key: str, skip: Callable[[str], bool]) -> NodeId | None:
-        """The first other owner in a key's preference order that is not to be skipped."""
+        """Return the first other node in the key's preference order for which ``skip`` is False."""
         order = self.owners.walk(key)
         return next((node for node in order if node.name != self._me and not skip(node.name)), None)
 
     def former(self, key: str) -> list[NodeId]:
-        """The nodes that may hold what this node as the new owner lacks, the last owner first."""
-        since = now() - _REMEMBER
+        """Return the nodes that may still hold a key from before this node owned it, the last owner first."""
+        since = now() - _MEMORY
         found: dict[str, None] = {}
         for at, ring in reversed(self._former):
             if at >= since:
                 found[ring.find(key).name] = None
         if self._new_since >= since and len(self.owners):
-            found |= dict.fromkeys(node.name for node in self.owners.range(key, _MOST_FORMER))
+            found |= dict.fromkeys(node.name for node in self.owners.range(key, _MAX_FORMER))
         found.pop(self._me, None)
-        return [node for name in islice(found, _MOST_FORMER) if (node := self._up(name)) is not None]
+        return [node for name in islice(found, _MAX_FORMER) if (node := self._up(name)) is not None]
 
     def _up(self, name: str) -> NodeId | None:
-        """The node of that name, if it can be asked."""
+        """Return the node of this name if it is up, else None."""
         member = self._ring.member(name)
         return None if member is None or member.is_out else member.node
 
     def is_out(self, name: str) -> bool:
-        """Whether a node cannot be asked: it is down, or in the ring no more."""
+        """Return whether a node is down, or no longer in the ring."""
         return self._up(name) is None

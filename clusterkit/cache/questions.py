@@ -1,11 +1,11 @@
-"""The questions of one node to the owners of keys: one for a key at a time, for all who want it meanwhile.
+"""Asks the owners of keys for values: one question at a time for each key, shared by all callers.
 
-The first who wants a key asks, and the others wait for its answer: a task for each would
-cost as much as the question. Who gives up hands over to the next, who asks anew. An owner
-that cannot be asked, or gives no word, is passed over for a second.
+The first caller that wants a key asks, and the others wait for the answer: a task for each would cost as much as the
+question. If the asking caller gives up, the next one asks again. An owner that cannot be reached or does not answer is
+passed over for a second.
 
-A lone question goes at once; in a crowd they go many in a message (`Batches`), unless
-there is something to tell with them, or little time.
+A single question is sent at once. Many at the same time are sent in batches (`Batches`), except those with little time
+left, or with invalidations that the owner needs.
 """
 
 import asyncio
@@ -13,11 +13,11 @@ import logging
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from clusterkit.cache.batches import Answers, Batches, Gathered, Waiting
-from clusterkit.cache.invalidations import Invalidation, pack_told
+from clusterkit.cache.batches import Batch, Batches, Waiting
+from clusterkit.cache.invalidations import Invalidation, pack_invalidations
 from clusterkit.cache.loads import Loaded, Outcome
-from clusterkit.cache.server import ABSENT, LOADING, read_many, read_reply
-from clusterkit.cache.spread import Call, Spread
+from clusterkit.cache.propagation import Call, Propagation
+from clusterkit.cache.replies import ABSENT, LOADING, Answers, read_many, read_reply
 from clusterkit.cache.store import CacheStore
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import CallError, CallTimeout, NoSuchServer
@@ -26,18 +26,18 @@ from clusterkit.runtime import Tasks, until
 logger = logging.getLogger("clusterkit.cache")
 
 T = TypeVar("T")
-_SILENCE = 1.0  # seconds for which an owner that gave no word is not asked
-_A_WORD = 0.6  # of its patience, in which an owner that lives has given word: it does so in half of it
+_SILENCE = 1.0  # seconds for which an owner that did not answer is not asked
+_ALIVE_WITHIN = 0.6  # of the patience: a live owner answers within half of it, even while it loads
 
 
 class Questions:
-    """Asks owners for one group. ``is_over`` says whether the node has closed: then an error is its own."""
+    """The questions for one group. ``is_over`` returns whether this node has closed, so an error is not the owner's."""
 
     def __init__(
         self,
         group: str,
         store: CacheStore,
-        spread: Spread,
+        propagation: Propagation,
         call: Call,
         *,
         patience: float,
@@ -49,7 +49,7 @@ class Questions:
         self.passed_over = 0
         self._group = group
         self._store = store
-        self._spread = spread
+        self._propagation = propagation
         self._call = call
         self._patience = patience
         self._time = time
@@ -60,28 +60,28 @@ class Questions:
         self._tasks = Tasks(f"cache/{group}")
 
     def is_silent(self, name: str) -> bool:
-        """Whether a node gave no word a moment ago."""
+        """Return whether a node did not answer within the last second."""
         return bool(self._silent) and self._silent.get(name, 0.0) > self._time()
 
     def changed(self, name: str) -> None:
-        """Take note that a node changed: it may be asked again."""
+        """Handle a changed node: it may be asked again."""
         self._silent.pop(name, None)
         if (batches := self._batches.pop(name, None)) is not None:
             batches.give_up()
 
-    def forget(self, what: Invalidation) -> None:
-        """Let nobody wait for an answer that an invalidation overtook."""
-        for key in [key for key in self._asking if what.covers(key)]:
+    def forget(self, invalidation: Invalidation) -> None:
+        """Let new callers ask again for invalidated keys."""
+        for key in [key for key in self._asking if invalidation.covers(key)]:
             del self._asking[key]
 
     async def aclose(self) -> None:
-        """Ask no more."""
+        """Cancel all questions."""
         for batches in self._batches.values():
             batches.give_up()
         await self._tasks.aclose()
 
     async def ask(self, key: str, owner: NodeId, deadline: float) -> Outcome | None:
-        """Ask an owner for a key, or wait for who asks already; None when nothing came of it: look again whom to ask.
+        """Ask an owner for a key, or wait for a request that is under way. None: find the owner again, and retry.
 
         Raises `CallTimeout`.
         """
@@ -97,20 +97,20 @@ class Questions:
         return await self._lead(key, owner, deadline)
 
     async def in_time(self, key: str, future: asyncio.Future[T], deadline: float) -> T:
-        """Wait for something; raises `CallTimeout` at the deadline."""
+        """Wait for a future; raises `CallTimeout` at the deadline."""
         try:
             return await until(deadline, future)
         except TimeoutError:
             raise self._too_late(key, None) from None
 
     def _too_late(self, key: str, node: NodeId | None) -> CallTimeout:
-        text = f"the deadline passed before {key!r} of cache {self._group!r} came"
+        text = f"no value for {key!r} of cache {self._group!r} before the deadline"
         return CallTimeout(text, node=node, target=f"clusterkit.cache.{self._group}.get", executed="maybe")
 
-    # -- alone
+    # -- one key
 
     async def _lead(self, key: str, owner: NodeId, deadline: float) -> Outcome | None:
-        """Ask the owner, for all who want the key meanwhile; None when it cannot be asked."""
+        """Ask the owner, for all callers that want the key in the meantime. Return None if the owner does not answer."""
         followers: Waiting = []
         self._asking[key] = followers
         outcome: Outcome | None = None
@@ -139,7 +139,7 @@ class Questions:
                 if self._is_over():
                     raise
                 if isinstance(error, CallTimeout) and left <= patience:
-                    if left > patience * _A_WORD:  # others need not wait for it
+                    if left > patience * _ALIVE_WITHIN:  # other callers need not wait for it
                         self.pass_over(owner, error)
                     raise self._too_late(key, owner) from None
                 self.pass_over(owner, error)
@@ -147,11 +147,11 @@ class Questions:
             if code == LOADING:
                 loading = True
             elif code == ABSENT:
-                self.pass_over(owner, NoSuchServer(f"{owner.name} only asks"))
+                self.pass_over(owner, NoSuchServer(f"{owner.name} has no loader"))
                 return None
             elif isinstance(outcome, Loaded):
                 if loading:
-                    outcome.source = "load"  # it ended between two questions
+                    outcome.source = "load"  # the load ended between two questions
                 self._take(key, outcome, began, hot=hot)
                 return outcome
             else:
@@ -159,9 +159,9 @@ class Questions:
 
     def _question(self, key: str, owner: NodeId) -> tuple[Any, ...]:
         served = self._store.take_served(key)
-        told = self._store.log.about(key, self._time(), self._spread.behind(owner.name))
-        if told:
-            return key, served, pack_told(told)
+        invalidations = self._store.log.about(key, self._time(), self._propagation.behind(owner.name))
+        if invalidations:
+            return key, served, pack_invalidations(invalidations)
         return (key, served) if served else (key,)
 
     def _take(self, key: str, loaded: Loaded, began: int, *, hot: bool) -> None:
@@ -169,20 +169,20 @@ class Questions:
             self.loads += 1
         else:
             self.hits += 1
-        if hot and self._store.copies.most:
+        if hot and self._store.copies.max_bytes:
             self._store.keep_copy(key, loaded.entry, began, self._time())
 
     def pass_over(self, node: NodeId, error: Exception) -> None:
-        """Ask a node nothing for a second, since it could not be asked."""
+        """Do not ask a node for a second, after an error."""
         self.passed_over += 1
         self._silent[node.name] = self._time() + _SILENCE
         if not isinstance(error, CallError):
-            logger.warning("cache %s: %s answers what cannot be read: %r", self._group, node, error)
+            logger.warning("cache %s: invalid answer of %s: %r", self._group, node, error)
 
-    # -- with others
+    # -- several keys
 
     def _join(self, key: str, owner: NodeId, deadline: float) -> Waiting | None:
-        """Ask for a key in a crowd, when there is one, time for it, and nothing to tell with the question."""
+        """Add a key to a batch. Return None if there is no batch, too little time, or news for the owner."""
         store, at = self._store, self._time()
         if deadline - at <= 2 * self._patience:
             return None
@@ -192,38 +192,40 @@ class Questions:
             return None
         batches = self._batches.get(owner.name)
         if batches is None or batches.owner is not owner:
-            batches = self._batches[owner.name] = Batches(owner, self._ask_many, self._came, self._tasks)
+            batches = self._batches[owner.name] = Batches(owner, self._ask_many, self._finish, self._tasks)
         waiting = batches.join(key)
         if waiting is not None:
             self._asking[key] = waiting
         return waiting
 
     def _tells(self, key: str, owner: NodeId) -> bool:
-        """Whether there is an invalidation to tell with a question."""
+        """Return whether the owner needs invalidations with a question about the key."""
         log = self._store.log
-        return bool(log.seq and log.about(key, self._time(), self._spread.behind(owner.name)))
+        return bool(log.seq and log.about(key, self._time(), self._propagation.behind(owner.name)))
 
-    async def _ask_many(self, owner: NodeId, gathered: Gathered) -> Answers | None:
+    async def _ask_many(self, owner: NodeId, batch: Batch) -> Answers | None:
         if self.is_silent(owner.name):
             return None
         began = self._store.log.seq
-        keys = tuple(key for key in gathered if not self._tells(key, owner))  # it may have heard of some meanwhile
+        keys = tuple(
+            key for key in batch if not self._tells(key, owner)
+        )  # an invalidation may have arrived since they joined
         try:
             reply = await self._call(owner, "many", keys, self._patience) if keys else []
             came, hot = read_many(reply, len(keys), self._time)
-        except Exception as error:  # noqa: BLE001 - then each goes on alone, or past the owner
+        except Exception as error:  # noqa: BLE001 - each key is then asked for alone, or elsewhere
             if not self._is_over():
                 self.pass_over(owner, error)
             return None
         for key, loaded, is_hot in zip(keys, came, hot, strict=True):
             if loaded is not None:
                 self._take(key, loaded, began, hot=is_hot is True)
-        if len(keys) == len(gathered):
+        if len(keys) == len(batch):
             return came
         answers = dict(zip(keys, came, strict=True))
-        return [answers.get(key) for key in gathered]
+        return [answers.get(key) for key in batch]
 
-    def _came(self, gathered: Gathered, answers: Answers | None) -> None:
-        outcomes = answers or [None] * len(gathered)
-        for (key, waiting), outcome in zip(gathered.items(), outcomes, strict=True):
+    def _finish(self, batch: Batch, answers: Answers | None) -> None:
+        outcomes = answers or [None] * len(batch)
+        for (key, waiting), outcome in zip(batch.items(), outcomes, strict=True):
             self._resolve(key, waiting, outcome)

@@ -1,22 +1,22 @@
-"""What a cache group returns."""
+"""The results of the methods of `CacheGroup`."""
 
-from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId
 
 Source = Literal["hit", "peer", "load"]
 
 
 class Fetched(NamedTuple):
-    """A value, and where it came from: "hit" (held here), "peer" (held by another node), "load" (from the source, now)."""
+    """A value, and where it came from: "hit" (this node), "peer" (another node), or "load" (the source)."""
 
     value: Any
     source: Source
 
 
 class Found(dict[str, Any]):
-    """The values that `CacheGroup.get_many` found; in ``failed`` is why others were not, `UnknownKey` among it."""
+    """The values found by `CacheGroup.get_many`. ``failed`` has the errors of the other keys, `UnknownKey` for missing ones."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -24,7 +24,7 @@ class Found(dict[str, Any]):
 
 
 class Invalidated(NamedTuple):
-    """The other nodes that know of an invalidation, and those that do not know of it yet."""
+    """The other nodes that have an invalidation, and those that do not have it yet."""
 
     reached: tuple[NodeId, ...]
     missed: tuple[NodeId, ...]
@@ -32,33 +32,33 @@ class Invalidated(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CacheStats:
-    """What one node of a group has counted since it began, and what it holds now."""
+    """The counters of one node of a group since it began, and what it holds now."""
 
     hits: int
-    """Served from this node's own entries, to callers here."""
+    """Values for callers on this node, from its own entries."""
     hot_hits: int
-    """Served from copies of what others own."""
+    """Values from copies of keys that other nodes own."""
     peer_hits: int
-    """Fetched from an owner that had it."""
+    """Values fetched from an owner that held them."""
     peer_loads: int
-    """Fetched from an owner that loaded it for that."""
+    """Values fetched from an owner that had to load them."""
     loads: int
-    """Questions to the source, by this node's loader."""
+    """Calls of the loader on this node."""
     load_errors: int
-    """Those that failed."""
+    """Loads that failed."""
     unknown: int
-    """Those for a key that the source does not have."""
+    """Loads of keys that the source does not have."""
     handed_over: int
-    """Values that an earlier owner had, so that the source was not asked."""
+    """Values that came from a former owner instead of the source."""
     stale: int
-    """Old values that were served because the source failed."""
+    """Stale values served because the source failed."""
     passed_over: int
-    """Questions to owners that could not be asked, or gave no word in time."""
+    """Questions to owners that could not be reached or did not answer in time."""
     served: int
-    """Questions of other nodes."""
+    """Questions from other nodes."""
     evicted: int
-    """Entries that were pushed out."""
+    """Entries evicted for lack of space."""
     entries: int
     copies: int
     bytes: int
-    """What entries and copies take together."""
+    """Size of all entries and copies."""

@@ -1,11 +1,10 @@
-"""Caches over HTTP: an ASGI app that asks `CacheGroup`s. It needs the extra ``web``.
+"""Caches over HTTP: an ASGI app that reads from `CacheGroup`s. It needs the extra ``web``.
 
 ``GET /api/<group>?key=<key>``, with a single group ``GET /api?key=<key>`` too, and for other clients
 ``GET /_geecache/<group>/<key>``; HEAD as GET. docs/cache.md has the statuses and the types of values.
 
-Rules: group and key are read from the raw path and query, so an escaped slash is part of a name
-and never a border; what cannot be read as it was meant is refused, never guessed; an error is a
-small JSON object that tells what the client may know, and the log has the rest.
+Rules: group and key are parsed from the raw path and query, so an escaped slash is part of a name. Ambiguous requests are
+refused. An error is a small JSON object with what the client may know; the log has the rest.
 """
 
 import asyncio
@@ -38,40 +37,39 @@ try:
     from starlette.websockets import WebSocketClose
 except ModuleNotFoundError as error:
     missing = str(error.name).partition(".")[0]
-    raise ModuleNotFoundError(
-        f"the HTTP front of a cache needs {missing}: pip install starlette", name=missing
-    ) from None
+    raise ModuleNotFoundError(f"cache_app needs {missing}: pip install starlette", name=missing) from None
 
 logger = logging.getLogger("clusterkit.cache")
 
 _METHODS = ("GET", "HEAD")
-_MOST_TOLD = 300  # characters of an error that names a type or a key
+_MAX_MESSAGE = 300  # characters of an error message
 _BAD_ESCAPE = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _JSON_SCALARS = (str, int, float, bool, type(None))
 
 
 def cache_app(*groups: CacheGroup, timeout: float = 5.0) -> Starlette:
-    """Make an ASGI app that answers from these groups, to be served or mounted under any prefix.
+    """Return an ASGI app that serves these groups; it can be mounted under any prefix.
 
-    ``timeout`` is how long a request waits for its value, in seconds. The groups stay the
-    caller's: an app that outlives them answers 503. Raises `ConfigError` without groups, or when
-    two have one name.
+    A request waits ``timeout`` seconds for its value. The app does not close the groups; once they are closed, it answers
+    503. Raises `ConfigError` without groups, or if two have the same name.
     """
     by_name = {group.name: group for group in groups}
     if not groups:
-        raise ConfigError("cache_app needs a CacheGroup to answer from")
+        raise ConfigError("cache_app needs at least one CacheGroup")
     if len(by_name) < len(groups):
-        raise ConfigError(f"two groups of one name: {', '.join(group.name for group in groups)}")
+        raise ConfigError(f"several groups have the same name: {', '.join(group.name for group in groups)}")
     if not 0 < timeout < inf:
         raise ConfigError(f"timeout is {timeout!r}: it must be a positive number of seconds")
     app = Starlette()
     app.router.redirect_slashes = False
-    app.router.default = _Front(by_name, timeout)  # routes match the unescaped path, where a key's own slash is lost
+    app.router.default = _Front(
+        by_name, timeout
+    )  # routes match the unescaped path, which loses escaped slashes of a key
     return app
 
 
-class _Refused(Exception):
-    """A request that gets no value."""
+class _HttpError(Exception):
+    """A request is answered with an error."""
 
     def __init__(self, status: HTTPStatus, code: str, message: str) -> None:
         super().__init__(message)
@@ -84,12 +82,12 @@ class _Refused(Exception):
         return Response(body, self.status, headers, "application/json")
 
 
-def _closing() -> _Refused:
-    return _Refused(HTTPStatus.SERVICE_UNAVAILABLE, "closing", "this node is closing: ask another")
+def _closing() -> _HttpError:
+    return _HttpError(HTTPStatus.SERVICE_UNAVAILABLE, "closing", "this node is closing: ask another one")
 
 
 class _Front:
-    """The app itself."""
+    """Answers all requests of the app."""
 
     def __init__(self, groups: Mapping[str, CacheGroup], timeout: float) -> None:
         self._groups = groups
@@ -106,18 +104,18 @@ class _Front:
         try:
             group, key = self._read(scope)
             return await self._fetch(group, key)
-        except _Refused as refused:
-            return refused.response()
-        except asyncio.CancelledError:  # so a server ends what waits when it closes: who waits is told
+        except _HttpError as error:
+            return error.response()
+        except asyncio.CancelledError:  # a closing server cancels its requests: answer them
             return _closing().response()
         except Exception:
-            logger.exception("a fault in the HTTP front of the cache")
-            return _Refused(
-                HTTPStatus.INTERNAL_SERVER_ERROR, "fault", "a fault of the server; its log tells"
+            logger.exception("unexpected error in cache_app")
+            return _HttpError(
+                HTTPStatus.INTERNAL_SERVER_ERROR, "fault", "internal error; see the log of the server"
             ).response()
 
     def _read(self, scope: Scope) -> tuple[CacheGroup, str]:
-        """Find out what is asked for."""
+        """Return the group and the key of a request."""
         match _steps(scope):
             case [b"api"]:
                 name, keys = None, _keys_in_query(scope)
@@ -127,22 +125,24 @@ class _Front:
                 name, keys = _text(step, "the group"), [b"/".join(rest)]
             case _:
                 where = "/api/<group>?key=<key> or /_geecache/<group>/<key>"
-                raise _Refused(HTTPStatus.NOT_FOUND, "unknown-path", f"nothing is here: ask for {where}")
+                raise _HttpError(HTTPStatus.NOT_FOUND, "unknown-path", f"unknown path: use {where}")
         if scope["method"] not in _METHODS:
-            raise _Refused(HTTPStatus.METHOD_NOT_ALLOWED, "method", "a cache answers GET and HEAD")
+            raise _HttpError(HTTPStatus.METHOD_NOT_ALLOWED, "method", "use GET or HEAD")
         group = self._group(name)
         if len(keys) > 1:
-            raise _Refused(HTTPStatus.BAD_REQUEST, "bad-key", "several keys: one is asked for at a time")
+            raise _HttpError(HTTPStatus.BAD_REQUEST, "bad-key", "several keys: ask for one at a time")
         if not any(keys):
-            raise _Refused(HTTPStatus.BAD_REQUEST, "bad-key", "the key is missing")
+            raise _HttpError(HTTPStatus.BAD_REQUEST, "bad-key", "the key is missing")
         return group, _text(keys[0], "the key")
 
     def _group(self, name: str | None) -> CacheGroup:
         if name is None and len(self._groups) > 1:
-            raise _Refused(HTTPStatus.NOT_FOUND, "unknown-group", "which group? ask for /api/<group>?key=<key>")
+            raise _HttpError(
+                HTTPStatus.NOT_FOUND, "unknown-group", "there are several groups: use /api/<group>?key=<key>"
+            )
         group = next(iter(self._groups.values())) if name is None else self._groups.get(name)
         if group is None:
-            raise _Refused(HTTPStatus.NOT_FOUND, "unknown-group", "no group has that name here")
+            raise _HttpError(HTTPStatus.NOT_FOUND, "unknown-group", "unknown group")
         return group
 
     async def _fetch(self, group: CacheGroup, key: str) -> Response:
@@ -154,38 +154,38 @@ class _Front:
         return Response(body, headers={"X-Cache": fetched.source, "Content-Type": kind})
 
 
-def _refusal(error: ClusterError, group: str) -> _Refused:
-    """Tell a client why there is no value; what the loader itself said stays in the log."""
+def _refusal(error: ClusterError, group: str) -> _HttpError:
+    """Return the HTTP error for a failure. The loader's own message goes to the log only."""
     match error:
         case UnknownKey():
-            return _Refused(HTTPStatus.NOT_FOUND, "unknown-key", f"group {group} has no such key")
+            return _HttpError(HTTPStatus.NOT_FOUND, "unknown-key", f"group {group} has no such key")
         case ConfigError():
-            return _Refused(HTTPStatus.BAD_REQUEST, "bad-key", str(error))
+            return _HttpError(HTTPStatus.BAD_REQUEST, "bad-key", str(error))
         case CallTimeout():
-            return _Refused(HTTPStatus.GATEWAY_TIMEOUT, "timeout", "no value came in time")
+            return _HttpError(HTTPStatus.GATEWAY_TIMEOUT, "timeout", "no value came in time")
         case UsageError():
             return _closing()
     logger.warning("group %s: a request over HTTP failed: %s: %s", group, type(error).__name__, error)
     match error:
         case LoadFailed(__cause__=UnsupportedPayload() as why):
-            return _Refused(HTTPStatus.BAD_GATEWAY, "bad-value", str(why)[:_MOST_TOLD])
+            return _HttpError(HTTPStatus.BAD_GATEWAY, "bad-value", str(why)[:_MAX_MESSAGE])
         case LoadFailed(__cause__=CallError()):
-            return _Refused(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", "who would have to answer cannot be reached")
+            return _HttpError(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", "the owner of the key cannot be reached")
         case LoadFailed():
-            return _Refused(HTTPStatus.BAD_GATEWAY, "load-failed", f"the source of group {group} failed")
-    return _Refused(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", "the cluster could not answer")
+            return _HttpError(HTTPStatus.BAD_GATEWAY, "load-failed", f"the source of group {group} failed")
+    return _HttpError(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", "the cluster could not answer")
 
 
-# -- what is asked for
+# -- requests
 
 
 def _steps(scope: Scope) -> list[bytes]:
-    """The steps of the raw path below where the app is mounted; all but the first are still escaped."""
+    """Return the parts of the raw path below the mount point. All but the first are still escaped."""
     raw: bytes = scope.get("raw_path") or quote(scope["path"]).encode()
     steps = raw.split(b"/")
     root = scope.get("root_path", "").rstrip("/").encode()
     mounted = (at for at in range(1, len(steps)) if unquote_to_bytes(b"/".join(steps[:at])) == root)
-    first = next(mounted, 1)  # else a proxy has taken the prefix away
+    first = next(mounted, 1)  # else a proxy has removed the prefix
     return [unquote_to_bytes(each) for each in steps[first : first + 1]] + steps[first + 1 :]
 
 
@@ -196,18 +196,18 @@ def _keys_in_query(scope: Scope) -> list[bytes]:
 
 def _text(raw: bytes, what: str) -> str:
     if _BAD_ESCAPE.search(raw):
-        raise _Refused(HTTPStatus.BAD_REQUEST, "bad-key", f"{what} has a % without two hex digits: write it as %25")
+        raise _HttpError(HTTPStatus.BAD_REQUEST, "bad-key", f"{what} has a % without two hex digits: write it as %25")
     try:
         return unquote_to_bytes(raw).decode()
     except UnicodeDecodeError:
-        raise _Refused(HTTPStatus.BAD_REQUEST, "bad-key", f"{what} is not UTF-8") from None
+        raise _HttpError(HTTPStatus.BAD_REQUEST, "bad-key", f"{what} is not UTF-8") from None
 
 
-# -- what is answered
+# -- responses
 
 
 def _represent(value: Any) -> tuple[bytes, str]:
-    """A value's bytes, and their content type."""
+    """Return the body and content type of a value."""
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value), "application/octet-stream"
     if isinstance(value, str):
@@ -218,7 +218,7 @@ def _represent(value: Any) -> tuple[bytes, str]:
 
 
 def _is_json(value: Any) -> bool:
-    """Whether JSON carries all of it, and gives it back as it was."""
+    """Return whether JSON can carry the whole value without changing it."""
     if isinstance(value, dict):
         return all(isinstance(key, str) for key in value) and all(map(_is_json, value.values()))
     if isinstance(value, list | tuple):

@@ -1,6 +1,6 @@
-"""The root of the commands, and how each ends: `run` turns every outcome into an exit code.
+"""The root command; `run` turns every outcome into an exit code.
 
-Rules: no traceback without ``--debug``; nothing is loaded that the command does not need.
+Rules: no traceback without ``--debug``; a command loads only the modules that it needs.
 """
 
 import logging
@@ -17,21 +17,21 @@ from clusterkit.cli.ask.duration import Duration
 from clusterkit.cli.ask.failure import Exit, Failure
 from clusterkit.cli.ask.output import print_failure, print_json_failure
 from clusterkit.cli.ask.settings import Settings
-from clusterkit.cli.options import PortOption, put_into_effect
+from clusterkit.cli.options import PortOption, apply_output_options
 from clusterkit.cli.table import LazyGroup, load
 
 __all__ = ["Settings", "cli", "run", "run_line"]
 
 
 def run(arguments: Sequence[str]) -> tuple[int, bool]:
-    """Run one command; return its exit code, and whether the process is to end at once."""
+    """Run one command; return its exit code, and whether the process must end at once."""
     return _run(arguments, Settings())
 
 
 def run_line(argv: Sequence[str], settings: Settings) -> int:
-    """Run one line of a prompt, with the settings of its session where the line gives no other; return the exit code.
+    """Run one line of the prompt, with the settings of the session as defaults; return the exit code.
 
-    It prints as a command does, and may be run in any thread. Without a command it does nothing.
+    It prints as a command does, and may run in any thread. An empty line does nothing.
     """
     given = replace(settings, origins=dict(settings.origins), in_session=True, speaks_json=False)
     return _run(argv, given)[0] if argv else Exit.OK
@@ -56,12 +56,12 @@ def _run(arguments: Sequence[str], settings: Settings) -> tuple[int, bool]:
         _drop_stdout()
         return Exit.REFUSED, False
     except BaseException as error:
-        if _is_cancelled(error):  # Ctrl-C, wherever the loop was
+        if _is_cancelled(error):  # Ctrl-C, anywhere in the loop
             return Exit.INTERRUPTED, False
         if settings.debug or not isinstance(error, Exception):
             raise
-        hint = "--debug shows where; please report it"
-        _report(Failure(Exit.REFUSED, "fault", f"a fault of clusterkit: {error!r}", hint), settings)
+        hint = "--debug shows the traceback; please report it"
+        _report(Failure(Exit.REFUSED, "fault", f"internal error: {error!r}", hint), settings)
         return Exit.REFUSED, False
     return outcome if isinstance(outcome, int) else Exit.OK, False
 
@@ -84,22 +84,22 @@ def _report(failure: Failure, settings: Settings) -> None:
 
 
 def _drop_stdout() -> None:
-    """Write to nowhere from now on: whoever read has gone, as `| head` does."""
+    """Discard further output: the reader of the pipe has ended, as `| head` does."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def _help_of(mistake: click.ClickException) -> str:
     context = getattr(mistake, "ctx", None)
     path = context.command_path if context else ""
-    return f"`{f'{path} ' if path else ''}--help` tells what it takes"
+    return f"`{f'{path} ' if path else ''}--help` shows the usage"
 
 
 # -- the root
 
 
-def _version(context: click.Context, _: click.Parameter, asked: bool) -> None:
-    """Tell the version, and end."""
-    if not asked or context.resilient_parsing:
+def _version(context: click.Context, _: click.Parameter, requested: bool) -> None:
+    """Print the version, and end."""
+    if not requested or context.resilient_parsing:
         return
     from importlib.metadata import PackageNotFoundError, version  # noqa: PLC0415 - so that a command costs only what it needs
 
@@ -111,8 +111,8 @@ def _version(context: click.Context, _: click.Parameter, asked: bool) -> None:
 
 
 _EXIT_CODES = (
-    "Exit codes: 0 done, 1 refused, 2 wrong usage, 3 node unreachable, 4 no answer in time, "
-    "5 cookie or TLS, 6 another node, ring or protocol than was meant, 130 Ctrl-C."
+    "Exit codes: 0 success, 1 refused, 2 wrong usage, 3 node unreachable, 4 timeout, "
+    "5 wrong cookie or certificate, 6 wrong node, ring or protocol, 130 Ctrl-C."
 )
 
 
@@ -126,7 +126,12 @@ _EXIT_CODES = (
     "-I", "--instance", envvar="CLUSTERKIT_INSTANCE", metavar="NAME", help="Fail unless the node has this name."
 )
 @click.option(
-    "-H", "--hostname", "host", envvar="CLUSTERKIT_HOST", metavar="HOST", help="Its host.  [default: 127.0.0.1]"
+    "-H",
+    "--hostname",
+    "host",
+    envvar="CLUSTERKIT_HOST",
+    metavar="HOST",
+    help="Host of the node to ask.  [default: 127.0.0.1]",
 )
 @click.option(
     "-p",
@@ -135,18 +140,36 @@ _EXIT_CODES = (
     envvar="CLUSTERKIT_PORT",
     type=click.IntRange(1, 65535),
     metavar="PORT",
-    help="Its port.  [default: 7022]",
+    help="Port of the node to ask.  [default: 7022]",
 )
 @click.option(
-    "-c", "--context", envvar="CLUSTERKIT_CONTEXT", metavar="NAME", help="A cluster that `context add` named."
+    "--group",
+    envvar="CLUSTERKIT_GROUP",
+    metavar="NAME",
+    help="Ask any node of this group on this machine, in place of HOST and PORT.",
 )
-@click.option("-d", "--node", metavar="NAME", help="Ask this member, through the node that is addressed.")
 @click.option(
-    "--cookie-file", multiple=True, metavar="FILE", help="Holds the cookie; else CLUSTERKIT_COOKIE or _COOKIE_FILE."
+    "-c",
+    "--context",
+    envvar="CLUSTERKIT_CONTEXT",
+    metavar="NAME",
+    help="Use the cluster saved under this name by `context add`.",
 )
-@click.option("--tls-cert", envvar="CLUSTERKIT_TLS_CERT", metavar="FILE", help="Speak TLS, and show this certificate.")
-@click.option("--tls-key", envvar="CLUSTERKIT_TLS_KEY", metavar="FILE", help="The certificate's private key.")
-@click.option("--tls-ca", envvar="CLUSTERKIT_TLS_CA", metavar="FILE", help="The authority whose certificates to trust.")
+@click.option("-d", "--node", metavar="NAME", help="Ask this member, through the node at HOST and PORT.")
+@click.option(
+    "--cookie-file",
+    multiple=True,
+    metavar="FILE",
+    help="File with the cookie.  [default: CLUSTERKIT_COOKIE or _COOKIE_FILE]",
+)
+@click.option("--tls-cert", envvar="CLUSTERKIT_TLS_CERT", metavar="FILE", help="Use TLS with this certificate.")
+@click.option("--tls-key", envvar="CLUSTERKIT_TLS_KEY", metavar="FILE", help="Private key of the certificate.")
+@click.option(
+    "--tls-ca",
+    envvar="CLUSTERKIT_TLS_CA",
+    metavar="FILE",
+    help="CA certificate that the node's certificate must be signed by.",
+)
 @click.option(
     "-t",
     "--timeout",
@@ -164,23 +187,24 @@ _EXIT_CODES = (
     type=click.Choice(["auto", "table", "json"]),
     default="auto",
     show_default=True,
-    help="auto: a table on a terminal, JSON in a pipe.",
+    help="Output format; auto: a table on a terminal, JSON in a pipe.",
 )
-@click.option("--no-color", is_flag=True, help="No colours; NO_COLOR says so too.")
-@click.option("--debug", is_flag=True, help="Log all, and show tracebacks.")
-@click.option("--version", is_flag=True, is_eager=True, expose_value=False, callback=_version)
+@click.option("--no-color", is_flag=True, help="Print without colours, as with NO_COLOR=1.")
+@click.option("--debug", is_flag=True, help="Print the log and tracebacks.")
+@click.option(
+    "--version", is_flag=True, is_eager=True, expose_value=False, callback=_version, help="Print the version and exit."
+)
 @click.pass_context
 def cli(context: click.Context, /, **options: Any) -> int | None:
-    """Decentralized clusters of GenServer actors: start nodes, and ask them.
+    """Start the nodes of a cluster, query them, and change their ring.
 
-    Without a command, on a terminal: the prompt.
+    Without a command, on a terminal, it opens an interactive prompt.
     """
     settings: Settings = context.obj
     for name, value in options.items():
         if origin := _origin(context, name, settings):
-            setattr(settings, name, value)
-            settings.origins[name] = origin
-    put_into_effect(context, settings)
+            settings.put(name, value, origin)
+    apply_output_options(context, settings)
     if context.invoked_subcommand is not None or settings.in_session:
         return None
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
@@ -192,7 +216,7 @@ def cli(context: click.Context, /, **options: Any) -> int | None:
 
 
 def _origin(context: click.Context, name: str, settings: Settings) -> str:
-    """Where a global option was given, if it was; a session has read the environment already."""
+    """Return the option or variable that gave a value; empty for none. A session has read the environment already."""
     option = next(each for each in context.command.params if each.name == name)
     source = context.get_parameter_source(name)
     if source is ParameterSource.COMMANDLINE:

@@ -1,4 +1,4 @@
-"""The global options behind a command, as in ``clusterkit members -o table``.
+"""Accept the global options after a command, as in ``clusterkit members -o table``.
 
 A command keeps its own option where it has one of the same name: ``context add -p`` is the port of the context.
 """
@@ -14,37 +14,37 @@ from click.core import ParameterSource
 
 from clusterkit.cli.ask.settings import Settings
 
-_OF_KUBERNETES = re.compile("(tcp|udp|sctp)://")
-_RUN_HERE = frozenset({"start", "serve", "demo"})
-"""Commands that run nodes: they ask none, so where one is means nothing to them."""
-_OF_TARGET = frozenset({"instance", "host", "port", "context", "node", "timeout"})
+_SET_BY_KUBERNETES = re.compile("(tcp|udp|sctp)://")
+_RUN_NODES = frozenset({"start", "serve", "demo", "portal", "agent"})
+"""Commands that run something: they ask no node, and take no address of one."""
+_TARGET_OPTIONS = frozenset({"instance", "host", "port", "group", "context", "node", "timeout"})
 
 
 class PortOption(click.Option):
-    """The port. Near a service named clusterkit Kubernetes sets its variable too, to ``tcp://10.0.0.1:7022``."""
+    """The port. Near a service named clusterkit, Kubernetes sets the same variable to ``tcp://10.0.0.1:7022``."""
 
     def resolve_envvar_value(self, ctx: click.Context) -> str | None:
-        """Read the variable, unless it is Kubernetes' own."""
+        """Read the variable, unless Kubernetes set it."""
         value = super().resolve_envvar_value(ctx)
-        return None if value is None or _OF_KUBERNETES.match(value) else value
+        return None if value is None or _SET_BY_KUBERNETES.match(value) else value
 
 
 def accept_global(command: click.Command, options: Sequence[click.Parameter]) -> None:
-    """Let a command, and those below it, take global options too; its help does not repeat them."""
-    if any(isinstance(each, _Late) for each in command.params):
+    """Add the global options, hidden from its help, to a command and its subcommands."""
+    if any(isinstance(each, _AfterCommand) for each in command.params):
         return
     own = {name for each in command.params for name in each.opts}
-    useless = _OF_TARGET if command.name in _RUN_HERE else frozenset()
+    useless = _TARGET_OPTIONS if command.name in _RUN_NODES else frozenset()
     fitting = [each for each in options if isinstance(each, click.Option) and each.expose_value]
     fitting = [each for each in fitting if each.name not in useless and _long(each) not in own]
-    command.params = [*command.params, *(_Late(each, own) for each in fitting)]
+    command.params = [*command.params, *(_AfterCommand(each, own) for each in fitting)]
     if isinstance(command, click.Group):
         for each in command.commands.values():
             accept_global(each, options)
 
 
-def put_into_effect(context: click.Context, settings: Settings) -> None:
-    """Heed the options that concern how every command prints."""
+def apply_output_options(context: click.Context, settings: Settings) -> None:
+    """Apply the options for colours and logging."""
     settings.no_color = settings.no_color or bool(os.environ.get("NO_COLOR"))
     context.color = settings.color
     if settings.debug:
@@ -55,8 +55,8 @@ def _long(option: click.Parameter) -> str:
     return max(option.opts, key=len)
 
 
-class _Late(click.Option):
-    """A global option behind the command; ``taken`` are the names that the command has for options of its own."""
+class _AfterCommand(click.Option):
+    """A global option after the command; ``taken`` are the names of the command's own options."""
 
     def __init__(self, option: click.Option, taken: set[str]) -> None:
         self.field = str(option.name)
@@ -72,11 +72,10 @@ class _Late(click.Option):
 
 
 def _take(context: click.Context, option: click.Parameter, value: Any) -> None:
-    """Keep it in the settings, above what was said before the command."""
+    """Store the value in the settings; it overrides the same option before the command."""
     settings = context.find_object(Settings)
     if settings is None or context.get_parameter_source(str(option.name)) is not ParameterSource.COMMANDLINE:
         return
-    assert isinstance(option, _Late)
-    setattr(settings, option.field, value)
-    settings.origins[option.field] = _long(option)
-    put_into_effect(context, settings)
+    assert isinstance(option, _AfterCommand)
+    settings.put(option.field, value, _long(option))
+    apply_output_options(context, settings)

@@ -1,4 +1,4 @@
-"""Which command is meant by a name that other tools use: ``ls`` for ``members``, ``logs`` for ``monitor``."""
+"""Suggest commands for the names that other tools use: ``members`` for ``ls``, ``monitor`` for ``logs``."""
 
 import click
 
@@ -30,12 +30,12 @@ _MOST = 2
 
 
 class SuggestingGroup(click.Group):
-    """A group that answers an unknown name with its commands of that meaning, or else with those that are spelled alike."""
+    """A group that suggests commands for an unknown name: by meaning, else by spelling."""
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command, or raise `click.UsageError` with what may be meant."""
+        """Find the command; raises `click.UsageError` with suggestions."""
         name = args[0]
         meant = [each for each in _WORDS.get(name.lower(), ()) if each in self.commands][:_MOST]
         if name not in self.commands and meant and not ctx.resilient_parsing:

@@ -1,1 +1,1 @@
-"""Vector clocks, dotted versions and a hybrid clock. Usable without a node or a loop."""
+"""Vector clocks, dotted versions and a hybrid clock. They work without a node or an event loop."""

@@ -1,22 +1,22 @@
-"""Dotted version vector sets: the values of one key, with what each write knew of the others.
+"""`DottedVersionVectorSet`: the concurrent values of one key, without lost writes or false conflicts.
 
-A *dot* (node, n) names one write: the n-th that ``node`` accepted for the key. A set
-keeps, per node, how many of its writes are known, and those of their values that no
-later write has replaced, newest first: the value of dot (node, n) stands before that
-of (node, n - 1). Several values are *siblings*, written without knowledge of each other.
+A *dot* (node, n) identifies one write: the n-th that ``node`` accepted for the key. For each
+node, a set keeps how many of its writes are known, and the values that no
+later write has replaced, newest first: the value of dot (node, n) comes before that
+of (node, n - 1). If there are several values, they are *siblings*: written without knowledge of each other.
 
-A client reads `values` and `join`, the *context*; it writes with `new`, value and
-context together; the node that accepts the write names it with `update`. A value is
-replaced by the writes whose context covers its dot and by no other, so a client with
-an old context makes a sibling, never a loss, and never a false conflict.
+A client reads `values` and `join`, the *context*. It writes a value together with that context (`new`), and the
+node that accepts the write gives it a dot (`update`). A write replaces exactly the values whose
+dots its context covers. So a client with an old context creates a sibling: no write is
+lost, and there are no false conflicts.
 
 Sources: Preguica et al., "Dotted Version Vectors" (2010); Almeida et al., "Scalable
-and Accurate Causality Tracking for Eventually Consistent Stores" (2014), whose
-compact form this is, as Riak's dvvset has it.
+and Accurate Causality Tracking for Eventually Consistent Stores" (2014), in the
+compact form of Riak's dvvset.
 
-Rules: a set is a value. `sync` is commutative, associative and idempotent where one
-dot always has one value: a node must never count the same dot twice, so it takes a
-new name when it has lost its store. Values are compared with ``==`` and never hashed.
+A set is immutable. `sync` is commutative, associative and idempotent as long as a
+dot always has the same value. So a node must never count a dot twice: if it has lost its store, it
+needs a new name. Values are compared with ``==`` and never hashed.
 """
 
 # ruff: noqa: SLF001  # a value looks into others of its own class
@@ -31,7 +31,7 @@ Value = TypeVar("Value")
 
 
 class DottedVersionVectorSet(Generic[Value]):
-    """The concurrent values of a key and their causal history; empty at first.
+    """The concurrent values of a key with their causal history; empty at first.
 
     >>> stored = DottedVersionVectorSet.new("v1").update("a")
     >>> context = stored.join()
@@ -45,13 +45,13 @@ class DottedVersionVectorSet(Generic[Value]):
     __slots__ = ("_entries", "_pending")
 
     def __init__(self) -> None:
-        # {node: (writes known, values not replaced, newest first)}, and values that no node has named yet.
+        # {node: (known writes, current values, newest first)}, and values that have no dot yet
         self._entries: dict[str, tuple[int, tuple[Value, ...]]] = {}
         self._pending: tuple[Value, ...] = ()
 
     @classmethod
     def new(cls, value: Value, context: VectorClock | None = None) -> Self:
-        """Return a write on its way to a node: a value that replaces what ``context`` covers.
+        """Return a write for `update`: a value that replaces the ones that ``context`` covers.
 
         Without a context it replaces nothing.
 
@@ -68,19 +68,19 @@ class DottedVersionVectorSet(Generic[Value]):
         return made
 
     def update(self, node: str, stored: "DottedVersionVectorSet[Value] | None" = None) -> Self:
-        """Accept this write at ``node``, which has ``stored``; return what it stores now.
+        """Accept this write at ``node``, whose current set is ``stored``; return its new set.
 
         The value gets the next dot of ``node``; stored values that the write's
-        context covers are gone. `UsageError` if this is not one value made by `new`.
+        context covers are dropped. Raises `UsageError` unless this is one value made by `new`.
         O(nodes + values).
 
         >>> DottedVersionVectorSet.new("v").update("a").join().to_dict()
         {'a': 1}
         """
         if len(self._pending) != 1:
-            raise UsageError(f"update() takes one new value, made by new(); here are {len(self._pending)}")
+            raise UsageError(f"update() needs one value, made by new(), not {len(self._pending)}")
         if not isinstance(node, str):
-            raise TypeError(f"a node is a str, not {type(node).__name__}: {node!r}")
+            raise TypeError(f"a node must be a str, not {type(node).__name__}: {node!r}")
         known = self._of(self._entries, ())
         both = known if stored is None else known.sync(stored)
         writes, kept = both._entries.get(node, (0, ()))
@@ -88,9 +88,9 @@ class DottedVersionVectorSet(Generic[Value]):
         return self._of(entries, both._pending)
 
     def sync(self, *others: "DottedVersionVectorSet[Value]") -> Self:
-        """Return what all know together: every value that none of them knows to be replaced.
+        """Merge sets: return every value that none of them knows to be replaced.
 
-        O(nodes + values) for each.
+        A value of `new` without a dot is kept; the published dvvset can lose it. O(nodes + values) for each.
 
         >>> one = DottedVersionVectorSet.new("v1").update("a")
         >>> two = DottedVersionVectorSet.new("v2").update("b")
@@ -105,7 +105,7 @@ class DottedVersionVectorSet(Generic[Value]):
         return self._of(entries, tuple(pending))
 
     def join(self) -> VectorClock:
-        """Return the context: all writes known here, to be handed back with the next write.
+        """Return the context, which covers all known writes: pass it to the next `new`.
 
         >>> DottedVersionVectorSet.new("v").update("a").join()
         VectorClock({'a': 1})
@@ -115,7 +115,7 @@ class DottedVersionVectorSet(Generic[Value]):
     def discard(self, context: VectorClock) -> Self:
         """Return the set without the values that ``context`` covers; their dots stay known.
 
-        What a delete does: a copy that still has them loses them at the next `sync`.
+        Use it to delete: a copy that still has the values drops them at the next `sync`.
 
         >>> stored = DottedVersionVectorSet.new("v").update("a")
         >>> emptied = stored.discard(stored.join())
@@ -131,7 +131,7 @@ class DottedVersionVectorSet(Generic[Value]):
         )
 
     def values(self) -> list[Value]:
-        """Return the siblings: those of each node in order of node, newest first, then any unnamed.
+        """Return the siblings: by node, newest first, then values without a dot.
 
         >>> DottedVersionVectorSet().values()
         []
@@ -140,7 +140,7 @@ class DottedVersionVectorSet(Generic[Value]):
         return [*named, *self._pending]
 
     def less(self, other: "DottedVersionVectorSet[Value]") -> bool:
-        """Tell whether ``other`` knows all writes known here and more; unnamed values do not count.
+        """Return whether ``other`` knows all writes known here, and more; values without a dot do not count.
 
         >>> one = DottedVersionVectorSet.new("v1").update("a")
         >>> one.less(DottedVersionVectorSet.new("v2", one.join()).update("a", one))
@@ -149,7 +149,7 @@ class DottedVersionVectorSet(Generic[Value]):
         return self.join() < other.join()
 
     def to_dict(self) -> dict[str, Any]:
-        """Return plain data: ``[writes, values]`` per node in order of node, and the unnamed values.
+        """Return plain data: ``[writes, values]`` by node, in order, and the values without a dot.
 
         >>> DottedVersionVectorSet.new("v").update("a").to_dict()
         {'entries': {'a': [1, ['v']]}, 'pending': []}
@@ -161,7 +161,7 @@ class DottedVersionVectorSet(Generic[Value]):
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Self:
-        """Read what `to_dict` wrote; `ConfigError` for anything else.
+        """Read the output of `to_dict`; raises `ConfigError` for anything else.
 
         >>> stored = DottedVersionVectorSet.new("v").update("a")
         >>> DottedVersionVectorSet.from_dict(stored.to_dict()) == stored
@@ -169,11 +169,11 @@ class DottedVersionVectorSet(Generic[Value]):
         """
         try:
             entries = {node: _read_entry(node, *entry) for node, entry in data["entries"].items()}
-            # As everywhere: what was written no times is absent.
+            # A node without writes is not stored.
             known = {node: entry for node, entry in entries.items() if entry[0]}
             return cls._of(known, tuple(data["pending"]))
         except (AttributeError, KeyError, TypeError, ValueError) as error:
-            raise ConfigError(f"this describes no dotted version vector set: {error!r}") from error
+            raise ConfigError(f"not the data of a dotted version vector set: {error!r}") from error
 
     def __len__(self) -> int:
         """Return the number of siblings."""
@@ -191,15 +191,15 @@ class DottedVersionVectorSet(Generic[Value]):
 
 
 def _newest(one: tuple[int, tuple[Value, ...]], two: tuple[int, tuple[Value, ...]]) -> tuple[int, tuple[Value, ...]]:
-    """Join two entries of one node: all dots known to either, all values that neither knows to be replaced."""
+    """Merge two entries of one node: all dots known to either, and the values that neither knows to be replaced."""
     ahead, behind = (one, two) if one[0] >= two[0] else (two, one)
-    # An entry knows its dots above `writes - len(values)` to be alive, those up to it to be replaced.
+    # Of the known dots, the last len(values) have a value; the earlier ones are replaced.
     replaced = max(ahead[0] - len(ahead[1]), behind[0] - len(behind[1]))
     return ahead[0], ahead[1][: max(0, ahead[0] - replaced)]
 
 
 def _same_values(one: Iterable[Any], two: Iterable[Any]) -> bool:
-    """Compare unordered, by equality alone: `sync` keeps unnamed values in the order met."""
+    """Compare in any order, with ``==`` only: `sync` keeps values without a dot in the order of its arguments."""
     left = list(two)
     for value in one:
         if value not in left:
@@ -210,9 +210,9 @@ def _same_values(one: Iterable[Any], two: Iterable[Any]) -> bool:
 
 def _read_entry(node: object, writes: object, values: Any) -> tuple[int, tuple[Any, ...]]:
     if not isinstance(node, str) or type(writes) is not int or not isinstance(values, list | tuple):
-        raise TypeError(f"no entry of a node: {node!r}: [{writes!r}, {values!r}]")
+        raise TypeError(f"invalid entry of node {node!r}: [{writes!r}, {values!r}]")
     if writes < len(values):
-        raise ValueError(f"{node!r} has {writes} writes and {len(values)} values of them")
+        raise ValueError(f"{node!r} has {len(values)} values but only {writes} writes")
     return writes, tuple(values)
 
 

@@ -1,19 +1,19 @@
-"""A hybrid logical clock: stamps that keep near the time and never go back.
+"""`HybridClock`, a hybrid logical clock: stamps that follow the time and never go back.
 
-A stamp is one integer of 64 bits: milliseconds since the Unix epoch in the high 48,
-a counter in the low 16 (Kulkarni et al., "Logical Physical Clocks", 2014). Stamps
-are ordered by this raw value, the same on every node. Should a counter overflow it
-carries into the milliseconds, and order holds.
+A stamp is a 64-bit integer: milliseconds since the Unix epoch in the upper 48 bits,
+a counter in the lower 16 (Kulkarni et al., "Logical Physical Clocks", 2014). Stamps
+are ordered by this value, the same on every node. If the counter overflows, it
+carries into the milliseconds, and the order stays correct.
 
 Rules:
 
 - A new stamp is greater than every stamp drawn or observed before.
-- A stamp that is further ahead of the reader's time than ``max_skew`` is reported
-  and not followed: one wrong clock must not drag all others into the future.
-- The time comes in as an argument, in seconds since the Unix epoch; it may go back.
+- A stamp that is more than ``max_skew`` ahead of the reader's time is reported
+  and not followed: one wrong clock must not move all others into the future.
+- Time is an argument, in seconds since the Unix epoch; it may go back.
 
-Not promised: that equal stamps of different nodes never meet (pair a stamp with its
-node to break ties), or that order of stamps means one event knew of the other.
+Not promised: that stamps of different nodes are never equal (add the node to
+break ties), or that a greater stamp means knowledge of the smaller one.
 """
 
 from math import isfinite
@@ -22,12 +22,13 @@ from clusterkit.errors import ConfigError
 
 _COUNTER_BITS = 16
 _STAMPS = 1 << 64
+_LATEST = 2.0**48 / 1000  # seconds; the last time with a stamp
 
 
 class HybridClock:
-    """The clock of one node.
+    """The hybrid clock of one node.
 
-    ``max_skew`` is how far ahead of the own time, in seconds, a stamp may be to be followed.
+    ``max_skew`` is how many seconds ahead of the node's own time a stamp may be to be followed.
 
     >>> clock = HybridClock(max_skew=60.0)
     >>> first = clock.tick(1000.0)
@@ -43,7 +44,7 @@ class HybridClock:
 
     def __init__(self, max_skew: float = 60.0) -> None:
         if not max_skew >= 0:
-            raise ConfigError(f"max_skew is a number of seconds from 0, not {max_skew}")
+            raise ConfigError(f"max_skew must be a number of seconds from 0, not {max_skew}")
         self._max_skew = max_skew
         self._last = 0
 
@@ -57,11 +58,11 @@ class HybridClock:
         return self._last
 
     def tick(self, now: float, after: int = 0) -> int:
-        """Draw a new stamp, greater than ``after`` and than all drawn or followed before.
+        """Return a new stamp, greater than ``after`` and than all drawn or followed before.
 
-        ``after`` is the greatest stamp that the new event replaces; if it is too far
-        ahead of ``now`` the new stamp still exceeds it, and the clock does not follow.
-        `ConfigError` if 64 bits do not hold the stamp.
+        ``after`` is the greatest stamp that the new event replaces. If it is too far
+        ahead of ``now``, the new stamp still exceeds it, but the clock does not follow.
+        Raises `ConfigError` if the stamp does not fit into 64 bits.
 
         >>> clock = HybridClock()
         >>> far = stamp_at(5000.0)
@@ -70,21 +71,33 @@ class HybridClock:
         >>> clock.tick(1000.0) < far
         True
         """
+        if type(now) is float and 0.0 <= now < _LATEST and type(after) is int and after == 0:  # nearly always
+            stamp = int(now * 1000) << _COUNTER_BITS
+            if stamp <= self._last:
+                stamp = self._last + 1
+            if stamp < _STAMPS:
+                self._last = stamp
+                return stamp
         own = max(stamp_at(now), self._last + 1)
         drawn = max(own, _checked(after) + 1)
         if drawn >= _STAMPS:
-            raise ConfigError(f"no stamp of 64 bits is left above {drawn - 1}")
+            raise ConfigError(f"no 64-bit stamp is left above {drawn - 1}")
         self._last = drawn if self._excess(drawn, now) == 0 else own
         return drawn
 
     def observe(self, stamp: int, now: float) -> float:
-        """Follow the stamp of another node; return 0.0, or by how many seconds it is ahead if too far.
+        """Follow the stamp of another node; return 0.0, or by how many seconds it is ahead if that is too far.
 
-        `TypeError` or `ConfigError` for what is no stamp.
+        Raises `TypeError` or `ConfigError` for an invalid stamp.
 
         >>> HybridClock(max_skew=60.0).observe(stamp_at(1100.0), 1000.0)
         100.0
         """
+        if (type(stamp) is int and type(now) is float and 0 <= stamp < _STAMPS and 0.0 <= now < _LATEST) and (
+            stamp >> _COUNTER_BITS
+        ) - int(now * 1000) <= 1000 * self._max_skew:  # nearly always
+            self._last = max(self._last, stamp)
+            return 0.0
         excess = self._excess(_checked(stamp), now)
         if excess == 0:
             self._last = max(self._last, stamp)
@@ -96,15 +109,15 @@ class HybridClock:
 
 
 def stamp_at(now: float) -> int:
-    """Return the least stamp of a time in seconds since the Unix epoch; a time before it counts as 0.
+    """Return the smallest stamp of a time in seconds since the Unix epoch; earlier times count as 0.
 
     >>> stamp_at(1.5) == 1500 << 16
     True
     """
     if isinstance(now, bool) or not isinstance(now, int | float):
-        raise TypeError(f"a time is a number of seconds, not {type(now).__name__}: {now!r}")
+        raise TypeError(f"a time must be a number of seconds, not {type(now).__name__}: {now!r}")
     if not isfinite(now):
-        raise ConfigError(f"a time is a finite number of seconds, not {now}")
+        raise ConfigError(f"a time must be a finite number of seconds, not {now}")
     return _checked(max(0, int(now * 1000)) << _COUNTER_BITS)
 
 
@@ -119,7 +132,7 @@ def time_of(stamp: int) -> float:
 
 def _checked(stamp: int) -> int:
     if type(stamp) is not int:
-        raise TypeError(f"a stamp is an int, not {type(stamp).__name__}: {stamp!r}")
+        raise TypeError(f"a stamp must be an int, not {type(stamp).__name__}: {stamp!r}")
     if not 0 <= stamp < _STAMPS:
-        raise ConfigError(f"a stamp is in range(2**64), not {stamp}")
+        raise ConfigError(f"a stamp must be in range(2**64), not {stamp}")
     return stamp

@@ -1,17 +1,17 @@
-"""Vector clocks: which events of which node are known here.
+"""`VectorClock`: which events of which node are known.
 
-A clock counts the events of each node that it has seen. Comparing two tells whether
-one state happened before the other, or whether both went on without knowing of each
-other (Fidge 1988; Mattern 1989).
+A clock counts the known events of each node. Comparing two clocks tells whether
+one state happened before the other, or whether they are concurrent
+(Fidge 1988; Mattern 1989).
 
 Rules:
 
-- A clock is a value: every change makes a new one, nothing is shared with a caller.
-- Only counts say anything about causality. A node that is absent counts 0, and a
-  count of 0 is never kept: clocks that know the same events are equal.
-- Stamps (first and last update, in seconds of any axis that all writers share) are
-  carried for `trim` alone. They enter neither comparison, equality nor hash.
-- A node is named by any str; none is special.
+- A clock is immutable: every change returns a new one.
+- Only counts express causality. A missing node counts as 0, and a count of 0 is
+  never stored: clocks that know the same events are equal.
+- Stamps (first and last update, in seconds on any time scale that all writers share) are
+  only used by `trim`. They do not affect comparison, equality or hash.
+- Any str may name a node.
 """
 
 # ruff: noqa: SLF001  # a value looks into others of its own class
@@ -25,7 +25,7 @@ from clusterkit.errors import ConfigError
 
 
 class Causality(Enum):
-    """How one clock stands to another."""
+    """How one clock relates to another."""
 
     EQUAL = "equal"
     BEFORE = "before"
@@ -34,24 +34,24 @@ class Causality(Enum):
 
 
 class Stamp(NamedTuple):
-    """When a node's entry was first and last updated, in seconds."""
+    """When a node's count was first and last updated, in seconds."""
 
     first: float
     last: float
 
 
 class Trimmed(NamedTuple):
-    """A trimmed clock, and the counts that it lost."""
+    """A trimmed clock, and the counts that were dropped."""
 
     clock: "VectorClock"
     dropped: dict[str, int]
 
 
 class VectorClock:
-    """An immutable count of known events per node.
+    """An immutable vector clock: the number of known events per node.
 
-    ``counts`` maps nodes to ints from 0 up. `TypeError` for a node that is no str
-    or a count that is no int, `ConfigError` for a count below 0.
+    ``counts`` maps nodes to ints from 0 up. Raises `TypeError` if a node is not a str
+    or a count not an int, `ConfigError` for a count below 0.
 
     >>> a = VectorClock().increment("a")
     >>> b = VectorClock().increment("b")
@@ -75,7 +75,7 @@ class VectorClock:
 
     @classmethod
     def _of(cls, counts: dict[str, int], stamps: dict[str, Stamp]) -> Self:
-        """Make a clock of dicts that are its own, and known to be right."""
+        """Make a clock from dicts that are valid and not shared."""
         clock = object.__new__(cls)
         clock._counts, clock._stamps, clock._hash = counts, stamps, None
         return clock
@@ -85,8 +85,8 @@ class VectorClock:
     def increment(self, node: str, now: float | None = None) -> Self:
         """Return the clock after one more event of ``node``; O(nodes).
 
-        ``now``, in seconds, becomes its last update, and its first if it had none;
-        a time before the last one is not taken over.
+        ``now``, in seconds, becomes the time of its last update, and of the first if there was none;
+        a time before the last update is ignored.
 
         >>> VectorClock({"a": 1}).increment("a").get("a")
         2
@@ -98,10 +98,10 @@ class VectorClock:
         return self._of(counts, {**self._stamps, node: Stamp(first, max(last, now))})
 
     def merge(self, other: "VectorClock") -> Self:
-        """Return the least clock that dominates both; O(nodes of both).
+        """Return the smallest clock that dominates both; O(nodes of both).
 
-        Commutative, associative, idempotent, stamps included: the stamp goes with
-        the greater count; of equal counts the earlier first and the later last stay.
+        Commutative, associative and idempotent, also for stamps: the stamp of the greater
+        count is kept; for equal counts the earliest first and the latest last update.
 
         >>> VectorClock({"a": 2, "b": 1}).merge(VectorClock({"a": 1, "c": 1})).to_dict()
         {'a': 2, 'b': 1, 'c': 1}
@@ -118,10 +118,10 @@ class VectorClock:
         return self._of(counts, _merged_stamps(self, other))
 
     def remove(self, *nodes: str) -> Self:
-        """Return the clock without ``nodes``, known or not; it forgets all their events.
+        """Return the clock without ``nodes``, and without their events; unknown nodes are ignored.
 
-        For nodes that are gone for good, on all replicas alike: an entry comes
-        back with the next merge from a clock that still has it.
+        For nodes that are gone permanently. Remove them on all replicas: a merge with a clock that still has
+        a node brings it back.
 
         >>> VectorClock({"a": 2, "b": 1}).remove("a").to_dict()
         {'b': 1}
@@ -137,16 +137,16 @@ class VectorClock:
         upper_bound: int = 50,
         old_bound: float = 86_400.0,
     ) -> Trimmed:
-        """Return the clock with its oldest entries dropped, and what was dropped; O(n log n).
+        """Return the clock without its oldest entries, and what was dropped; O(n log n).
 
-        Entries are looked at in order of (last update, node); one without a stamp
-        counts as updated at 0. While there are more than ``lower_bound`` and the
-        oldest has an age of ``young_bound`` seconds or more, it is dropped if there
-        are more than ``upper_bound`` or it is older than ``old_bound`` seconds.
-        Riak's rules, edges included, so at least ``lower_bound`` entries stay.
+        Entries are considered in order of (last update, node); one without a stamp
+        counts as updated at 0. While there are more than ``lower_bound`` entries and the
+        oldest has an age of at least ``young_bound`` seconds, it is dropped if there
+        are more than ``upper_bound`` or if it is older than ``old_bound`` seconds.
+        These are Riak's rules, including edge cases, so at least ``lower_bound`` entries stay.
 
         Trimming loses causality: a trimmed clock no longer dominates what it
-        dominated. Equal clocks with equal stamps are trimmed alike everywhere.
+        dominated. Equal clocks with equal stamps are trimmed the same way everywhere.
 
         >>> clock = VectorClock().increment("a", now=0.0).increment("b", now=90.0)
         >>> trimmed, dropped = clock.trim(100.0, lower_bound=1, upper_bound=1)
@@ -168,7 +168,7 @@ class VectorClock:
     # -- comparing
 
     def compare(self, other: "VectorClock") -> Causality:
-        """Tell how this clock stands to ``other``: equal, before, after or concurrent; O(nodes).
+        """Return how this clock relates to ``other``: equal, before, after or concurrent; O(nodes).
 
         >>> VectorClock({"a": 1}).compare(VectorClock({"a": 2}))
         <Causality.BEFORE: 'before'>
@@ -190,14 +190,14 @@ class VectorClock:
         return Causality.AFTER if ahead else Causality.BEFORE
 
     def dominates(self, other: "VectorClock") -> bool:
-        """Tell whether every event known to ``other`` is known here; the same as ``other <= self``.
+        """Return whether every event known to ``other`` is known here; the same as ``other <= self``.
 
-        A clock dominates itself; ``other < self`` asks for strictly more.
+        A clock dominates itself; use ``other < self`` to exclude that.
 
         >>> VectorClock({"a": 2, "b": 1}).dominates(VectorClock({"a": 1}))
         True
         """
-        # Most clocks that meet are equal, and dicts tell that fastest.
+        # Most clocks that are compared are equal, and comparing dicts is fastest.
         return self._counts == other._counts or _reaches(self._counts, other._counts)
 
     def __le__(self, other: "VectorClock") -> bool:
@@ -227,7 +227,7 @@ class VectorClock:
     # -- reading
 
     def get(self, node: str) -> int:
-        """Return how many events of ``node`` are known: 0 if it is unknown.
+        """Return how many events of ``node`` are known; 0 if none.
 
         >>> VectorClock({"a": 2}).get("b")
         0
@@ -235,7 +235,7 @@ class VectorClock:
         return self._counts.get(node, 0)
 
     def stamp(self, node: str) -> Stamp | None:
-        """Return when the entry of ``node`` was updated, or None if that is not known.
+        """Return when the count of ``node`` was updated, or None if that is not known.
 
         >>> VectorClock().increment("a", now=5.0).increment("a", now=7.0).stamp("a")
         Stamp(first=5.0, last=7.0)
@@ -244,7 +244,7 @@ class VectorClock:
 
     @property
     def nodes(self) -> list[str]:
-        """A new list of the nodes with known events, in order.
+        """The nodes with known events, in order.
 
         >>> VectorClock({"b": 1, "a": 2, "c": 0}).nodes
         ['a', 'b']
@@ -254,7 +254,7 @@ class VectorClock:
     def to_dict(self) -> dict[str, int | list[float]]:
         """Return plain data for JSON or msgpack: a count per node, or ``[count, first, last]``.
 
-        In order of node, so equal clocks with equal stamps give equal bytes.
+        Nodes are in order, so equal clocks with equal stamps give equal bytes.
 
         >>> VectorClock({"a": 2}).increment("b", now=1.5).to_dict()
         {'a': 2, 'b': [1, 1.5, 1.5]}
@@ -266,7 +266,7 @@ class VectorClock:
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Self:
-        """Read what `to_dict` wrote; `ConfigError` for anything else.
+        """Read the output of `to_dict`; raises `ConfigError` for anything else.
 
         >>> VectorClock.from_dict({"a": 2, "b": [1, 1.5, 1.5]}).stamp("b")
         Stamp(first=1.5, last=1.5)
@@ -282,7 +282,7 @@ class VectorClock:
                     counts[node] = entry
             clock = cls(counts)
         except (AttributeError, TypeError, ValueError) as error:
-            raise ConfigError(f"this describes no vector clock: {error}") from error
+            raise ConfigError(f"not the data of a vector clock: {error}") from error
         return cls._of(clock._counts, {node: stamps[node] for node in stamps if node in clock})
 
     def __len__(self) -> int:
@@ -308,18 +308,18 @@ class VectorClock:
 
 
 def _reaches(mine: dict[str, int], theirs: dict[str, int]) -> bool:
-    """Tell whether every count of ``theirs`` is reached in ``mine``."""
+    """Return whether ``mine`` has at least every count of ``theirs``."""
     try:
         for node, count in theirs.items():
             if mine[node] < count:
                 return False
-    except KeyError:  # no zeros are kept: an absent node is behind
+    except KeyError:  # a missing node counts as 0
         return False
     return True
 
 
 def _merged_stamps(one: VectorClock, two: VectorClock) -> dict[str, Stamp]:
-    """Return the stamps of the merged clock: those of the greater count, of equal counts the widest."""
+    """Return the stamps of the merged clock: of the greater count, or the widest range for equal counts."""
     merged: dict[str, Stamp] = {}
     for node in {*one, *two}:
         if one.get(node) != two.get(node):
@@ -334,29 +334,29 @@ def _merged_stamps(one: VectorClock, two: VectorClock) -> dict[str, Stamp]:
 
 def _checked_node(node: str) -> str:
     if not isinstance(node, str):
-        raise TypeError(f"a node is a str, not {type(node).__name__}: {node!r}")
+        raise TypeError(f"a node must be a str, not {type(node).__name__}: {node!r}")
     return node
 
 
 def _checked_count(count: int) -> int:
     if type(count) is not int:
-        raise TypeError(f"a count is an int from 0, not {type(count).__name__}: {count!r}")
+        raise TypeError(f"a count must be an int from 0, not {type(count).__name__}: {count!r}")
     if count < 0:
-        raise ConfigError(f"a count is an int from 0, not {count}")
+        raise ConfigError(f"a count must be an int from 0, not {count}")
     return count
 
 
 def _checked_time(now: float) -> float:
     if isinstance(now, bool) or not isinstance(now, int | float):
-        raise TypeError(f"a time is a number of seconds, not {type(now).__name__}: {now!r}")
+        raise TypeError(f"a time must be a number of seconds, not {type(now).__name__}: {now!r}")
     if not isfinite(now):
-        raise ConfigError(f"a time is a finite number of seconds, not {now}")
+        raise ConfigError(f"a time must be a finite number of seconds, not {now}")
     return now
 
 
 def _check_bounds(lower: int, young: float, upper: int, old: float) -> None:
     for bound in (lower, upper):
         if type(bound) is not int:
-            raise TypeError(f"a bound on the size is an int, not {type(bound).__name__}: {bound!r}")
+            raise TypeError(f"a size bound must be an int, not {type(bound).__name__}: {bound!r}")
     if lower < 0 or upper < 0 or not (young >= 0 and old >= 0):
-        raise ConfigError(f"no bound is below 0: lower {lower}, young {young}, upper {upper}, old {old}")
+        raise ConfigError(f"bounds must not be below 0: lower {lower}, young {young}, upper {upper}, old {old}")

@@ -1,1 +1,1 @@
-"""What a node answers to the command line, and the client that asks."""
+"""The command server of a node, and its client."""

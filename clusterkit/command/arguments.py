@@ -1,7 +1,7 @@
-"""What a client gives to a command, checked: it is told in one line what was wrong.
+"""Check the arguments that clients give to commands; errors name the value, in one line.
 
-Whoever has the cookie may send anything. Nothing is taken that is of another type, and
-what is told of a wrong value is short, however long the value is.
+A client with the cookie may send anything. Values of another type are refused, and long values are cut
+in errors.
 """
 
 from typing import Any
@@ -9,12 +9,12 @@ from typing import Any
 from clusterkit.errors import ConfigError
 
 MOST_NAMES = 1_024
-"""Nodes that one command may name."""
+"""The maximum of nodes in one command."""
 _SHOWN = 60  # characters of a wrong value
 
 
 def show(value: object) -> str:
-    """Write a value so that it fits into a line.
+    """Format a value for an error, in one line.
 
     >>> show("x" * 100)
     "'xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx'..."
@@ -57,7 +57,7 @@ def checked_count(value: Any, what: str, most: int | None = None) -> int:
 
 
 def checked_wait(value: Any, what: str, most: float) -> float:
-    """Return a duration in seconds, at most ``most``; raises `ConfigError` for what is none, or negative.
+    """Return a duration in seconds, at most ``most``; raises `ConfigError` for other values.
 
     >>> checked_wait(10, "wait", 4.0)
     4.0

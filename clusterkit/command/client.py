@@ -1,7 +1,7 @@
-"""A client: reaches the command server of one node, and is no member of anything.
+"""A client of the command server of one node.
 
-It proves the cookie as a node does, in the role of a client. The command line is
-made of it; programs outside a cluster may use it too.
+It proves the cookie as a node does, but joins no ring. The command line uses it, and programs
+outside a cluster can too.
 """
 
 from typing import Any, Self
@@ -21,15 +21,15 @@ from clusterkit.wire.channel import Reason
 from clusterkit.wire.proof import Party, Role, prepare_cookies
 
 CLIENT_PREFIX = "cli-"
-"""What the names of clients begin with."""
+"""The prefix of the names of clients."""
 
 
 class Client:
     """One connection to one node, as an async context manager.
 
-    Entering raises `OSError` when nobody listens there (`ssl.SSLError`: TLS failed), or the
-    `JoinError` that says why the node will not talk (`AuthFailed`: another cookie). With ``tls``
-    this side shows a certificate too, for any name or none.
+    Entering raises `OSError` if the connection is refused (`ssl.SSLError`: TLS failed), or a
+    `JoinError` if the node refuses this client (`AuthFailed`: another cookie). With ``tls``
+    the client shows a certificate too, for any name or none.
     """
 
     def __init__(
@@ -44,7 +44,7 @@ class Client:
         expect: str | None = None,
     ) -> None:
         if tls is not None and network is not None:
-            raise ConfigError("tls and network are both given: a network has its own way to TLS")
+            raise ConfigError("tls and network exclude each other: give the TLS settings to the network")
         self._where = (host, port)
         self._keys = prepare_cookies(cookie)
         self._config = config or Config()
@@ -69,7 +69,7 @@ class Client:
         return self
 
     def _keep(self, up: LinkUp) -> None:
-        """From now on a connection that breaks is made anew: no answer is lost."""
+        """Reconnect from now on when the connection breaks, so that no answer is lost."""
         assert self._kernel is not None
         self._kernel.links.link_to(up.peer)
 
@@ -77,7 +77,7 @@ class Client:
         await self.aclose(1.0 if kind is None else 0.0)
 
     async def aclose(self, timeout: float = 1.0) -> None:
-        """Say goodbye, in at most ``timeout`` seconds. May be called twice."""
+        """Close the connection, in at most ``timeout`` seconds. May be called twice."""
         if self._kernel is not None and not self._kernel.closed:
             await self._kernel.aclose(Reason.STOP, now() + timeout)
 

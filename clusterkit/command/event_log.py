@@ -1,12 +1,11 @@
-"""`Chronicle`: the last things that happened on a node, for readers that ask again and again.
+"""`EventLog`: the latest events of a node, for readers that poll.
 
-Each event has a number, the cursor of a reader that knows all up to it. A reader asks
-with its cursor and is given what came after, at once or when something comes: nothing is
-between two of its questions. What it did not ask for in time, or from an earlier run of
-the node, is gone, and it is told so.
+Each event has a number. A reader polls with the number of the last event that it knows, its cursor, and
+gets the events after it, at once or when the next one happens, so it misses none between two polls. Events
+that were dropped before it asked, or that belong to an earlier run of the node, are counted as missed.
 
-The numbers of a run begin with the microsecond in which it began, so that a cursor of
-another run is known as one; they stay below 2**53, and are exact in JSON.
+The numbers of a run start at the microsecond in which it started, so that a cursor of another run is
+recognized; they stay below 2**53, and are exact in JSON.
 """
 
 import asyncio
@@ -19,23 +18,23 @@ from clusterkit.runtime import now, until
 
 MOST_KEPT = 1_000
 MOST_POLLS, MOST_POLLS_EACH = 1_024, 32
-MOST_TOLD = 100  # events of one answer: it fits into the smallest message limit
+MOST_EVENTS = 100  # events of one answer, which fits into the smallest message limit
 UNKNOWN = -1
 
 Asker = tuple[str, int]
-"""Who asks: a name and an incarnation."""
+"""The name and the incarnation of a reader."""
 Page = dict[str, Any]
-"""``cursor`` for the next question, ``missed`` (`UNKNOWN`: not known how many), ``events``."""
+"""``cursor`` for the next poll, ``missed`` events (`UNKNOWN`: any number), ``events``."""
 
 
-class Chronicle:
+class EventLog:
     """Events in order; ``first`` is the cursor before the first of them.
 
-    >>> chronicle = Chronicle(100)
-    >>> chronicle.add(1.5, "MemberUp", node="b")
-    >>> chronicle.read(100)
+    >>> log = EventLog(100)
+    >>> log.add(1.5, "MemberUp", node="b")
+    >>> log.read(100)
     {'cursor': 101, 'missed': 0, 'events': [{'cursor': 101, 'at': 1.5, 'type': 'MemberUp', 'node': 'b'}]}
-    >>> chronicle.read(7)["missed"], chronicle.read(None)
+    >>> log.read(7)["missed"], log.read(None)
     (-1, {'cursor': 101, 'missed': 0, 'events': []})
     """
 
@@ -50,19 +49,19 @@ class Chronicle:
 
     @property
     def waiting(self) -> int:
-        """How many questions wait for the next event."""
+        """The number of polls that wait for an event."""
         return self._waiting
 
-    def add(self, at: float, kind: str, /, **told: Any) -> None:
-        """Note an event of ``at`` (Unix time); whoever waits is answered."""
+    def add(self, at: float, kind: str, /, **fields: Any) -> None:
+        """Add an event that happened at the Unix time ``at``; answer all waiting polls."""
         self._last += 1
-        self._kept.append({"cursor": self._last, "at": at, "type": kind, **told})
+        self._kept.append({"cursor": self._last, "at": at, "type": kind, **fields})
         for polls in self._polls.values():
             for poll in polls:
                 _end(poll)
 
     def read(self, cursor: int | None) -> Page:
-        """Give what came after a cursor, the oldest first, as much as an answer takes; None: nothing, and where it stands."""
+        """Return the events after a cursor, the oldest first, up to the size of an answer; without a cursor only the present one."""
         if cursor is None or cursor == self._last:
             return _page(self._last)
         oldest = self._last - len(self._kept) + 1
@@ -70,22 +69,22 @@ class Chronicle:
             missed, start = UNKNOWN, 0
         else:
             missed, start = max(0, oldest - 1 - cursor), max(0, cursor + 1 - oldest)
-        events = list(islice(self._kept, start, start + MOST_TOLD))
+        events = list(islice(self._kept, start, start + MOST_EVENTS))
         return _page(events[-1]["cursor"] if events else self._last, missed, events)
 
     async def poll(self, asker: Asker, cursor: int | None, wait: float) -> Page:
-        """Give what came after a cursor; when nothing did, what comes next, or nothing after ``wait`` seconds.
+        """Return the events after a cursor; if there are none, wait up to ``wait`` seconds for the next.
 
-        With no cursor it answers at once, from where to go on. Of too many questions that wait the oldest
-        are answered early, with nothing.
+        Without a cursor it returns the present one at once. If too many polls wait, the oldest return early, without
+        events.
         """
         page = self.read(cursor)
         if cursor is None or page["events"] or page["missed"] or wait <= 0:
             return page
-        await self._news(asker, wait)
+        await self._wait_for_event(asker, wait)
         return self.read(cursor)
 
-    async def _news(self, asker: Asker, wait: float) -> None:
+    async def _wait_for_event(self, asker: Asker, wait: float) -> None:
         """Wait for the next event."""
         self._make_room(asker)
         poll: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -115,6 +114,9 @@ class Chronicle:
             self._waiting -= 1
             if not polls:
                 del self._polls[asker]
+
+
+Chronicle = EventLog  # its former name
 
 
 def _page(cursor: int, missed: int = 0, events: list[dict[str, Any]] | None = None) -> Page:

@@ -1,7 +1,7 @@
-"""Commands for which this node asks others: side by side, each for so long, and never in the turn of the server.
+"""Commands for which this node asks other members, concurrently and with a timeout.
 
-Who does not answer in time is named, and holds up nobody. They are tasks of the server,
-and end with it.
+Members that do not answer in time are named. The commands run as tasks of the command server, so that it
+keeps answering, and end with it.
 """
 
 import asyncio
@@ -9,8 +9,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from clusterkit.command.ring import known
-from clusterkit.command.views import tell_node, tell_view
+from clusterkit.command.ring import member_named
+from clusterkit.command.views import describe_node, describe_view
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import CallTimeout, ClusterError, NodeDown, UsageError
 from clusterkit.gossip.members import State
@@ -22,27 +22,27 @@ from clusterkit.runtime import now, until
 from clusterkit.wire.payload import encode
 
 _PING = 1.0  # seconds
-_GONE = 1.0  # seconds for the news that a member has left, when its link is gone
-_HEAD = 1_024  # bytes of an answer beside the views
+_GONE = 1.0  # seconds to hear that a member has left, after its link was closed
+_HEAD = 1_024  # bytes of an answer besides the views
 _MOST_WHY = 256
 
 
 class Others:
-    """The command servers of the other members, for one that asks them."""
+    """The command servers of the other members."""
 
     def __init__(self, kernel: Kernel, ring: GossipRing) -> None:
         self._kernel = kernel
         self._ring = ring
 
     async def ask(self, node: NodeId, command: str, args: Iterable[Any] = (), timeout: float = 2.0) -> Any:
-        """Give a command to the command server of a node, this one too; raises what that raises, or a `CallError`."""
+        """Call the command server of any node; raises what that raises, or a `CallError`."""
         there = None if node.name == self._kernel.id.name else node
         return await self._kernel.call(Address(there, COMMAND_SERVER), command, tuple(args), {}, timeout)
 
     # -- round trips
 
     async def round_trips(self) -> dict[str, float]:
-        """Ping all members that are up, for a second at the most; those that answered, in seconds."""
+        """Ping all members that are up, for one second; return the times of those that answered, in seconds."""
         up = [member.node for member in self._ring.members if not member.is_out and member.name != self._kernel.id.name]
         times = await asyncio.gather(*(self._round_trip(node) for node in up))
         return {node.name: time for node, time in zip(up, times, strict=True) if time is not None}
@@ -57,17 +57,17 @@ class Others:
     # -- views
 
     async def check(self, timeout: float) -> dict[str, Any]:
-        """What each member sees, and why the others do not say it. Those that are down are asked too."""
+        """Collect the views of all members, and the reasons of those that gave none. Members that are down are asked too."""
         me = self._kernel.id.name
         others = [node for node in self._ring.nodes if node.name != me]
         answers = await asyncio.gather(*(self._view(node, timeout) for node in others))
-        views = [tell_view(self._kernel, self._ring), *(each for each in answers if isinstance(each, dict))]
+        views = [describe_view(self._kernel, self._ring), *(each for each in answers if isinstance(each, dict))]
         silent = {node.name: each for node, each in zip(others, answers, strict=True) if isinstance(each, str)}
         views.sort(key=lambda view: str(view["name"]))
         return self._fitting({"views": views, "silent": silent})
 
     async def _view(self, node: NodeId, timeout: float) -> dict[str, Any] | str:
-        """The view of a member, or why there is none."""
+        """Return the view of a member, or the reason why there is none."""
         try:
             view = await self.ask(node, "view", timeout=timeout)
         except CallTimeout:
@@ -81,7 +81,7 @@ class Others:
         return view
 
     def _fitting(self, checked: dict[str, Any]) -> dict[str, Any]:
-        """Leave out of a large ring's views what one message does not take: see `fold`."""
+        """Fold the views of a large ring until they fit into one message: see `fold`."""
         most = self._kernel.config.message_limit - _HEAD
         views = checked["views"]
         for fitting in (lambda: views, lambda: fold(views), lambda: fold(views, whole=1)):
@@ -91,26 +91,28 @@ class Others:
         return checked
 
     async def diff(self, name: str) -> dict[str, Any]:
-        """What this node sees, and what another member does; raises `UnknownNode`, `CallError`."""
-        there = await self.ask(known(self._ring, name), "view")
-        return {"here": tell_view(self._kernel, self._ring), "there": there}
+        """Return the views of this node and of another member; raises `UnknownNode`, `CallError`."""
+        there = await self.ask(member_named(self._ring, name), "view")
+        return {"here": describe_view(self._kernel, self._ring), "there": there}
 
     # -- through this node
 
     async def through(self, name: str, command: str, args: list[Any], timeout: float) -> Any:
-        """Give a command to the command server of a member; raises what that raises, `UnknownNode`, `CallError`."""
+        """Forward a command to the command server of a member; raises what that raises, `UnknownNode`, `CallError`."""
         if command == "through":
             raise UsageError("a command goes through one node: ask that node, or the member itself")
-        node = known(self._ring, name)
+        node = member_named(self._ring, name)
         try:
             return await self.ask(node, command, args, timeout)
         except NodeDown as error:
             if command != "leave" or error.executed == "no" or not await self._has_gone(node.name):
                 raise
-            return tell_node(node) | dict.fromkeys(("version", "uptime", "at")) | {"ring": ""}  # it told all, and went
+            return (
+                describe_node(node) | dict.fromkeys(("version", "uptime", "at")) | {"ring": ""}
+            )  # it has left, and closed the link
 
     async def _has_gone(self, name: str) -> bool:
-        """Whether a member has left the ring, as this node sees it, or does so in a moment."""
+        """Check whether this node sees, now or within a second, that a member has left the ring."""
         news, deadline = asyncio.Event(), now() + _GONE
         end = self._ring.presence.follow(lambda _name: news.set())
         try:
@@ -128,9 +130,9 @@ class Others:
 
 
 def fold(views: list[dict[str, Any]], *, whole: int | None = None) -> list[dict[str, Any]]:
-    """Say nothing twice: of ``reaches`` the False alone, and ``members`` None where they are those of the view named ``same``.
+    """Shorten views: ``reaches`` keeps only False, and equal ``members`` are None, with the name of the first such view in ``same``.
 
-    At most ``whole`` views keep their ``members``; of the others ``same`` is None too.
+    At most ``whole`` views keep their ``members``; in further ones ``same`` is None too.
 
     >>> views = [{"name": name, "members": {"a": 1}, "reaches": {"a": name == "a", "b": True}} for name in "ab"]
     >>> fold(views)[1]

@@ -1,9 +1,9 @@
-"""Commands about the ring that this node answers alone: who owns which part of the keys, and changes of it."""
+"""Commands about the ring that need no other member: key shares and owners, and changes."""
 
 from typing import Any
 
 from clusterkit.command.arguments import MOST_NAMES
-from clusterkit.command.views import digests, tell_member, tell_node
+from clusterkit.command.views import describe_member, describe_node, digests
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import EmptyRing, UnknownNode, UsageError
 from clusterkit.gossip.members import State
@@ -15,11 +15,11 @@ _MOST_TREE = 1 << 16  # tokens: entries of the longest list that a message may h
 _REPLICAS = 3
 _FEW = 16  # members
 _LEAVE = 2.0  # seconds for each step of leaving, at the most
-_LAST = 2.5  # seconds of the caller's time for the goodbye and the answer
+_LAST = 2.5  # seconds of the caller's timeout for closing links and for the answer
 
 
 class Shares:
-    """Which part of all keys each member owns; worked out anew only when the ring changed. O(tokens) then."""
+    """The key share of each member; computed again only after a change of the ring, in O(tokens)."""
 
     def __init__(self, ring: GossipRing) -> None:
         self._ring = ring
@@ -28,12 +28,12 @@ class Shares:
 
     @property
     def hashes(self) -> HashRing[str]:
-        """The hash ring of the members' names, as it is now: the same tokens as the ring's own."""
+        """The present hash ring of the members' names, with the same tokens as the ring."""
         self.get()
         return self._hashes
 
     def get(self) -> dict[str, float]:
-        """The shares by name, from 0 to 1."""
+        """Return the shares by name, from 0 to 1."""
         weights, before = self._ring.weights, self._hashes.weights
         if changed := [name for name in weights.keys() | before.keys() if weights.get(name) != before.get(name)]:
             self._follow(changed, weights)
@@ -41,7 +41,7 @@ class Shares:
         return self._shares
 
     def _follow(self, changed: list[str], weights: dict[str, int]) -> None:
-        if len(changed) > _FEW:  # built at once, many cost a quarter
+        if len(changed) > _FEW:  # for many changes a new ring costs a quarter
             self._hashes = HashRing(weights)
             return
         for name in changed:
@@ -52,7 +52,7 @@ class Shares:
 
 
 def shares_of(ring: HashRing[str]) -> dict[str, float]:
-    """The part of all keys that each node of a hash ring owns. O(tokens).
+    """Compute the share of all keys that each node of a hash ring owns. O(tokens).
 
     >>> shares = shares_of(HashRing({"a": 1, "b": 3}))
     >>> round(shares["a"], 2), sum(shares.values())
@@ -71,10 +71,10 @@ def shares_of(ring: HashRing[str]) -> dict[str, float]:
 # -- reading
 
 
-def tell_ring(kernel: Kernel, ring: GossipRing, shares: Shares, *, full: bool) -> dict[str, Any]:
-    """The ring as this node sees it; with ``full`` every token. Raises `UsageError` when those are too many to tell."""
+def describe_ring(kernel: Kernel, ring: GossipRing, shares: Shares, *, full: bool) -> dict[str, Any]:
+    """Describe the ring as this node sees it, with ``full`` every token. Raises `UsageError` if there are too many tokens."""
     members, hashes = ring.members, shares.hashes
-    told = {
+    described = {
         "ring": ring.id,
         "name": kernel.id.name,
         "members": len(members),
@@ -87,25 +87,25 @@ def tell_ring(kernel: Kernel, ring: GossipRing, shares: Shares, *, full: bool) -
         "pfactor": _REPLICAS,
     }
     if not full:
-        return told
+        return described
     if hashes.size > _MOST_TREE:
         raise UsageError(f"the ring has {hashes.size} tokens, more than the {_MOST_TREE} that one answer takes")
-    return told | {"tree": [[f"{token:016x}", name] for token, name in hashes]}
+    return described | {"tree": [[f"{token:016x}", name] for token, name in hashes]}
 
 
-def tell_owner(ring: GossipRing, key: str | bytes, n: int) -> dict[str, Any]:
-    """The first ``n`` members in the order of a key, and the first of all that can be used now."""
+def describe_owner(ring: GossipRing, key: str | bytes, n: int) -> dict[str, Any]:
+    """List the first ``n`` owners of a key, and the first available member."""
     owners = [member for node in ring.range(key, n) if (member := ring.member(node)) is not None]
     try:
-        available: dict[str, Any] | None = tell_node(ring.find(key, alive=True))
+        available: dict[str, Any] | None = describe_node(ring.find(key, alive=True))
     except EmptyRing:
         available = None
-    told = [tell_node(member.node) | {"state": str(member.state)} for member in owners]
-    return {"key": key, "owners": told, "available": available}
+    described = [describe_node(member.node) | {"state": str(member.state)} for member in owners]
+    return {"key": key, "owners": described, "available": available}
 
 
-def tell_balance(ring: GossipRing, shares: Shares) -> dict[str, Any]:
-    """How evenly the keys are spread: each member's share beside what its weight asks for."""
+def describe_balance(ring: GossipRing, shares: Shares) -> dict[str, Any]:
+    """Compare the key share of each member with the ideal for its weight."""
     weights, found = ring.weights, shares.get()
     whole = sum(weights.values())
     members = [
@@ -116,8 +116,8 @@ def tell_balance(ring: GossipRing, shares: Shares) -> dict[str, Any]:
     return {"members": members, "worst": worst}
 
 
-def known(ring: GossipRing, name: str) -> NodeId:
-    """The member of a name; raises `UnknownNode`."""
+def member_named(ring: GossipRing, name: str) -> NodeId:
+    """Return the member of a name; raises `UnknownNode`."""
     if (node := ring.get(name)) is None:
         raise UnknownNode(f"no member is named {name.partition('@')[0]!r}")
     return node
@@ -127,27 +127,27 @@ def known(ring: GossipRing, name: str) -> NodeId:
 
 
 async def insert(ring: GossipRing, nodes: list[str], weight: int | None) -> list[dict[str, Any]]:
-    """Put nodes into the ring; return all members."""
+    """Add nodes to the ring; return all members."""
     if len(ring) + len(nodes) > MOST_NAMES:
         raise UsageError(
-            f"{len(ring)} members and {len(nodes)} more: a command makes a ring of {MOST_NAMES} at the most"
+            f"{len(ring)} members and {len(nodes)} more: commands make rings with at most {MOST_NAMES} members"
         )
     await ring.insert(*nodes, weight=weight)
-    return [tell_member(member) for member in ring.members]
+    return [describe_member(member) for member in ring.members]
 
 
 async def update(ring: GossipRing, name: str, weight: int) -> list[dict[str, Any]]:
-    """Give a member another weight; return all members."""
+    """Change the weight of a member; return all members."""
     await ring.update(name, weight=weight)
-    return [tell_member(member) for member in ring.members]
+    return [describe_member(member) for member in ring.members]
 
 
 async def remove(ring: GossipRing, names: list[str]) -> list[dict[str, Any]]:
-    """Take members out of the ring; return all members."""
+    """Remove members from the ring; return all members."""
     await ring.remove(*names)
-    return [tell_member(member) for member in ring.members]
+    return [describe_member(member) for member in ring.members]
 
 
 async def leave(ring: GossipRing, left: float, *, force: bool) -> None:
-    """Leave the ring within the ``left`` seconds that the caller has; with ``force`` the others are told, and not waited for."""
+    """Leave the ring within the ``left`` seconds of the caller's timeout; with ``force``, do not wait for the other members."""
     await ring.leave(0.0 if force else min(_LEAVE, max(0.1, (left - _LAST) / 3)))

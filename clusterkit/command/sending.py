@@ -1,18 +1,18 @@
-"""Messages that a client sends to actors through this node: what was asked for, and what is known of it."""
+"""Send messages to actors on behalf of a client, and report the result."""
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.host import Host
 from clusterkit.actors.ref import plain_result
 from clusterkit.command.arguments import show
 from clusterkit.errors import CallError, ClusterError, ConfigError, MailboxFull, NoSuchServer, ServerDown
 from clusterkit.kernel.events import Refused
+from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.runtime import now
-
-if TYPE_CHECKING:
-    from clusterkit.node import Node
 
 _ARRIVED = 1.0  # seconds to hear whether a cast arrived
 _REFUSALS: Mapping[str, tuple[type[CallError], str]] = {
@@ -33,10 +33,10 @@ def checked_arguments(data: Any, args: Any, kwargs: Any) -> tuple[Sequence[Any],
     return args or [], kwargs or {}
 
 
-async def ask_server(
-    node: "Node", on: str, server: str, event: str, args: Sequence[Any], kwargs: Mapping[str, Any], timeout: float
+async def call_actor(
+    node: Host, on: str, server: str, event: str, args: Sequence[Any], kwargs: Mapping[str, Any], timeout: float
 ) -> dict[str, Any]:
-    """Call a server on a member, and tell how it went."""
+    """Call an actor on a member, and return its reply or error as data."""
     started = now()
     ref: Any = node.ref(GenServer, server, on=on).with_(timeout=timeout)
     here = node.whereis(server) if ref.address.node is None else None
@@ -44,27 +44,28 @@ async def ask_server(
         value = await ref.call(event, *args, **kwargs)
         answer: dict[str, Any] = {"ok": True, "value": value if here is None else plain_result(here, event, value)}
     except Exception as error:  # noqa: BLE001 - what the server raised is its answer
-        answer = _tell_failure(error)
+        answer = _failure_data(error)
     return answer | {"seconds": now() - started}
 
 
-async def tell_server(
-    node: "Node", on: str, server: str, event: str, args: Sequence[Any], kwargs: Mapping[str, Any], timeout: float
+async def cast_to_actor(
+    node: Host, on: str, server: str, event: str, args: Sequence[Any], kwargs: Mapping[str, Any], timeout: float
 ) -> dict[str, Any]:
-    """Cast to a server on a member, and tell whether it arrived: ``arrived`` is False while the member has not said so."""
+    """Cast to an actor on a member, and report whether the message ``arrived``; False if the member has not confirmed it yet."""
     started = now()
     refused: list[Refused] = []
-    end = node.on(Refused, lambda event: refused.append(event) if _concerns(event, on, server) else None)
+    end = node.kernel.events.on(Refused, lambda event: refused.append(event) if _concerns(event, on, server) else None)
     send: Any = node.ref(GenServer, server, on=on).with_(timeout=timeout).cast
     try:
         await send(event, *args, **kwargs)
         arrived = await _has_answered(node, on, min(timeout, _ARRIVED))
+        await asyncio.sleep(0)  # a refusal that came with the answer is reported now
         if refused:
             kind, why = _REFUSALS.get(refused[0].reason, _ENDED)
             raise kind(why, node=refused[0].node, target=server)
         answer: dict[str, Any] = {"ok": True, "arrived": arrived}
     except Exception as error:  # noqa: BLE001 - why it did not arrive is the answer
-        answer = _tell_failure(error)
+        answer = _failure_data(error)
     finally:
         end()
     return answer | {"seconds": now() - started}
@@ -74,14 +75,14 @@ def _concerns(event: Refused, on: str, server: str) -> bool:
     return (event.node.name, event.server) == (on.partition("@")[0], server)
 
 
-async def _has_answered(node: "Node", on: str, timeout: float) -> bool:
-    """Whether a member answers what was sent after the cast, and so has the cast: messages arrive in order."""
+async def _has_answered(node: Host, on: str, timeout: float) -> bool:
+    """Check that a member answers a ping sent after the cast: then it has the cast too, because messages arrive in order."""
     with suppress(ClusterError):
-        await node.ping(on, timeout=timeout)
+        await node.ref(GenServer, COMMAND_SERVER, on=on).with_(timeout=timeout).call("ping")
         return True
     return False
 
 
-def _tell_failure(error: Exception) -> dict[str, Any]:
+def _failure_data(error: Exception) -> dict[str, Any]:
     executed = getattr(error, "executed", "maybe") if isinstance(error, CallError | TypeError) else "maybe"
     return {"ok": False, "error": type(error).__name__, "message": str(error), "executed": executed}

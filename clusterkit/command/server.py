@@ -1,21 +1,26 @@
-"""The command server: what a client of a node may ask.
+"""The command server: the commands that a client of a node can call.
 
-An actor named ``clusterkit.command`` on every node, the only one that a client
-(role 2 of the handshake) reaches. The command line is such a client. Members ask each
-other's, for a client that asks one of them about all.
+It is an actor named ``clusterkit.command`` on every node, and the only one that a client (role 2 of the
+handshake) reaches. The command line is such a client. For commands about all members, the command servers
+call each other.
 
-Rules: a reply is plain msgpack types; what a client gives is checked before anything is
-done; what waits for others, or for an event, runs beside the server and holds up no other
-answer, is bounded in time, in number and for each asker, and ends with the server. A
-change of the ring that has begun goes on when its client is gone.
+Rules: a reply has plain msgpack types; arguments are checked before anything happens; commands that wait run
+as tasks, so that the server keeps answering. Their time and their number, in total and for each client, are
+bounded, and they end with the server. A change of the ring continues if its client disconnects.
+
+Clients reach no other actor, so none has to guard itself against them. ``ask`` returns the error of the
+actor that it called as a value: raised, it would look like an error of the question. `Node.ping` calls
+this server, since a connection answers also when no actor can run.
 """
 
 import asyncio
 from collections.abc import Coroutine
 from typing import Any, NoReturn
 
-from clusterkit.actors.gen_server import GenServer, NoReply, running
+from clusterkit.actors.gen_server import GenServer, NoReply
 from clusterkit.actors.handlers import call
+from clusterkit.actors.host import Host
+from clusterkit.actors.process import Process
 from clusterkit.actors.signals import TimerFired
 from clusterkit.command import caches as command_caches
 from clusterkit.command import ring as command_ring
@@ -29,84 +34,98 @@ from clusterkit.command.arguments import (
     show,
 )
 from clusterkit.command.event_log import Asker, Page
-from clusterkit.command.events import READ_FOR, Reporter
+from clusterkit.command.events import READ_FOR, EventReporter
+from clusterkit.command.locks import describe_locks
+from clusterkit.command.metrics import Metrics, Sample
 from clusterkit.command.questions import Others
-from clusterkit.command.sending import ask_server, checked_arguments, tell_server
+from clusterkit.command.sending import call_actor, cast_to_actor, checked_arguments
 from clusterkit.command.status import Status
+from clusterkit.command.stores import StoreCommands
+from clusterkit.command.topics import describe_topics
 from clusterkit.command.views import (
+    describe_actors,
+    describe_links,
+    describe_member,
+    describe_node,
+    describe_nodes,
+    describe_services,
+    describe_unreached,
+    describe_view,
     is_linked,
     package_version,
     queued_to,
-    tell_actors,
-    tell_links,
-    tell_member,
-    tell_node,
-    tell_nodes,
-    tell_services,
-    tell_unreached,
-    tell_view,
 )
 from clusterkit.errors import ClusterError, ConfigError, JoinError, MailboxFull, UsageError
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.kernel.mailbox import From
+from clusterkit.registry.services import Services
 from clusterkit.runtime import now, wall_time
+from clusterkit.topics.names import MAX_NAME
+from clusterkit.topics.topics import Topics
 
-Told = dict[str, Any]
+Answer = dict[str, Any]
 
 _READERS = "readers"  # the tag of a timer
-_MOST_ASKED, _MOST_ASKED_EACH = 1_024, 128  # answers that wait for something, of all askers and of one
+_MOST_ASKED, _MOST_ASKED_EACH = 1_024, 128  # waiting commands, of all clients and of one
 _MOST_WAIT = 4.0  # seconds for an event
 _MOST_CHECK, _MOST_ASK = 10.0, 300.0  # seconds
 _MOST_JOIN = 10.0
 _MOST_PERIOD = 7 * 86_400.0
-_ROOM = 0.5  # seconds of the caller's time for the answer
+_ROOM = 0.5  # seconds of the caller's timeout for the answer
 _MOST_KEY = 64 << 10  # characters
 
 
 class CommandServer(GenServer):
-    """Answers for its node."""
+    """Answers the commands of clients."""
 
     async def init(self) -> None:
-        """Begin to follow the ring."""
-        kernel = self._kernel = running(self).kernel
-        ring = self._ring = self.node.ring
+        """Start logging events."""
+        node: Host = self.node
+        self._host = node
+        kernel = self._kernel = node.kernel
+        ring = self._ring = node.ring
+        self._services: Services = self.node.services
+        self._topics: Topics = self.node.topic
         self._began = now()
         self._asked: dict[asyncio.Task[None], Asker] = {}
         self._others = Others(kernel, ring)
         self._shares = command_ring.Shares(ring)
-        self._reporter = Reporter(self.node, kernel)
-        self._status = Status(self.node)
+        self._reporter = EventReporter(node, self._services)
+        self._status = Status(node)
+        self._stores = StoreCommands(self.node.store, kernel.config.message_limit)
+        self.metrics_of_node = Metrics(self.node)
 
     async def terminate(self, reason: object) -> None:  # noqa: ARG002
-        """Follow the ring no more. Who waits for an answer is told `ServerDown`."""
+        """Stop logging events, and end the watches. Waiting callers get `ServerDown`."""
         self._reporter.close()
+        await self._stores.aclose()
 
     def handle_info(self, info: Any) -> Any:
-        """Look in time whether anybody still reads events."""
+        """Check after a minute whether events are still read."""
         if info != TimerFired(_READERS):
             return super().handle_info(info)
         if self._reporter.is_read:
             self.send_after(READ_FOR, _READERS)
         else:
-            self._reporter.read_no_more()
+            self._reporter.stop_reading()
         return None
 
-    # -- answers that take their time
+    # -- commands that wait
 
-    def _later(self, work: Coroutine[Any, Any, Any]) -> NoReturn:
-        """Answer with what ``work`` comes to, until the caller's deadline."""
-        self._beside(work, is_change=False)
+    def _answer_with(self, work: Coroutine[Any, Any, Any]) -> NoReturn:
+        """Answer with the result of ``work``, until the caller's deadline."""
+        self._run(work, is_change=False)
 
     def _change(self, work: Coroutine[Any, Any, None]) -> NoReturn:
-        """Answer when a change is made; it goes on when the caller waits no more."""
-        self._beside(work, is_change=True)
+        """Answer when a change is made; it continues after the caller's deadline."""
+        self._run(work, is_change=True)
 
-    def _beside(self, work: Coroutine[Any, Any, Any], *, is_change: bool) -> NoReturn:
-        """Work beside the server, whose end does not wait for it (for what is deferred it would).
+    def _run(self, work: Coroutine[Any, Any, Any], *, is_change: bool) -> NoReturn:
+        """Run ``work`` as a task. The end of the server does not wait for it, as it would for a deferred reply.
 
-        Raises `MailboxFull` when the caller, or all together, wait for too many answers.
+        Raises `MailboxFull` if too many commands wait, of this caller or in total.
         """
-        frm, me = self.caller, _asker(self.caller)
+        frm, me = self.caller, _client_of(self.caller)
         mine = sum(asker == me for asker in self._asked.values())
         if mine >= _MOST_ASKED_EACH or len(self._asked) >= _MOST_ASKED:
             work.close()
@@ -114,48 +133,48 @@ class CommandServer(GenServer):
         task = self.create_task(self._answer(frm, work, is_change=is_change))
         self._asked[task] = me
         task.add_done_callback(lambda done: self._asked.pop(done, None))
-        task.add_done_callback(lambda _: work.close())  # which it may never have begun
+        task.add_done_callback(lambda _: work.close())  # the task may end before it starts
         raise NoReply
 
     async def _answer(self, frm: From, work: Coroutine[Any, Any, Any], *, is_change: bool) -> None:
         try:
             async with asyncio.timeout_at(None if is_change else frm.deadline) as limit:
                 value = await work
-            await self.reply(frm, self._tell_self() if is_change else value)
+            await self.reply(frm, self._describe_self() if is_change else value)
         except Exception as error:  # noqa: BLE001 - the caller's to handle
             if not limit.expired():
-                await self.reply_error(frm, _of_change(error) if is_change else error)
+                await self.reply_error(frm, _as_join_error(error) if is_change else error)
 
     def _time_left(self) -> float:
-        """The seconds for which the caller waits yet."""
+        """Return the seconds until the caller's deadline."""
         deadline = self.caller.deadline
         return _MOST_JOIN if deadline is None else max(0.0, deadline - now())
 
     # -- this node and its ring
 
     @call
-    async def ping(self) -> Told:
-        """Tell who answers."""
-        return self._tell_self()
+    async def ping(self) -> Answer:
+        """Describe this node."""
+        return self._describe_self()
 
-    def _tell_self(self) -> Told:
+    def _describe_self(self) -> Answer:
         known = {"ring": self._ring.id, "version": package_version()}
-        return tell_node(self._kernel.id) | known | {"uptime": now() - self._began, "at": wall_time()}
+        return describe_node(self._kernel.id) | known | {"uptime": now() - self._began, "at": wall_time()}
 
     @call
-    async def members(self, rtt: bool = False) -> list[Told]:
-        """Tell the members that this node knows, and what it believes of them; with ``rtt`` it pings them first."""
+    async def members(self, rtt: bool = False) -> list[Answer]:
+        """List the members, with their states as this node sees them; with ``rtt`` it pings them first."""
         if checked_flag(rtt, "rtt"):
-            self._later(self._members_with_round_trips())
-        return self._tell_members({})
+            self._answer_with(self._members_with_round_trips())
+        return self._describe_members({})
 
-    async def _members_with_round_trips(self) -> list[Told]:
-        return self._tell_members(await self._others.round_trips())
+    async def _members_with_round_trips(self) -> list[Answer]:
+        return self._describe_members(await self._others.round_trips())
 
-    def _tell_members(self, times: dict[str, float]) -> list[Told]:
+    def _describe_members(self, times: dict[str, float]) -> list[Answer]:
         shares, kernel, me = self._shares.get(), self._kernel, self._kernel.id.name
         return [
-            tell_member(member)
+            describe_member(member)
             | {
                 "share": shares.get(member.name, 0.0),
                 "self": member.name == me,
@@ -168,59 +187,59 @@ class CommandServer(GenServer):
         ]
 
     @call
-    async def nodes(self) -> list[Told]:
-        """Tell who and where the members are."""
-        return tell_nodes(self._ring)
+    async def nodes(self) -> list[Answer]:
+        """List the names and addresses of the members."""
+        return describe_nodes(self._ring)
 
     @call
-    async def get(self, name: str) -> Told:
-        """Tell where a member is; raises `UnknownNode`."""
-        return tell_node(command_ring.known(self._ring, checked_text(name, "name")))
+    async def get(self, name: str) -> Answer:
+        """Return the address of a member; raises `UnknownNode`."""
+        return describe_node(command_ring.member_named(self._ring, checked_text(name, "name")))
 
     @call
     async def has(self, name: str) -> bool:
-        """Tell whether a node is a member, down or not."""
+        """Check whether a node is a member, in any state."""
         return self._ring.has(checked_text(name, "name"))
 
     @call
     async def weight(self, name: str) -> int:
-        """Tell the weight of a member; raises `UnknownNode`."""
+        """Return the weight of a member; raises `UnknownNode`."""
         return self._ring.weight(checked_text(name, "name"))
 
     @call
     async def weights(self) -> dict[str, int]:
-        """Tell the weights of all members."""
+        """Return the weights of all members."""
         return self._ring.weights
 
     @call
-    async def inspect(self, full: bool = False) -> Told:
-        """Tell the hash ring; with ``full`` all its tokens."""
-        return command_ring.tell_ring(self._kernel, self._ring, self._shares, full=checked_flag(full, "full"))
+    async def inspect(self, full: bool = False) -> Answer:
+        """Describe the hash ring; with ``full`` all its tokens."""
+        return command_ring.describe_ring(self._kernel, self._ring, self._shares, full=checked_flag(full, "full"))
 
     @call
-    async def owner(self, key: str | bytes, n: int = 3) -> Told:
-        """Tell the members that come first in the order of a key."""
+    async def owner(self, key: str | bytes, n: int = 3) -> Answer:
+        """List the first ``n`` owners of a key."""
         if not isinstance(key, bytes):
             checked_text(key, "key", _MOST_KEY)
-        return command_ring.tell_owner(self._ring, key, checked_count(n, "n", MOST_NAMES))
+        return command_ring.describe_owner(self._ring, key, checked_count(n, "n", MOST_NAMES))
 
     @call
-    async def balance(self) -> Told:
-        """Tell how evenly the keys are spread."""
-        return command_ring.tell_balance(self._ring, self._shares)
+    async def balance(self) -> Answer:
+        """Compare the key shares of the members with the ideal."""
+        return command_ring.describe_balance(self._ring, self._shares)
 
     # -- changes of the ring
 
     @call(timeout=_MOST_JOIN)
-    async def join(self, ring: str, seeds: list[str] = [], timeout: float | None = None) -> Told:  # noqa: B006 - never changed
-        """Enter a ring, as `GossipRing.join` does, in the time that the caller has."""
+    async def join(self, ring: str, seeds: list[str] = [], timeout: float | None = None) -> Answer:  # noqa: B006 - never changed
+        """Join a ring, as `GossipRing.join` does, within the caller's timeout."""
         checked_text(ring, "ring id")
         seeds = checked_texts(seeds, "seeds")
         self._change(self._ring.join(ring, seeds, self._change_time(timeout)))
 
     @call(timeout=_MOST_JOIN)
-    async def meet(self, address: str, timeout: float | None = None) -> Told:
-        """Meet the node at an address, and merge the rings."""
+    async def meet(self, address: str, timeout: float | None = None) -> Answer:
+        """Merge the ring with that of the node at an address."""
         self._change(self._ring.meet(checked_text(address, "address"), self._change_time(timeout)))
 
     def _change_time(self, timeout: float | None) -> float:
@@ -228,80 +247,87 @@ class CommandServer(GenServer):
         return min(_MOST_JOIN, left if timeout is None else max(0.1, checked_wait(timeout, "timeout", left)))
 
     @call(timeout=_MOST_JOIN)
-    async def leave(self, force: bool = False) -> Told:
-        """Leave the ring; with ``force`` nobody is waited for."""
+    async def leave(self, force: bool = False) -> Answer:
+        """Leave the ring; with ``force``, do not wait for the other members."""
         force = checked_flag(force, "force")
         self._change(command_ring.leave(self._ring, self._time_left(), force=force))
 
     @call
-    async def insert(self, nodes: list[str], weight: int | None = None) -> list[Told]:
-        """Put nodes into the ring, each ``name@host:port``; tell all members after that."""
+    async def insert(self, nodes: list[str], weight: int | None = None) -> list[Answer]:
+        """Add nodes, each ``name@host:port``, to the ring; return all members."""
         if weight is not None:
             weight = checked_count(weight, "weight")
         return await command_ring.insert(self._ring, checked_texts(nodes, "nodes"), weight)
 
     @call
-    async def update(self, name: str, weight: int) -> list[Told]:
-        """Give a member another weight."""
+    async def update(self, name: str, weight: int) -> list[Answer]:
+        """Change the weight of a member; return all members."""
         return await command_ring.update(self._ring, checked_text(name, "name"), checked_count(weight, "weight"))
 
     @call
-    async def remove(self, names: list[str]) -> list[Told]:
-        """Take members out of the ring."""
+    async def remove(self, names: list[str]) -> list[Answer]:
+        """Remove members from the ring; return the others."""
         return await command_ring.remove(self._ring, checked_texts(names, "names"))
 
     # -- what the members see
 
     @call
-    async def view(self) -> Told:
-        """Tell what this node sees of the ring, and whom it reaches."""
-        return tell_view(self._kernel, self._ring)
+    async def view(self) -> Answer:
+        """Return this node's view of the ring, and its open links."""
+        return describe_view(self._kernel, self._ring)
 
     @call(timeout=_MOST_CHECK)
-    async def check(self, timeout: float = 2.0) -> Told:
-        """Ask every member for its view; tell the views, and who gave none in ``timeout`` seconds."""
-        self._later(self._others.check(max(0.05, checked_wait(timeout, "timeout", _MOST_CHECK))))
+    async def check(self, timeout: float = 2.0) -> Answer:
+        """Collect the views of all members, and name those that do not answer within ``timeout`` seconds."""
+        self._answer_with(self._others.check(max(0.05, checked_wait(timeout, "timeout", _MOST_CHECK))))
 
     @call
-    async def diff(self, node: str) -> Told:
-        """Tell this node's view beside that of another member."""
-        self._later(self._others.diff(checked_text(node, "node")))
+    async def diff(self, node: str) -> Answer:
+        """Return the views of this node and of another member."""
+        self._answer_with(self._others.diff(checked_text(node, "node")))
 
     @call(timeout=30.0)
     async def through(self, node: str, command: str, args: list[Any] = [], timeout: float = 5.0) -> Any:  # noqa: B006 - never changed
-        """Give a command to another member's command server, and hand back its answer, or its error."""
+        """Forward a command to another member's command server, and return its answer or error."""
         if not isinstance(args, list):
             raise ConfigError(f"args is {show(args)}: it must be a list")
         within = max(0.05, checked_wait(timeout, "timeout", _MOST_ASK))
-        self._later(self._others.through(checked_text(node, "node"), checked_text(command, "command"), args, within))
+        self._answer_with(
+            self._others.through(checked_text(node, "node"), checked_text(command, "command"), args, within)
+        )
 
     # -- what runs here
 
     @call
-    async def status(self, period: float = 600.0) -> Told:
-        """Report what is wrong on this node, and what went wrong in the last ``period`` seconds."""
+    async def status(self, period: float = 600.0) -> Answer:
+        """Report the present problems of this node, and those of the last ``period`` seconds."""
         rows = self._status.tell(checked_wait(period, "period", _MOST_PERIOD))
-        return self._tell_self() | {"unreached": tell_unreached(self._kernel, self._ring), "rows": rows}
+        return self._describe_self() | {"unreached": describe_unreached(self._kernel, self._ring), "rows": rows}
 
     @call
-    async def actors(self, most: int = 1_000) -> list[Told]:
-        """Tell the actors of this node; of more than ``most`` the busiest."""
-        return tell_actors(self.node, checked_count(most, "most", 1_000))
+    async def actors(self, most: int = 1_000) -> list[Answer]:
+        """List the actors of this node; of more than ``most`` the busiest."""
+        return describe_actors(self._host, checked_count(most, "most", 1_000))
 
     @call
-    async def links(self) -> list[Told]:
-        """Tell the links of this node, and what waits on them."""
-        return tell_links(self._kernel, self._ring)
+    async def links(self) -> list[Answer]:
+        """List the links of this node, and their queues."""
+        return describe_links(self._kernel, self._ring)
 
     @call
     async def stats(self) -> dict[str, int]:
-        """Tell what this node has counted."""
-        return self.node.stats()
+        """Return the counters of this node."""
+        return self._host.stats()
 
     @call
-    async def services(self) -> list[Told]:
-        """Tell what the members that have services offer and require, as this node sees it."""
-        return [tell_services(node) for node in self.node.services.nodes()]
+    async def metrics(self) -> dict[str, list[Sample]]:
+        """Return the metrics of this node: of each the samples, as label values and a value."""
+        return self.metrics_of_node.read()
+
+    @call
+    async def services(self) -> list[Answer]:
+        """List the services that members offer and require, as this node sees them."""
+        return [describe_services(node) for node in self._services.nodes()]
 
     @call(timeout=30.0)
     async def ask(
@@ -313,12 +339,12 @@ class CommandServer(GenServer):
         timeout: float = 5.0,
         args: list[Any] | None = None,
         kwargs: dict[str, Any] | None = None,
-    ) -> Told:
-        """Call a server on a member from this node, with ``data`` or else with arguments, and tell how it went."""
+    ) -> Answer:
+        """Call an actor on a member, with ``data`` or with arguments, and return its reply or error as data."""
         if server == COMMAND_SERVER and node == self._kernel.id.name:
             raise UsageError("the command server cannot call itself")
         within = checked_wait(timeout, "timeout", _MOST_ASK)
-        self._later(ask_server(self.node, node, server, event, *checked_arguments(data, args, kwargs), within))
+        self._answer_with(call_actor(self._host, node, server, event, *checked_arguments(data, args, kwargs), within))
 
     @call(timeout=30.0)
     async def tell(
@@ -330,52 +356,95 @@ class CommandServer(GenServer):
         timeout: float = 5.0,
         args: list[Any] | None = None,
         kwargs: dict[str, Any] | None = None,
-    ) -> Told:
-        """Cast to a server on a member from this node, as `ask` calls, and tell whether it arrived."""
+    ) -> Answer:
+        """Cast to an actor on a member, with arguments as for `ask`, and report whether the message arrived."""
         within = checked_wait(timeout, "timeout", _MOST_ASK)
-        self._later(tell_server(self.node, node, server, event, *checked_arguments(data, args, kwargs), within))
+        self._answer_with(
+            cast_to_actor(self._host, node, server, event, *checked_arguments(data, args, kwargs), within)
+        )
+
+    @call
+    async def topics(self, topic: str | None = None) -> Answer:
+        """List the topics that have subscribers, or those that give their subscribers the messages of one topic."""
+        if topic is not None:
+            checked_text(topic, "topic", MAX_NAME)
+        return describe_topics(self._topics, self._kernel.config.message_limit, topic)
+
+    @call(timeout=30.0)
+    async def locks(self, free: str | None = None, admit: str | None = None) -> Answer:
+        """List the locks of the ring; first take one away from its holders, or let a voter in that has lost its file."""
+        names = (
+            None if name is None else checked_text(name, what) for name, what in ((free, "free"), (admit, "admit"))
+        )
+        self._answer_with(describe_locks(self.node.locks, self._kernel.config.message_limit, *names))
 
     # -- caches
 
     @call
-    async def caches(self) -> list[Told]:
-        """Tell the cache groups of this node, and what each has counted."""
-        return command_caches.tell_caches(self.node, self._kernel)
+    async def caches(self) -> list[Answer]:
+        """List the cache groups of this node, with their counters."""
+        return command_caches.tell_caches(self._host)
 
     @call(timeout=30.0)
     async def invalidate(
         self, group: str, key: str | None = None, prefix: str | None = None, everything: bool = False
-    ) -> Told:
-        """Forget a key, a prefix or everything in all caches of a group; tell who knows of it by the caller's deadline."""
-        found = command_caches.pick_group(self.node, self._kernel, checked_text(group, "group"))
+    ) -> Answer:
+        """Drop a key, a prefix or all keys on every node of a group; name the nodes that confirm it by the caller's deadline."""
+        found = command_caches.pick_group(self._host, checked_text(group, "group"))
         everything, left = checked_flag(everything, "everything"), max(0.05, self._time_left() - _ROOM)
-        self._later(command_caches.invalidate(found, key, prefix, everything=everything, timeout=left))
+        self._answer_with(command_caches.invalidate(found, key, prefix, everything=everything, timeout=left))
 
     @call(timeout=30.0)
-    async def fetch(self, group: str, key: str) -> Told:
-        """Get a value through this node's part of a cache group, as any caller does."""
-        found = command_caches.pick_group(self.node, self._kernel, checked_text(group, "group"))
-        self._later(command_caches.fetch(found, key, max(0.05, self._time_left())))
+    async def fetch(self, group: str, key: str) -> Answer:
+        """Get a value through this node's cache group, as a program does."""
+        found = command_caches.pick_group(self._host, checked_text(group, "group"))
+        self._answer_with(command_caches.fetch(found, key, max(0.05, self._time_left())))
+
+    # -- stores
+
+    @call(timeout=30.0)
+    async def store(self, command: str, store: str = "", options: dict[str, Any] = {}) -> Answer:  # noqa: B006 - never changed
+        """Get, put, delete, list or watch the keys of a store, or check the copies of all: see `StoreCommands`."""
+        self._answer_with(self._stores.run(command, store, options, max(0.05, self._time_left() - _ROOM)))
 
     # -- events
 
     @call
     async def events(self, cursor: int | None = None, wait: float = _MOST_WAIT) -> Page:
-        """Tell what happened after a cursor: at once, or when something does, or nothing after ``wait`` seconds."""
+        """Return the events after a cursor; if there are none, wait up to ``wait`` seconds for the next."""
         if cursor is not None and type(cursor) is not int:
             raise ConfigError(f"cursor is {show(cursor)}: it must be a number that an earlier answer gave, or None")
         wait = checked_wait(wait, "wait", _MOST_WAIT)
-        if self._reporter.begin_reading():
+        if self._reporter.start_reading():
             self.send_after(READ_FOR, _READERS)
-        self._later(self._reporter.poll(_asker(self.caller), cursor, wait))
+        self._answer_with(self._reporter.poll(_client_of(self.caller), cursor, wait))
 
 
-def _asker(frm: From) -> Asker:
+def metrics_of(node: Host) -> Metrics:
+    """Return the metrics of an open node, which its command server keeps."""
+    inbox = node.kernel.find(COMMAND_SERVER)
+    process = inbox.holder if inbox is not None else None
+    if not isinstance(process, Process) or not isinstance(process.actor, CommandServer):
+        raise UsageError(f"node {node.kernel.id.name} is closing: it has no metrics any more")
+    return process.actor.metrics_of_node
+
+
+class Commands:
+    """The command server as a capability of its node."""
+
+    def __init__(self, node: Host) -> None:
+        node.spawn(CommandServer(), COMMAND_SERVER)
+
+    async def aclose(self) -> None:
+        """Leave the server to the node, which stops it after all other actors."""
+
+
+def _client_of(frm: From) -> Asker:
     return frm.peer.name, frm.peer.incarnation
 
 
-def _of_change(error: Exception) -> Exception:
-    """An `OSError` of this node's own dial is not the caller's: it would take it for one of its own connection."""
+def _as_join_error(error: Exception) -> Exception:
+    """Convert an `OSError` of this node's dial: the caller would take it for an error of its own connection."""
     if isinstance(error, OSError) and not isinstance(error, ClusterError):
         return JoinError(f"it cannot be reached from this node: {error.strerror or error}")
     return error

@@ -1,19 +1,17 @@
-"""What a node reports to ``clusterkit status``: one row for each thing that may go wrong.
+"""The report of a node for ``clusterkit status``: one row for each kind of problem.
 
-To add a row, write a class like `Row` beside what it watches, and put its place into `ROWS`. The command line
-prints rows that it does not know as it prints the others.
+To add a row, write a class like `Row` next to the code that it watches, and add its place to `ROWS`. The command
+line prints all rows, also those that it does not know.
 """
 
 import logging
 from collections.abc import Iterable
-from dataclasses import dataclass
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
+from clusterkit.actors.host import Host
+from clusterkit.core.dataclass import dataclass
 from clusterkit.runtime import now
-
-if TYPE_CHECKING:
-    from clusterkit.node import Node
 
 logger = logging.getLogger("clusterkit.services")
 
@@ -30,45 +28,45 @@ _MOST_TEXT = 512
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """One line of a row. A ``harmless`` one is printed, and the cluster is well all the same."""
+    """One line of a row. A ``harmless`` problem is printed, but the cluster counts as healthy."""
 
     what: str
-    """Who or what is concerned."""
+    """The actor, message or task with the problem."""
 
     why: str
     count: int = 1
-    """How often it happened."""
+    """The number of times that it happened."""
 
     at: float | None = None
-    """When it happened last, in the time of `now`; None for what lasts."""
+    """The time of the last occurrence, as of `now`; None for a lasting problem."""
 
     harmless: bool = False
 
 
 class Row(Protocol):
-    """One row. It is made when the node starts, and follows what it reports from then on, in bounded room."""
+    """One row. It is created when the node starts, and collects its problems in bounded memory."""
 
     name: str
     """The first column, in one or two words."""
 
     fine: str
-    """What to print when no member has a problem."""
+    """The text to print if no member has a problem."""
 
-    def __init__(self, node: "Node") -> None: ...
+    def __init__(self, node: Host) -> None: ...
 
     def problems(self, since: float) -> Iterable[Problem]:
-        """List what is wrong now, and what went wrong after ``since``; the latest first."""
+        """List the present problems, and those after ``since``; the latest first."""
 
 
 class Status:
     """The rows of one node."""
 
-    def __init__(self, node: "Node") -> None:
+    def __init__(self, node: Host) -> None:
         self._rows: list[Row] = [load(place)(node) for place in ROWS]
 
     def tell(self, period: float) -> list[dict[str, Any]]:
-        """Report all rows, in plain types, with what went wrong in the last ``period`` seconds."""
-        return [_tell_row(row, now() - period) for row in self._rows]
+        """Report all rows in plain types, with the problems of the last ``period`` seconds."""
+        return [_report_row(row, now() - period) for row in self._rows]
 
 
 def load(place: str) -> type[Row]:
@@ -78,13 +76,13 @@ def load(place: str) -> type[Row]:
     return row
 
 
-def _tell_row(row: Row, since: float) -> dict[str, Any]:
+def _report_row(row: Row, since: float) -> dict[str, Any]:
     try:
         problems = list(row.problems(since))
     except Exception as error:
         logger.exception("the row %r of the status failed", row.name)
         problems = [Problem("cannot be reported", type(error).__name__)]
-    told = [
+    problems_data = [
         {
             "what": _text(each.what),
             "why": _text(each.why),
@@ -94,9 +92,14 @@ def _tell_row(row: Row, since: float) -> dict[str, Any]:
         }
         for each in sorted(problems, key=lambda each: each.harmless)[:_MOST_PROBLEMS]
     ]
-    return {"name": row.name, "fine": row.fine, "problems": told, "left_out": len(problems) - len(told)}
+    return {
+        "name": row.name,
+        "fine": row.fine,
+        "problems": problems_data,
+        "left_out": len(problems) - len(problems_data),
+    }
 
 
 def _text(text: str) -> str:
-    """Cut a text, and replace what UTF-8 cannot say: one odd name must not cost the whole report."""
+    """Cut a text, and replace characters that UTF-8 cannot encode, so that one odd name does not spoil the report."""
     return text[:_MOST_TEXT].encode("utf-8", "replace").decode()

@@ -1,8 +1,9 @@
-"""The rows of ``clusterkit status`` about actors, messages and the event loop. What each remembers is bounded."""
+"""The rows of ``clusterkit status`` about actors, messages and the event loop. Each has bounded memory."""
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
+from clusterkit.actors.host import Host
 from clusterkit.command.client import CLIENT_PREFIX
 from clusterkit.command.status import Problem
 from clusterkit.core.tally import Tally
@@ -10,11 +11,8 @@ from clusterkit.kernel.events import ActorStopped, DeadLetter
 from clusterkit.kernel.telemetry import LOOP_LAG
 from clusterkit.runtime import now
 
-if TYPE_CHECKING:
-    from clusterkit.node import Node
-
 MOST_KINDS = 64
-"""Crashes, dead letters and blocked loops that are remembered, each by kind, with a count."""
+"""The maximum of remembered kinds of crashes, of dead letters and of blocked loops, each with a count."""
 
 
 class _Crash(NamedTuple):
@@ -27,18 +25,20 @@ class _Crash(NamedTuple):
 class Crashes:
     """Actors that crashed.
 
-    One with a name is a problem until an actor of that name runs again, one without a name for as long as it is
-    recent. One that was restarted is none.
+    A named actor is a problem until an actor of the same name runs, an unnamed one while the crash is recent. A
+    restarted actor is harmless.
     """
 
     name = "actors"
     fine = "none crashed"
 
-    def __init__(self, node: "Node") -> None:
+    def __init__(self, node: Host) -> None:
         self._node = node
         self._seen = Tally[_Crash](MOST_KINDS)
-        self._missing: dict[str, None] = {}  # names of actors that crashed for good, and have not ended otherwise since
-        node.on(ActorStopped, self._stopped)
+        self._missing: dict[
+            str, None
+        ] = {}  # names of actors that crashed and were not restarted, unless they have stopped normally since
+        node.kernel.events.on(ActorStopped, self._stopped)
 
     def _stopped(self, event: ActorStopped) -> None:
         if event.crashed:
@@ -49,11 +49,11 @@ class Crashes:
             self._missing[event.name] = None
             if len(self._missing) > MOST_KINDS:
                 del self._missing[next(iter(self._missing))]
-        elif event.error is None:  # it was started again, and stopped
+        elif event.error is None:  # it was started again, and stopped normally
             self._missing.pop(event.name, None)
 
     def problems(self, since: float) -> Iterator[Problem]:
-        """List those that do not run again, and the recent ones."""
+        """List the crashed actors that do not run, and the recent crashes."""
         for each in self._seen:
             crash = each.kind
             is_missing = crash.name in self._missing and self._node.whereis(crash.name) is None
@@ -65,22 +65,24 @@ class Crashes:
 
 
 class DeadLetters:
-    """Messages that reached nobody."""
+    """Undeliverable messages."""
 
     name = "dead letters"
     fine = "none"
 
-    def __init__(self, node: "Node") -> None:
+    def __init__(self, node: Host) -> None:
         self._seen = Tally[tuple[str, str, str]](MOST_KINDS)
-        self._here = node.id.name
-        node.on(DeadLetter, self._died)
+        self._here = node.kernel.id.name
+        node.kernel.events.on(DeadLetter, self._died)
 
     def _died(self, letter: DeadLetter) -> None:
-        if letter.target != "reply" or not letter.node.name.startswith(CLIENT_PREFIX):  # a command that was cut short
+        if letter.target != "reply" or not letter.node.name.startswith(
+            CLIENT_PREFIX
+        ):  # the reply to a command that was interrupted
             self._seen.add((letter.target, letter.node.name, letter.reason), now())
 
     def problems(self, since: float) -> Iterator[Problem]:
-        """List the recent ones, by where they were going and why they did not arrive."""
+        """List the recent ones, by target and reason."""
         for each in self._seen:
             target, node, reason = each.kind
             if each.at >= since:
@@ -89,15 +91,15 @@ class DeadLetters:
 
 
 class BlockedLoops:
-    """Event loops that stood still, as the watchdog saw them."""
+    """Blocked event loops, as the watchdog reports them."""
 
     name = "event loop"
     fine = "never blocked"
 
-    def __init__(self, node: "Node") -> None:
-        self._is_watched = node.config.watchdog is not None
+    def __init__(self, node: Host) -> None:
+        self._is_watched = node.kernel.config.watchdog is not None
         self._seen = Tally[tuple[str, str]](MOST_KINDS)
-        node.telemetry.attach(LOOP_LAG, self._lagged)
+        node.kernel.telemetry.attach(LOOP_LAG, self._lagged)
 
     def _lagged(self, _: str, took: Mapping[str, float], meta: Mapping[str, Any]) -> None:
         task = "a callback" if meta["task"] is None else f"task {meta['task']}"
@@ -105,7 +107,7 @@ class BlockedLoops:
         self._seen.add((who, str(meta["cause"])), now(), took["seconds"])
 
     def problems(self, since: float) -> Iterator[Problem]:
-        """List the recent ones, by who held up the loop."""
+        """List the recent ones, by the handler or task that blocked the loop."""
         if not self._is_watched:
             yield Problem("not watched", "Config(watchdog=None)", harmless=True)
         for each in self._seen:

@@ -1,9 +1,10 @@
-"""What a node knows of itself, its members and its links, in msgpack types: nobody is asked for it."""
+"""Describe a node, its members, its links and its actors in msgpack types, without asking other nodes."""
 
 from dataclasses import asdict
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from clusterkit.actors.host import Host
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.driver import Driver
 from clusterkit.gossip.members import Member, State
@@ -13,15 +14,12 @@ from clusterkit.registry.offers import ServiceNode
 from clusterkit.transport.link import Link
 from clusterkit.wire.proof import Role
 
-if TYPE_CHECKING:
-    from clusterkit.node import Node
-
 MOST_ACTORS = 1_000
 
 
 @cache
 def package_version() -> str:
-    """The version of the package; empty in a checkout that is not installed."""
+    """Return the version of the package; empty in a checkout that is not installed."""
     from importlib.metadata import PackageNotFoundError, version  # noqa: PLC0415 - a node starts without it
 
     try:
@@ -30,24 +28,24 @@ def package_version() -> str:
         return ""
 
 
-def tell_node(node: NodeId) -> dict[str, Any]:
-    """Who and where a node is."""
+def describe_node(node: NodeId) -> dict[str, Any]:
+    """Describe a node: its name, address and incarnation."""
     return {"name": node.name, "host": node.host, "port": node.port, "incarnation": node.incarnation}
 
 
-def tell_nodes(ring: GossipRing) -> list[dict[str, Any]]:
-    """All members, down or not, by name."""
-    return [tell_node(node) for node in ring.nodes]
+def describe_nodes(ring: GossipRing) -> list[dict[str, Any]]:
+    """List all members, in any state, by name."""
+    return [describe_node(node) for node in ring.nodes]
 
 
-def tell_member(member: Member) -> dict[str, Any]:
-    """One member, and what is believed of it."""
+def describe_member(member: Member) -> dict[str, Any]:
+    """Describe a member, with its state as this node sees it."""
     known = {"ready": member.ready, "weight": member.weight, "why": member.why}
-    return tell_node(member.node) | {"state": str(member.state)} | known
+    return describe_node(member.node) | {"state": str(member.state)} | known
 
 
-def tell_services(node: ServiceNode) -> dict[str, Any]:
-    """What one member offers and requires."""
+def describe_services(node: ServiceNode) -> dict[str, Any]:
+    """Describe the services that a member offers and requires."""
     offers = [
         {
             "module": offer.module,
@@ -59,14 +57,14 @@ def tell_services(node: ServiceNode) -> dict[str, Any]:
         for offer in node.offers
     ]
     lists = {"requirements": list(node.requirements), "unmet": list(node.unmet)}
-    return tell_node(node.peer) | {"online": node.online, "offers": offers} | lists
+    return describe_node(node.peer) | {"online": node.online, "offers": offers} | lists
 
 
-# -- what this node sees of the ring
+# -- this node's view of the ring
 
 
 def digests(kernel: Kernel, ring: GossipRing) -> tuple[str, str]:
-    """What this node knows of the ring, and what it believes of the members, in short; empty outside a ring."""
+    """Return the digests of the ring's entries and of the members' states; empty outside a ring."""
     door = kernel.inbound.ring
     if not ring.id or not isinstance(door, Driver):
         return "", ""
@@ -74,8 +72,8 @@ def digests(kernel: Kernel, ring: GossipRing) -> tuple[str, str]:
     return f"{known:016x}", f"{believed:016x}"
 
 
-def tell_view(kernel: Kernel, ring: GossipRing) -> dict[str, Any]:
-    """What this node sees: the members as it believes them, and those to whom its links are open."""
+def describe_view(kernel: Kernel, ring: GossipRing) -> dict[str, Any]:
+    """Describe this node's view: the members with their states, and the open links."""
     digest, claims = digests(kernel, ring)
     members = ring.members
     seen = {
@@ -93,8 +91,8 @@ def tell_view(kernel: Kernel, ring: GossipRing) -> dict[str, Any]:
     return who | {"members": seen, "reaches": reaches}
 
 
-def tell_unreached(kernel: Kernel, ring: GossipRing) -> dict[str, str]:
-    """The members that this node does not believe alive, or has no open link to, and what it believes of each."""
+def describe_unreached(kernel: Kernel, ring: GossipRing) -> dict[str, str]:
+    """List the members that this node does not see alive or has no open link to, with the reason."""
     others = [member for member in ring.members if member.state is not State.LEFT]
     return {
         each.name: "no link" if each.state is State.ALIVE else str(each.state)
@@ -104,29 +102,29 @@ def tell_unreached(kernel: Kernel, ring: GossipRing) -> dict[str, str]:
 
 
 def is_linked(kernel: Kernel, name: str) -> bool:
-    """Whether the link to a member is open; to itself a node has none, and needs none."""
+    """Check whether the link to a member is open; true for the node itself."""
     link = kernel.links.get(name)
     return name == kernel.id.name or (link is not None and link.open)
 
 
 def queued_to(kernel: Kernel, name: str) -> int:
-    """How many messages to a member are queued or not acknowledged."""
+    """Return the number of messages to a member that are queued or not acknowledged."""
     link = kernel.links.get(name)
     return 0 if link is None else len(link.session)
 
 
-# -- what runs here
+# -- links and actors
 
 
-def tell_links(kernel: Kernel, ring: GossipRing) -> list[dict[str, Any]]:
-    """All links of this node, those to its clients too.
+def describe_links(kernel: Kernel, ring: GossipRing) -> list[dict[str, Any]]:
+    """List all links of this node, those to clients included.
 
-    Messages are counted since the present session began, bytes since the present connection did.
+    Messages are counted since the start of the session, bytes since the start of the connection.
     """
-    return [_tell_link(link, ring) for link in kernel.links]
+    return [_describe_link(link, ring) for link in kernel.links]
 
 
-def _tell_link(link: Link, ring: GossipRing) -> dict[str, Any]:
+def _describe_link(link: Link, ring: GossipRing) -> dict[str, Any]:
     session, connection, is_client = link.session, link.connection, link.role is Role.CLIENT
     role = "client" if is_client else "member" if ring.has(link.peer.name) else "seed"
     return {
@@ -145,8 +143,8 @@ def _tell_link(link: Link, ring: GossipRing) -> dict[str, Any]:
     }
 
 
-def tell_actors(node: "Node", most: int = MOST_ACTORS) -> list[dict[str, Any]]:
-    """The actors of this node by serial; of more than ``most`` those with the most to do, the busiest first."""
+def describe_actors(node: Host, most: int = MOST_ACTORS) -> list[dict[str, Any]]:
+    """List the actors of this node by serial; of more than ``most`` the busiest, in that order."""
     infos = node.inspect()
     if len(infos) > most:
         infos = sorted(infos, key=lambda info: (info.handler is None, -info.depth, -info.handled))[:most]

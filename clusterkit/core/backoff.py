@@ -1,21 +1,16 @@
-"""How long to wait before the next try: exponential, capped, with full jitter.
+"""Exponential backoff with a cap and full jitter: the delay before the next try.
 
 Full jitter draws each delay from the whole interval ``[0, cap]``, so that nodes
-which lost the same peer at the same moment do not dial it in step.
+which lost the same peer at the same moment do not all dial it at once.
 
 Reference: M. Brooker, "Exponential Backoff and Jitter" (2015).
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from random import Random  # noqa: TID251 - only the name of the argument's type
+from clusterkit.core.rng import Rng
 
 
 class Backoff:
-    """Delays in seconds for one thing that is tried again and again.
+    """The delays between tries of one operation, in seconds.
 
     >>> from random import Random
     >>> backoff = Backoff(first=0.1, most=5.0, rng=Random(1))
@@ -26,7 +21,7 @@ class Backoff:
     True
     """
 
-    def __init__(self, first: float, most: float, rng: Random) -> None:
+    def __init__(self, first: float, most: float, rng: Rng) -> None:
         self._first = min(first, most)
         self._most = most
         self._rng = rng
@@ -39,5 +34,5 @@ class Backoff:
         return delay
 
     def reset(self) -> None:
-        """Begin anew: the last try succeeded."""
+        """Start again with the first delay, after a successful try."""
         self._cap = self._first

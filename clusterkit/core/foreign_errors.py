@@ -1,9 +1,8 @@
-"""Read, change and print exceptions of any class, whatever the class does.
+"""Read, change and print exceptions of any class safely.
 
-A class of exceptions may refuse attributes and notes, raise in ``__str__``, or run code
-for each attribute. `state_of`, `set_state`, `add_note` and `set_cause` run none of that
-code: they use the slots of `BaseException` and the instance's own dictionary. `text_of`,
-`trace_of` and `printable` run it, as all who print an exception do, and catch whatever it raises.
+A class of exceptions may refuse attributes and notes, raise in ``__str__``, or run code for each attribute. `state_of`,
+`set_state`, `add_note` and `set_cause` run none of that code: they use the slots of `BaseException` and the instance's
+dictionary. `text_of`, `trace_of` and `printable` must run it, and catch whatever it raises.
 """
 
 import traceback
@@ -23,12 +22,12 @@ _BASE = _own(BaseException)
 
 
 def is_own_name(name: object) -> bool:
-    """Say whether an attribute of that name belongs to the class of an exception, and not to all exceptions."""
+    """Return whether an attribute belongs to the class of an exception, and not to all exceptions."""
     return type(name) is str and not name.startswith("__") and name not in _BASE
 
 
 def state_of(error: BaseException) -> dict[str, Any]:
-    """Return the attributes that an exception holds: in its dictionary, in ``__slots__``, in a builtin class.
+    """Return the attributes of an exception: from its dictionary, from ``__slots__``, and from a builtin class.
 
     >>> state_of(FileNotFoundError(2, "No such file", "a.txt"))
     {'errno': 2, 'strerror': 'No such file', 'filename': 'a.txt'}
@@ -37,13 +36,13 @@ def state_of(error: BaseException) -> dict[str, Any]:
     for name, slot in _slots_of(type(error)).items():
         with suppress(Exception):  # a slot that was never set
             value = slot.__get__(error)
-            if value is not None or slot.__objclass__.__module__ != "builtins":  # None is what those begin with
+            if value is not None or slot.__objclass__.__module__ != "builtins":  # whose slots begin as None
                 state[name] = value
     return state | {name: value for name, value in dict_of(error).items() if is_own_name(name)}
 
 
 def dict_of(error: BaseException) -> dict[str, Any]:
-    """Return the very dictionary of an exception."""
+    """Return the dictionary of an exception itself, not a copy."""
     own: dict[str, Any] = _BASE["__dict__"].__get__(error)
     return own
 
@@ -59,7 +58,7 @@ def set_state(error: BaseException, name: str, value: Any) -> None:
 
 
 def _slots_of(kind: type) -> dict[str, _Slot]:
-    """Find the slots of a class; those that are computed only in builtin classes, where they do nothing else."""
+    """Return the slots of a class; computed ones only of builtin classes, where they have no side effects."""
     slots: dict[str, _Slot] = {}
     for cls in reversed(type.__dict__["__mro__"].__get__(kind)):
         own = _own(cls)
@@ -85,7 +84,7 @@ def set_cause(error: BaseException, cause: BaseException | None) -> None:
 
 
 def notes_of(error: BaseException) -> list[str]:
-    """Return the notes of an exception, those that are strings."""
+    """Return the notes of an exception that are strings."""
     notes = dict_of(error).get(_NOTES)
     return [each for each in notes if type(each) is str] if type(notes) is list else []
 
@@ -106,7 +105,7 @@ def module_of(error: BaseException) -> str:
 
 
 def text_of(error: BaseException) -> str:
-    """Return what an exception says, or that it cannot say it."""
+    """Return the text of an exception, or a note that its ``__str__`` raised."""
     try:
         return "".join([str(error), ""])  # a plain str, not a subclass
     except BaseException as second:  # noqa: BLE001 - anything
@@ -129,11 +128,11 @@ def _trace(error: BaseException) -> TracebackType | None:
 
 
 class UnprintableError(Exception):
-    """Stands in a log for an exception that cannot be printed."""
+    """Takes the place of an exception that cannot be printed in a log."""
 
 
 def printable(error: BaseException) -> BaseException:
-    """Return an exception that can be logged: the same one, or one that says what is known of it."""
+    """Return an exception that can be logged: the same one, or an `UnprintableError` with its name and text."""
     try:
         repr(error)
         traceback.format_exception(error)

@@ -1,8 +1,7 @@
-"""Who and where a node is: names, addresses, incarnations.
+"""The identity of a node: its name, its address, its incarnation.
 
-A name is what users and peers call a node; it is unique in its ring. The address
-is what others dial. The incarnation (the *boot* of docs/wire.md) tells one run of
-a process from the next: a restarted node is another node with the same name.
+The name is unique in the ring. Other nodes dial the address. The incarnation (the *boot* of docs/wire.md) differs for
+each run of the process: a restarted node is another node with the same name.
 """
 
 import re
@@ -32,11 +31,10 @@ def check_name(name: str, what: str = "node name") -> str:
 
 
 def draw_incarnation(wall_ms: int, chance: int, after: int = 0) -> int:
-    """Draw the incarnation of a new run: time in the high 42 bits, chance in the low 22.
+    """Draw the incarnation of a new run: time in the high 42 bits, random bits in the low 22.
 
-    ``wall_ms`` is Unix time in milliseconds; ``chance`` gives the low bits;
-    ``after`` is a known earlier incarnation that the new one must exceed
-    whatever the clock says.
+    ``wall_ms`` is Unix time in milliseconds, ``chance`` a random number for the low bits. The result exceeds ``after``,
+    a known earlier incarnation, whatever the clock says.
 
     >>> draw_incarnation(1_577_836_800_005, 7) == (5 << 22) | 7
     True
@@ -50,7 +48,7 @@ def draw_incarnation(wall_ms: int, chance: int, after: int = 0) -> int:
 
 
 def is_same_start(one: int, other: int) -> bool:
-    """Whether two incarnations differ in chance alone; those of two runs of one name differ in time.
+    """Return whether two incarnations differ only in their random bits; those of two runs differ in time.
 
     >>> is_same_start((5 << 22) | 7, (5 << 22) | 8), is_same_start(5 << 22, 6 << 22)
     (True, False)
@@ -77,7 +75,7 @@ def parse_host_port(text: str, *, whole: str | None = None) -> tuple[str, int]:
         try:
             IPv6Address(host)
         except ValueError:
-            raise AddressError(f"address {shown!r}: {host!r} is no IPv6 address") from None
+            raise AddressError(f"address {shown!r}: {host!r} is not an IPv6 address") from None
     else:
         host, colon, port_text = text.rpartition(":")
         if not colon:
@@ -98,7 +96,7 @@ def _check_host(host: str, shown: str) -> None:
 
 
 def is_wildcard(host: str) -> bool:
-    """Whether a host means every address of a machine: a socket can listen there, and nobody can dial it.
+    """Return whether a host means every address of a machine: a socket can listen on it, but nobody can dial it.
 
     >>> [is_wildcard(host) for host in ("0.0.0.0", "::", "127.0.0.1", "::1", "foo.example")]
     [True, True, False, False, False]
@@ -117,8 +115,7 @@ def format_host_port(host: str, port: int) -> str:
 class NodeId:
     """One run of one node: its name, its address, its incarnation (0 = not known).
 
-    Equal when all four are equal; a hash ring and a ring of members know it by
-    ``name`` alone.
+    Two are equal if all four fields are equal. A hash ring and a ring of members tell nodes apart by ``name`` alone.
 
     >>> node = NodeId.parse("foo@127.0.0.1:7022")
     >>> node.name, node.host, node.port, node.incarnation
@@ -148,12 +145,21 @@ class NodeId:
 
     @property
     def address(self) -> str:
-        """What others dial: ``host:port``."""
+        """The address that other nodes dial: ``host:port``."""
         return format_host_port(self.host, self.port)
 
     def with_incarnation(self, incarnation: int) -> Self:
-        """The same node in another run."""
+        """Return the same node in another run."""
         return replace(self, incarnation=incarnation)
 
     def __str__(self) -> str:
         return f"{self.name}@{self.address}"
+
+
+def check_dialable(node: NodeId) -> None:
+    """Raise `AddressError` if a node cannot be dialled, because its address only says where to listen."""
+    if is_wildcard(node.host):
+        raise AddressError(
+            f"address {str(node)!r}: other nodes cannot dial {node.host}. Give an address of this machine "
+            f"that they can dial, and where to listen apart from it: listen={node.address!r}"
+        )

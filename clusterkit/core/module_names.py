@@ -1,8 +1,7 @@
 """Module names that mean the same on all nodes.
 
-The module that runs as a script is ``__main__`` to itself and ``bank`` to everybody who
-imports it. Between nodes its classes go by the second name: the stem of the file, or what
-``python -m`` was given.
+A module that runs as a script has the name ``__main__`` in its own process, and ``bank`` in a process that imports it.
+Nodes use the second name for its classes: the stem of the file, or the argument of ``python -m``.
 """
 
 import sys

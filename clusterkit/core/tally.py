@@ -1,4 +1,4 @@
-"""Counts what happens by kind, in bounded room: past the bound the kind that happened longest ago is forgotten."""
+"""Counts events by kind, with a maximum of kinds: past it the kind that happened longest ago is forgotten."""
 
 from collections import OrderedDict
 from collections.abc import Hashable, Iterator
@@ -10,7 +10,7 @@ K = TypeVar("K", bound=Hashable)
 
 @dataclass(slots=True)
 class Counted(Generic[K]):
-    """How often one kind of thing happened, when it did last, and the largest ``size`` that it had."""
+    """The number of events of one kind, the time of the last one, and their largest ``size``."""
 
     kind: K
     count: int = 0
@@ -19,7 +19,7 @@ class Counted(Generic[K]):
 
 
 class Tally(Generic[K]):
-    """The latest ``most`` kinds of things, and how often each happened. O(1) for each that happens.
+    """The latest ``most`` kinds of event, and how often each happened. `add` is O(1).
 
     >>> tally = Tally[str](most=2)
     >>> for second, kind in enumerate(["a", "b", "b", "c"]):
@@ -36,11 +36,11 @@ class Tally(Generic[K]):
         return len(self._kinds)
 
     def __iter__(self) -> Iterator[Counted[K]]:
-        """All kinds, the latest first."""
+        """Iterate over all kinds, the latest first."""
         return reversed(self._kinds.values())
 
     def add(self, kind: K, now: float, size: float = 0.0) -> None:
-        """Count one more of a kind."""
+        """Count an event of a kind."""
         counted = self._kinds.get(kind)
         if counted is None:
             counted = self._kinds[kind] = Counted(kind)

@@ -1,4 +1,4 @@
-"""Text of others, as it may stand in a log or on a terminal."""
+"""Make text from other nodes safe for logs and terminals."""
 
 
 def one_line(text: str) -> str:

@@ -1,1 +1,1 @@
-"""The ring of members: who is in it, who is alive, and how all members come to agree."""
+"""The ring of members: membership, failure detection, and gossip by which all members converge."""

@@ -1,23 +1,27 @@
-"""Large ring messages in pieces, a few at a time: a state of thousands of names fits no outbox at once.
+"""Large ring messages in pieces: the state of thousands of members does not fit into an outbox at once.
 
-A message of more than 32 KiB goes as pieces. Four are sent; each that comes is
-acknowledged and lets the next one go. The next large message to the same peer waits
-until this one is through; past four that wait it is not sent, and digests repair that.
-Pieces come in order, or not at all when the link was lost, and then both ends begin anew.
+A message of more than 32 KiB is split. Four pieces are sent; each acknowledgement
+lets the next one go. The next large message to the same peer waits until this one is complete. When
+four are waiting, further ones are dropped, and anti-entropy repairs that. Pieces arrive in order, unless the
+link is lost; then both ends start again.
+
+A state is merged only when it is complete: a part has no clock of its own, so names missing from it
+would count as removed.
 """
 
 from collections import deque
-from dataclasses import dataclass
+
+from clusterkit.core.dataclass import dataclass
 
 _SIZE = 32 << 10
 _AHEAD = 4
 _MOST = 128  # pieces of one message: 4 MiB, the state of 40,000 names
-_WAITING = 4  # messages
+_WAITING = 4  # messages that wait
 
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """One part of a packed message; ``index`` counts from 0."""
+    """A part of a packed message; ``index`` counts from 0."""
 
     index: int
     count: int
@@ -26,22 +30,22 @@ class Piece:
 
 @dataclass(frozen=True, slots=True)
 class GotPiece:
-    """A piece came."""
+    """Acknowledges a piece."""
 
     index: int
 
 
-class Pieces:
+class LargeMessages:
     """The large messages to and from one peer.
 
-    >>> pieces, whole = Pieces(), bytes(150_000)
-    >>> first = pieces.cut(whole)
+    >>> pieces, whole = LargeMessages(), bytes(150_000)
+    >>> first = pieces.split(whole)
     >>> len(first), first[0].count
     (4, 5)
-    >>> other = Pieces()
-    >>> [other.take(piece) for piece in first]
+    >>> other = LargeMessages()
+    >>> [other.receive(piece) for piece in first]
     [None, None, None, None]
-    >>> [other.take(piece) == whole for piece in pieces.got(GotPiece(0))]
+    >>> [other.receive(piece) == whole for piece in pieces.acknowledged(GotPiece(0))]
     [True]
     """
 
@@ -52,19 +56,19 @@ class Pieces:
 
     @staticmethod
     def fits(packed: bytes) -> bool:
-        """Whether a message goes as it is."""
+        """Return whether a message is small enough to be sent whole."""
         return len(packed) <= _SIZE
 
-    def cut(self, packed: bytes) -> list[Piece]:
-        """Cut a message, and return what to send now: nothing while another is on its way."""
+    def split(self, packed: bytes) -> list[Piece]:
+        """Split a message; return the pieces to send now, none if another message is on its way."""
         bodies = [packed[at : at + _SIZE] for at in range(0, len(packed), _SIZE)]
         if len(bodies) > _MOST or len(self._sending) > _WAITING:
             return []
         self._sending.append([Piece(index, len(bodies), body) for index, body in enumerate(bodies)])
         return self._sending[0][:_AHEAD] if len(self._sending) == 1 else []
 
-    def got(self, got: GotPiece) -> list[Piece]:
-        """Return what to send next, when a piece has come there."""
+    def acknowledged(self, got: GotPiece) -> list[Piece]:
+        """Return the pieces to send after an acknowledgement."""
         if not self._sending:
             return []
         now = self._sending[0]
@@ -73,8 +77,8 @@ class Pieces:
         self._sending.popleft()
         return self._sending[0][:_AHEAD] if self._sending else []
 
-    def take(self, piece: Piece) -> bytes | None:
-        """Take a piece; return the message when it was the last one. What does not follow on the one before is dropped."""
+    def receive(self, piece: Piece) -> bytes | None:
+        """Take a piece; return the whole message after the last one. Pieces out of order are dropped."""
         if piece.index == 0:
             self._came, self._count = [], piece.count
         follows = piece.index == len(self._came) and piece.count == self._count

@@ -1,41 +1,40 @@
-"""Where the first members are: seeds as users write them, and the environment's variables.
+"""Seeds as users write them, and the settings in environment variables.
 
 ==========================  ====================================================
-``host:port``               one place
-``name@host:port``          one place, and who must answer there
-``dns+tcp://host:port``     all places whose addresses (A and AAAA) the name has
+``host:port``               one address
+``name@host:port``          one address, and the node that must answer there
+``dns+tcp://host:port``     all addresses (A and AAAA records) of a host name
 ==========================  ====================================================
 
-Seeds are a sequence of these, or a callable, sync or async, that returns one and is
-asked anew at each try; so is the resolver. A sync callable runs on the loop and must
-not block.
+Seeds are a sequence of these, or a sync or async callable that returns one. Callables are called, and host
+names resolved, again in each round. A sync callable runs on the event loop and must not block.
 
-Rules. What the user wrote wrong is an error at once (`check_seeds`). What goes wrong
-while looking (a callable that raises, a name that does not resolve) fails that try
-alone, says why, and hides nothing that was found elsewhere (`places`).
+A malformed seed is an error at once (`check_seeds`). A failure during a round (a callable that raises, a
+name that does not resolve) is reported for that seed, and does not affect the others (`find_addresses`).
 """
 
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import NamedTuple, TypeAlias
 
 from clusterkit import runtime
+from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId, check_name, format_host_port, parse_host_port
 from clusterkit.errors import AddressError, ConfigError
 
-Which: TypeAlias = NodeId | str
+NodeLike: TypeAlias = NodeId | str
 Seeds: TypeAlias = Iterable[str] | Callable[[], Iterable[str] | Awaitable[Iterable[str]]]
 
 MOST_PLACES = 256  # a full mesh has no more members, and one that answers is enough
 _SCHEME = "dns+tcp://"
-_CALLABLE = "seeds()"  # what its failures are filed under
+_CALLABLE = "seeds()"  # the key under which its failures are reported
 
 
-def name_of(node: Which) -> str:
-    """The name of the member that is meant: a `NodeId`, ``name``, or ``name@host:port``.
+def name_of(node: NodeLike) -> str:
+    """Return the name of a member, given as `NodeId`, ``name``, or ``name@host:port``.
 
     >>> name_of("foo@127.0.0.1:7022")
     'foo'
@@ -43,21 +42,21 @@ def name_of(node: Which) -> str:
     if isinstance(node, NodeId):
         return node.name
     if not isinstance(node, str):
-        raise ConfigError(f"a member is named by a str or a NodeId, not {node!r}")
+        raise ConfigError(f"a member must be given as a str or a NodeId, not {node!r}")
     return node.partition("@")[0]
 
 
-def parse_node(node: Which) -> NodeId:
-    """The node that is meant, at an address that can be dialled."""
+def parse_node(node: NodeLike) -> NodeId:
+    """Return a node with an address that can be dialled."""
     parsed = node if isinstance(node, NodeId) else NodeId.parse(node)
     if not parsed.port:
-        raise ConfigError(f"{node}: nobody can be dialled at port 0")
+        raise ConfigError(f"{node}: port 0 cannot be dialled")
     return parsed
 
 
 @dataclass(frozen=True, slots=True)
 class Seed:
-    """One seed as it was written, read.
+    """One parsed seed.
 
     >>> parse_seed("dns+tcp://members.example:7022")
     Seed(text='dns+tcp://members.example:7022', name=None, host='members.example', port=7022, many=True)
@@ -65,15 +64,15 @@ class Seed:
 
     text: str
     name: str | None
-    """The node that must answer there; None when any may."""
+    """The node that must answer there; None if any node may."""
     host: str
     port: int
     many: bool = False
-    """Whether all addresses of the host are tried, each for itself."""
+    """Whether to dial all addresses of the host."""
 
 
-class Place(NamedTuple):
-    """One place to dial, and the seed that led to it."""
+class SeedAddress(NamedTuple):
+    """One address to dial, and the seed that it comes from."""
 
     text: str
     name: str | None
@@ -82,9 +81,9 @@ class Place(NamedTuple):
 
     @property
     def shown(self) -> str:
-        """The seed, and the address when the seed does not say it.
+        """The seed; with the address, if the seed is a host name.
 
-        >>> Place("dns+tcp://members.example:7022", None, "10.0.0.1", 7022).shown
+        >>> SeedAddress("dns+tcp://members.example:7022", None, "10.0.0.1", 7022).shown
         'dns+tcp://members.example:7022 (10.0.0.1:7022)'
         """
         where = format_host_port(self.host, self.port)
@@ -92,36 +91,36 @@ class Place(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
-    """What one try found, and what failed of it: seed (or ``seeds()``, the callable) -> why."""
+class FoundSeeds:
+    """The result of one round: addresses, and the failures by seed (or ``seeds()``, for the callable)."""
 
-    places: tuple[Place, ...] = ()
+    addresses: tuple[SeedAddress, ...] = ()
     failed: Mapping[str, str] = field(default_factory=dict)
 
 
 def parse_seed(text: str) -> Seed:
-    """Read one seed; raises `AddressError` (or `ConfigError`, when it is no str) that says what is wrong.
+    """Parse one seed; raises `AddressError`, or `ConfigError` if it is not a str.
 
     >>> parse_seed("foo@[fe80::1%eth0]:7022").host
     'fe80::1%eth0'
     """
     if not isinstance(text, str):
-        raise ConfigError(f"a seed is a str like '127.0.0.1:7022', not {type(text).__name__}: {text!r}")
+        raise ConfigError(f"a seed must be a str like '127.0.0.1:7022', not {type(text).__name__}: {text!r}")
     many = text.startswith(_SCHEME)
     if not many and "://" in text:
-        raise AddressError(f"seed {text!r}: no such scheme; write host:port, or {_SCHEME}host:port")
+        raise AddressError(f"seed {text!r}: unknown scheme; use host:port, or {_SCHEME}host:port")
     if "@" in text and not many:
         node = NodeId.parse(text)
         seed = Seed(text, node.name, node.host, node.port)
     else:
         seed = Seed(text, None, *parse_host_port(text.removeprefix(_SCHEME), whole=text), many)
     if not seed.port:
-        raise AddressError(f"seed {text!r}: nobody can be dialled at port 0")
+        raise AddressError(f"seed {text!r}: port 0 cannot be dialled")
     return seed
 
 
 def check_seeds(seeds: Seeds) -> Seeds:
-    """Return the seeds, a sequence as a tuple of which each is readable; raises as `parse_seed` does."""
+    """Return the seeds, a sequence as a tuple; raises the errors of `parse_seed`."""
     if callable(seeds):
         return seeds
     return tuple(parse_seed(seed).text for seed in _listed(seeds))
@@ -129,30 +128,30 @@ def check_seeds(seeds: Seeds) -> Seeds:
 
 def _listed(seeds: object) -> list[str]:
     if isinstance(seeds, str | bytes):
-        raise ConfigError(f"seeds is a sequence of addresses, not one {type(seeds).__name__}: [{seeds!r}]")
+        raise ConfigError(f"seeds must be a list of addresses, not one {type(seeds).__name__}: [{seeds!r}]")
     if not isinstance(seeds, Iterable):
-        raise ConfigError(f"seeds is a sequence of addresses, or a callable that returns one, not {seeds!r}")
+        raise ConfigError(f"seeds must be a list of addresses, or a callable that returns one, not {seeds!r}")
     return list(seeds)
 
 
 # -- looking
 
 
-async def places(seeds: Seeds, timeout: float = 5.0) -> Found:
-    """Find out where to dial now, each place once, in the order of the seeds; raises nothing.
+async def find_addresses(seeds: Seeds, timeout: float = 5.0) -> FoundSeeds:
+    """Return the addresses to dial now, each once, in the order of the seeds; raises nothing.
 
-    The callable, and then the resolver, get up to ``timeout`` seconds each. At most
-    `MOST_PLACES` places are handed out; what is left over is told as failed.
+    The callable, and then the resolver, get up to ``timeout`` seconds each. Returns at most
+    `MOST_PLACES` addresses; the rest is reported as failed.
     """
     failed: dict[str, str] = {}
     parsed = _parsed(await _asked(seeds, timeout, failed), failed)
-    found: dict[tuple[str | None, str, int], Place] = {}
-    for place in await _resolved(parsed, timeout, failed):
-        if len(found) < MOST_PLACES or place[1:] in found:
-            found.setdefault(place[1:], place)
+    found: dict[tuple[str | None, str, int], SeedAddress] = {}
+    for address in await _resolved(parsed, timeout, failed):
+        if len(found) < MOST_PLACES or address[1:] in found:
+            found.setdefault(address[1:], address)
         else:
-            failed.setdefault(place.text, f"more than {MOST_PLACES} places: the rest is not tried")
-    return Found(tuple(found.values()), failed)
+            failed.setdefault(address.text, f"more than {MOST_PLACES} addresses: the rest is not dialled")
+    return FoundSeeds(tuple(found.values()), failed)
 
 
 async def _asked(seeds: Seeds, timeout: float, failed: dict[str, str]) -> list[str]:
@@ -162,7 +161,7 @@ async def _asked(seeds: Seeds, timeout: float, failed: dict[str, str]) -> list[s
     except asyncio.CancelledError:
         if _is_cancelled():
             raise
-        failed[_CALLABLE] = "what it waited for was cancelled"
+        failed[_CALLABLE] = "it awaited something that was cancelled"
     except Exception as error:  # noqa: BLE001 - the user's own code, and a try that failed is no end
         late = isinstance(error, TimeoutError) and limit.expired()
         failed[_CALLABLE] = f"no answer in {timeout:g} s" if late else _said(error)
@@ -170,7 +169,7 @@ async def _asked(seeds: Seeds, timeout: float, failed: dict[str, str]) -> list[s
 
 
 def _is_cancelled() -> bool:
-    """Whether it is our own task that was told to end."""
+    """Return whether the current task is being cancelled."""
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0
 
@@ -197,7 +196,7 @@ def _parsed(texts: list[str], failed: dict[str, str]) -> list[Seed]:
     return list(seeds.values())
 
 
-async def _resolved(seeds: list[Seed], timeout: float, failed: dict[str, str]) -> list[Place]:
+async def _resolved(seeds: list[Seed], timeout: float, failed: dict[str, str]) -> list[SeedAddress]:
     answers: dict[str, list[tuple[str, int]]] = {}
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout), asyncio.TaskGroup() as group:
@@ -207,7 +206,7 @@ async def _resolved(seeds: list[Seed], timeout: float, failed: dict[str, str]) -
     late = [seed for seed in seeds if seed.many and seed.text not in answers | failed]
     failed |= {seed.text: f"{seed.host!r} was not resolved in {timeout:g} s" for seed in late}
     return [
-        Place(seed.text, seed.name, host, port)
+        SeedAddress(seed.text, seed.name, host, port)
         for seed in seeds
         for host, port in (answers.get(seed.text, []) if seed.many else [(seed.host, seed.port)])
     ]
@@ -227,13 +226,13 @@ async def _look_up(seed: Seed, answers: dict[str, list[tuple[str, int]]], failed
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
-    """What the environment's variables say of a node; None or empty where they say nothing."""
+class DiscoverySettings:
+    """A node's settings from environment variables; None or empty if they are not set."""
 
     address: str | None = None
-    """CLUSTERKIT_ADDRESS, ``name@host:port``: what others dial."""
+    """CLUSTERKIT_ADDRESS, ``name@host:port``: the address that others dial."""
     listen: str | None = None
-    """CLUSTERKIT_LISTEN, ``host:port``: where the socket is bound, if elsewhere."""
+    """CLUSTERKIT_LISTEN, ``host:port``: the address to listen at, if it is another one."""
     ring: str | None = None
     """CLUSTERKIT_RING: the id of the ring to join."""
     seeds: tuple[str, ...] = ()
@@ -242,16 +241,16 @@ class Settings:
     """CLUSTERKIT_STATE_DIR."""
 
 
-def read_environment(environ: Mapping[str, str]) -> Settings:
-    """Read the variables; an empty one says nothing.
+def read_environment(environ: Mapping[str, str]) -> DiscoverySettings:
+    """Read the settings; an empty variable counts as not set.
 
-    Raises `ConfigError` (`AddressError` for an address) that names the variable.
+    Raises `ConfigError` (`AddressError` for an address) with the variable's name.
 
     >>> read_environment({"CLUSTERKIT_RING": "demo", "CLUSTERKIT_SEEDS": "10.0.0.1:7022, b@10.0.0.2:7022"}).seeds
     ('10.0.0.1:7022', 'b@10.0.0.2:7022')
     """
     listed = environ.get("CLUSTERKIT_SEEDS", "").split(",")
-    return Settings(
+    return DiscoverySettings(
         address=_variable(environ, "CLUSTERKIT_ADDRESS", NodeId.parse),
         listen=_variable(environ, "CLUSTERKIT_LISTEN", parse_host_port),
         ring=_variable(environ, "CLUSTERKIT_RING", lambda text: check_name(text, "ring id")),

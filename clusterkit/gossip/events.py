@@ -1,8 +1,13 @@
-"""What happens to a node's membership, and what it then wants done: the events and effects of `Membership`."""
+"""The events and effects of `Membership`."""
 
-from dataclasses import dataclass
+from collections.abc import Container
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId
+from clusterkit.gossip.liveness.events import LinkLost as LinkLost  # noqa: PLC0414 - the failure detector's too
+from clusterkit.gossip.liveness.events import LinkOpened as LinkOpened  # noqa: PLC0414 - the failure detector's too
+from clusterkit.gossip.liveness.events import SignOfLife as SignOfLife  # noqa: PLC0414 - the failure detector's too
+from clusterkit.gossip.liveness.events import Tick as Tick  # noqa: PLC0414 - the failure detector's too
 from clusterkit.gossip.members import MemberEvent
 from clusterkit.gossip.messages import RingMessage
 from clusterkit.gossip.replication.frames import Full, Verdict
@@ -11,10 +16,10 @@ from clusterkit.gossip.replication.frames import Full, Verdict
 
 
 @dataclass(frozen=True, slots=True)
-class Begun:
-    """The node entered a ring, alone for now; ``saved`` is what it kept of an earlier run.
+class Started:
+    """The node entered a ring, as its only member for now. ``saved`` is the state of an earlier run.
 
-    With ``seeds`` it waits for a member to judge its boot; without it has nobody to ask.
+    With ``seeds`` the run counts as accepted only when a member confirms its boot.
     """
 
     saved: Full | None = None
@@ -22,31 +27,8 @@ class Begun:
 
 
 @dataclass(frozen=True, slots=True)
-class LinkOpened:
-    """A link to a node opened, whoever dialled."""
-
-    name: str
-    boot: int
-
-
-@dataclass(frozen=True, slots=True)
-class LinkLost:
-    """The link to a node ended."""
-
-    name: str
-
-
-@dataclass(frozen=True, slots=True)
-class SignOfLife:
-    """A record came from a member, last ``at`` then, whatever was in it."""
-
-    name: str
-    at: float
-
-
-@dataclass(frozen=True, slots=True)
-class Unreached:
-    """A dial of this address ended without a link; ``refused`` when it is proven that the member is not there."""
+class ConnectFailed:
+    """A dial of a member's address failed; ``refused`` if that proves that the member is not there."""
 
     node: NodeId
     why: str
@@ -54,13 +36,13 @@ class Unreached:
 
 
 @dataclass(frozen=True, slots=True)
-class Outnamed:
-    """A member was dialled, and says that another live process has this node's name."""
+class NameTaken:
+    """A dialled member reports that another live process has this node's name."""
 
 
 @dataclass(frozen=True, slots=True)
-class Parted:
-    """A node said goodbye; ``left`` when it left the ring, otherwise it only stopped."""
+class GoodbyeReceived:
+    """A node said goodbye: it ``left`` the ring, or only stopped."""
 
     name: str
     boot: int
@@ -68,8 +50,8 @@ class Parted:
 
 
 @dataclass(frozen=True, slots=True)
-class Heard:
-    """A message came from the run of a node that proved itself."""
+class MessageReceived:
+    """A message arrived from a run of a node."""
 
     name: str
     boot: int
@@ -92,23 +74,23 @@ class Remove:
 
 
 @dataclass(frozen=True, slots=True)
-class Reweigh:
-    """The user gives a member another weight."""
+class SetWeight:
+    """The user sets the weight of a member."""
 
     name: str
     weight: int
 
 
 @dataclass(frozen=True, slots=True)
-class Announce:
-    """The user has other metadata told beside this node: a packed map."""
+class SetMetadata:
+    """The user sets this node's metadata, a packed map."""
 
     meta: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Ready:
-    """The user's health check speaks."""
+class SetReady:
+    """The user, or a health check, says whether this node is ready."""
 
     ready: bool
 
@@ -119,31 +101,26 @@ class Leave:
 
 
 @dataclass(frozen=True, slots=True)
-class Compare:
-    """The user waits for agreement: ask every member what it knows."""
-
-
-@dataclass(frozen=True, slots=True)
-class Tick:
-    """A deadline may have passed."""
+class RequestDigests:
+    """The user waits until all members agree: ask each for its digests."""
 
 
 Event = (
-    Begun
+    Started
     | LinkOpened
     | LinkLost
     | SignOfLife
-    | Unreached
-    | Outnamed
-    | Parted
-    | Heard
+    | ConnectFailed
+    | NameTaken
+    | GoodbyeReceived
+    | MessageReceived
     | Insert
     | Remove
-    | Reweigh
-    | Announce
-    | Ready
+    | SetWeight
+    | SetMetadata
+    | SetReady
     | Leave
-    | Compare
+    | RequestDigests
     | Tick
 )
 
@@ -152,37 +129,37 @@ Event = (
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Send a message on the link to that node, if it is open; otherwise drop it."""
+    """Send a message on the link to that node."""
 
     name: str
     message: RingMessage
 
 
 @dataclass(frozen=True, slots=True)
-class Meet:
+class KeepLink:
     """Keep a link to this member from now on, at this address."""
 
     node: NodeId
 
 
 @dataclass(frozen=True, slots=True)
-class Judge:
-    """What the ring believes of a member's link: ``why`` it is down, or None when it is not."""
+class SetVerdict:
+    """Tell a link whether its member is down: ``why``, or None if it is not."""
 
     name: str
     why: str | None
 
 
 @dataclass(frozen=True, slots=True)
-class Hurry:
-    """Dial this member now: others of its side came back."""
+class DialNow:
+    """Dial this member now: another member on its side has come back."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
-class Forget:
-    """End the link to a node that is no member any more; ``gone`` when it has said goodbye itself."""
+class EndLink:
+    """End the link to a node that is not a member any more; ``gone`` if it has said goodbye itself."""
 
     name: str
     gone: bool
@@ -190,42 +167,91 @@ class Forget:
 
 @dataclass(frozen=True, slots=True)
 class Notify:
-    """Tell the users."""
+    """Notify the users."""
 
     event: MemberEvent
 
 
 @dataclass(frozen=True, slots=True)
 class Accepted:
-    """A member took us in."""
+    """A member has accepted this node."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
-class Renew:
-    """Take an incarnation above ``after`` and begin again: a later run of this name is known."""
+class StartAgain:
+    """Start again under an incarnation above ``after``: a later run of this name is known."""
 
     after: int
 
 
 @dataclass(frozen=True, slots=True)
 class Stopped:
-    """This run is no member any more: it was removed, or a later run superseded it."""
+    """This run is over: it was removed, or superseded by a later one."""
 
     verdict: Verdict
 
 
 @dataclass(frozen=True, slots=True)
-class Invited:
-    """A member asks this node, which was removed, to join again through it."""
+class JoinAgain:
+    """Join again through this member: it invites this node, which had been removed."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
-class LeaveKnown:
-    """All members that are alive know that this node leaves."""
+class LeaveAcknowledged:
+    """All live members have acknowledged that this node leaves."""
 
 
-Effect = Send | Meet | Judge | Hurry | Forget | Notify | Accepted | Renew | Stopped | Invited | LeaveKnown
+Effect = (
+    Send
+    | KeepLink
+    | SetVerdict
+    | DialNow
+    | EndLink
+    | Notify
+    | Accepted
+    | StartAgain
+    | Stopped
+    | JoinAgain
+    | LeaveAcknowledged
+)
+
+
+class Effects:
+    """The effects of one step, in the order in which they are carried out.
+
+    >>> from clusterkit.gossip.messages import Invite
+    >>> effects = Effects(linked=["b"])
+    >>> effects.add_last(LeaveAcknowledged())
+    >>> effects.send("b", Invite())
+    >>> effects.send("c", Invite())
+    >>> effects.take(), effects.take()
+    ([Send(name='b', message=Invite()), LeaveAcknowledged()], [])
+    """
+
+    def __init__(self, linked: Container[str]) -> None:
+        self._linked = linked
+        self._effects: list[Effect] = []
+        self._last: list[Effect] = []
+
+    def add(self, *effects: Effect) -> None:
+        """Add effects."""
+        self._effects += effects
+
+    def add_last(self, effect: Effect) -> None:
+        """Add an effect that must come after the news of this step: it may end the link that carries them."""
+        self._last.append(effect)
+
+    def send(self, name: str, message: RingMessage) -> None:
+        """Send a message, if there is a link to that node."""
+        if name in self._linked:
+            self._effects.append(Send(name, message))
+
+    def take(self) -> list[Effect]:
+        """Take out all effects."""
+        effects = [*self._effects, *self._last]
+        self._effects, self._last = [], []
+        return effects

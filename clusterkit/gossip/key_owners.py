@@ -1,8 +1,8 @@
 """Which member owns a key: a `HashRing` that follows the members.
 
-Every member with the same view finds the same owners. Down members keep their keys,
-so that a short fault moves none; ``alive=True`` asks for the first in preference order
-that can be used now.
+Members with the same view find the same owners. A member that is down keeps its keys,
+so that a short fault moves none; ``alive=True`` returns the first member in preference order
+that is available.
 """
 
 import asyncio
@@ -12,19 +12,20 @@ from itertools import islice
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import EmptyRing
 from clusterkit.gossip.members import Member, MemberJoined, MemberLeft, MemberRemoved, MemberUpdated, RingChanged
-from clusterkit.gossip.subscribers import Subscribers
+from clusterkit.gossip.ring_events import RingEvent
 from clusterkit.hashring.ring import HashRing
 from clusterkit.hashring.tokens import Key
+from clusterkit.kernel.listeners import Listeners
 
 _MOVING = (MemberJoined, MemberLeft, MemberRemoved, MemberUpdated)
 """The events after which keys may have other owners."""
-_MANY = 16  # changes past which the ring is built anew: each costs a pass over all tokens
+_MANY = 16  # changes above which the ring is built again: each single one costs a pass over all tokens
 
 
-class KeyRing:
-    """The owners of keys; ``member`` gives what is believed of a name.
+class KeyOwners:
+    """The owners of keys; ``member`` returns a member by name.
 
-    Changes are only noted; the tokens of new members are drawn when somebody looks.
+    Changes are only recorded; the tokens of new members are computed at the next lookup.
     """
 
     def __init__(self, member: Callable[[str], Member | None]) -> None:
@@ -34,15 +35,19 @@ class KeyRing:
         self._member = member
 
     def follow(self, name: str) -> None:
-        """Take note that what is in the ring under a name changed."""
+        """Record that a member changed."""
         self._changed[name] = None
 
     @property
+    def names(self) -> dict[str, None]:
+        """The names that this follows, including members that have left since the last lookup."""
+        return {**dict.fromkeys(self._hashes.weights), **dict.fromkeys(self._changed)}
+
+    @property
     def hashes(self) -> HashRing[NodeId]:
-        """The hash ring of all members as they are now."""
+        """The hash ring of all current members."""
         if len(self._changed) > _MANY:
-            names = {**dict.fromkeys(self._hashes.weights), **self._changed}
-            members = [member for name in names if (member := self._member(name)) is not None]
+            members = [member for name in self.names if (member := self._member(name)) is not None]
             self._hashes = HashRing({member.node: member.weight for member in members})
             self._changed.clear()
         while self._changed:
@@ -55,11 +60,11 @@ class KeyRing:
         return self._hashes
 
     def note(self) -> None:
-        """Remember who owns what now, for `moved`."""
+        """Remember the current owners, for `moved`."""
         self._noted = self.hashes.copy()
 
     def moved(self) -> float:
-        """The part of all keys, from 0 to 1, that have another owner than at the last `note` or `moved`. O(members)."""
+        """Return the share of keys, from 0 to 1, with another owner than at the last `note` or `moved`. O(members)."""
         before, after = self._noted, self.hashes
         if before.weights == after.weights:
             return 0.0
@@ -67,7 +72,7 @@ class KeyRing:
         return before.diff(after).fraction
 
     def find(self, key: Key, *, alive: bool) -> NodeId:
-        """The owner of a key; raises `EmptyRing`."""
+        """Return the owner of a key; raises `EmptyRing`."""
         if not alive:
             return self.hashes.find(key)
         found = next(self._available(key), None)
@@ -76,7 +81,7 @@ class KeyRing:
         return found
 
     def range(self, key: Key, n: int, *, alive: bool) -> tuple[NodeId, ...]:
-        """The first ``n`` owners of a key in preference order; fewer when there are fewer."""
+        """Return the first ``n`` owners of a key in preference order; fewer if there are fewer."""
         return tuple(islice(self._available(key), n)) if alive else self.hashes.range(key, n)
 
     def _available(self, key: Key) -> Iterator[NodeId]:
@@ -86,26 +91,26 @@ class KeyRing:
                 yield node
 
 
-class Moves:
-    """Tells the subscribers which part of the keys has moved, once for all that changed in one turn of the loop."""
+class KeyMoves:
+    """Reports moved keys as `RingChanged`, once for all changes in one turn of the event loop."""
 
-    def __init__(self, keys: KeyRing, subscribers: Subscribers) -> None:
+    def __init__(self, keys: KeyOwners, listeners: Listeners[RingEvent]) -> None:
         self._keys = keys
-        self._subscribers = subscribers
+        self._listeners = listeners
         self._pending = False
 
     def begin(self) -> None:
-        """Compare with what is now, before the first subscriber listens."""
-        if not self._subscribers.wants(RingChanged):
+        """Remember the current owners before the first listener is added."""
+        if not self._listeners.wants(RingChanged):
             self._keys.note()
 
     def after(self, event: object) -> None:
-        """Look for moved keys when this turn has ended, if an event may have moved any."""
-        if isinstance(event, _MOVING) and not self._pending and self._subscribers.wants(RingChanged):
+        """Check for moved keys at the end of this turn, if the event may have moved any."""
+        if isinstance(event, _MOVING) and not self._pending and self._listeners.wants(RingChanged):
             self._pending = True
-            asyncio.get_running_loop().call_soon(self._tell)
+            asyncio.get_running_loop().call_soon(self._report)
 
-    def _tell(self) -> None:
+    def _report(self) -> None:
         self._pending = False
         if moved := self._keys.moved():
-            self._subscribers.tell(RingChanged(moved))
+            self._listeners.notify(RingChanged(moved))

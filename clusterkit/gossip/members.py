@@ -1,25 +1,26 @@
-"""Members as users see them, and what is told when one changes.
+"""Members as users see them, and the events about them.
 
-`Member` is what one node knows and believes of another: the ring entry (who, where,
-weight, metadata) beside the liveness (state, ready). `changes` compares two views of
-one name and says what happened, so that each change is told once, and in order: a
-member joins before anything else is told of it, and every `MemberUp` is followed by
-one of `MemberDown`, `MemberLeft` or `MemberRemoved` before the next incarnation's.
+A `Member` combines the ring entry of a node (address, weight, metadata) with its liveness (state,
+ready). `changes` compares two views of a member and returns the events, so that each change is
+reported once and in order: `MemberJoined` comes first, and after each `MemberUp` comes
+one of `MemberDown`, `MemberLeft` and `MemberRemoved` before the `MemberUp` of the next incarnation.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 from types import MappingProxyType
 from typing import Any
 
+from clusterkit.core.dataclass import dataclass
+from clusterkit.core.event_queue import Lagged as Lagged  # noqa: PLC0414 - all events of members are imported from here
 from clusterkit.core.identity import NodeId
 
 _NOTHING: Mapping[str, Any] = MappingProxyType({})
 
 
 class State(StrEnum):
-    """What is believed of a member."""
+    """The state of a member, as this node believes it to be."""
 
     ALIVE = "alive"
     SUSPECT = "suspect"
@@ -31,9 +32,8 @@ class State(StrEnum):
 class Member:
     """One member of the ring.
 
-    ``node.incarnation`` is 0 for one that was inserted by hand and has not announced
-    itself. ``ready`` is its own word, from its health check. ``why`` says what
-    is known of one that is down.
+    ``node.incarnation`` is 0 for a node that was inserted and has not joined yet.
+    ``ready`` comes from the member's own health check. ``why`` is the reason if it is down.
 
     >>> node = NodeId("a", "127.0.0.1", 7022, 1)
     >>> len({Member(node), Member(node), Member(node, meta={"tags": ["db"]})})
@@ -49,17 +49,17 @@ class Member:
 
     @property
     def name(self) -> str:
-        """Its name, which is unique in the ring."""
+        """The member's name, which is unique in the ring."""
         return self.node.name
 
     @property
     def is_out(self) -> bool:
-        """Whether nothing can be asked of it: it is down, or on its way out."""
+        """Whether the member takes no requests: it is down, or leaving."""
         return self.state in (State.DOWN, State.LEFT)
 
     @property
     def verdict(self) -> str | None:
-        """Why calls to it fail at once; None while they go.
+        """Why calls to the member fail at once; None if they do not.
 
         >>> node = NodeId("a", "127.0.0.1", 7022, 1)
         >>> Member(node).verdict, Member(node, State.DOWN, why="stopped").verdict, Member(node, State.LEFT).verdict
@@ -69,71 +69,64 @@ class Member:
 
     @property
     def available(self) -> bool:
-        """Whether look-ups with ``alive=True`` choose it: alive or suspected, and ready."""
+        """Whether lookups with ``alive=True`` may return it: it is alive or suspect, and ready."""
         return self.ready and not self.is_out
 
 
 @dataclass(frozen=True, slots=True)
 class MemberJoined:
-    """A name is in the ring that was not: it joined, or was inserted."""
+    """A node is in the ring that was not: it joined, or was inserted."""
 
     member: Member
 
 
 @dataclass(frozen=True, slots=True)
 class MemberUp:
-    """A member is believed alive: a new one, a new incarnation, or one that was suspected or down."""
+    """A member is alive: a new member, a new incarnation, or one that was suspect or down."""
 
     member: Member
 
 
 @dataclass(frozen=True, slots=True)
 class MemberSuspect:
-    """A member does not answer; `MemberUp` or `MemberDown` follows in seconds."""
+    """A member does not answer; `MemberUp` or `MemberDown` follows within seconds."""
 
     member: Member
 
 
 @dataclass(frozen=True, slots=True)
 class MemberDown:
-    """A member is down, or its incarnation is over. It stays in the ring until it is removed."""
+    """A member is down, or its incarnation has ended. It stays in the ring until it is removed."""
 
     member: Member
 
 
 @dataclass(frozen=True, slots=True)
 class MemberLeft:
-    """A member left by itself."""
+    """A member left the ring."""
 
     member: Member
 
 
 @dataclass(frozen=True, slots=True)
 class MemberRemoved:
-    """A member was removed, by whomever; of this node itself when it was removed while alive."""
+    """A member was removed from the ring. If that member is this node, it has stopped taking part."""
 
     member: Member
 
 
 @dataclass(frozen=True, slots=True)
 class MemberUpdated:
-    """Weight, metadata, address or readiness of a member changed."""
+    """The weight, metadata, address or readiness of a member changed."""
 
     member: Member
 
 
 @dataclass(frozen=True, slots=True)
 class RingChanged:
-    """Keys have other owners: ``moved`` is the part of all keys, from 0 to 1."""
+    """Keys have new owners: ``moved`` is their share of all keys, from 0 to 1."""
 
     moved: float
-
-
-@dataclass(frozen=True, slots=True)
-class Lagged:
-    """A subscriber read too slowly: ``missed`` events are lost to it."""
-
-    missed: int
 
 
 MemberEvent = MemberJoined | MemberUp | MemberSuspect | MemberDown | MemberLeft | MemberRemoved | MemberUpdated
@@ -148,7 +141,7 @@ _ENTERS: dict[State, _Enters] = {
 
 
 def changes(before: Member | None, after: Member | None) -> list[MemberEvent]:
-    """Say what happened to one name between two views of it; None stands for "not in the ring".
+    """Return the events between two views of one member; None stands for "not in the ring".
 
     >>> node = NodeId("a", "127.0.0.1", 7022, 1)
     >>> [type(event).__name__ for event in changes(None, Member(node))]
@@ -161,7 +154,9 @@ def changes(before: Member | None, after: Member | None) -> list[MemberEvent]:
     if before is None:
         assert after is not None
         joined = MemberJoined(after)
-        return [joined, _ENTERS[after.state](after)] if after.node.incarnation else [joined]  # nobody has met it yet
+        return (
+            [joined, _ENTERS[after.state](after)] if after.node.incarnation else [joined]
+        )  # it was inserted, and has not joined yet
     if after is None:
         return [MemberLeft(before) if before.state is State.LEFT else MemberRemoved(before)]
     if before.node.incarnation != after.node.incarnation:
@@ -177,10 +172,12 @@ def changes(before: Member | None, after: Member | None) -> list[MemberEvent]:
 
 
 def _reborn(before: Member, after: Member) -> list[MemberEvent]:
-    """Another incarnation: the earlier one is over, whatever was believed of it."""
+    """Return the events for another incarnation, which ends the earlier one."""
     if before.state is State.LEFT:
         return changes(None, after)
     over: list[MemberEvent] = []
     if before.node.incarnation and before.state in (State.ALIVE, State.SUSPECT):
         over.append(MemberDown(Member(before.node, State.DOWN, False, before.weight, before.meta, "restarted")))
-    return [*over, _ENTERS[after.state](after)] if after.node.incarnation else over  # nobody has met it yet
+    return (
+        [*over, _ENTERS[after.state](after)] if after.node.incarnation else over
+    )  # it was inserted, and has not joined yet

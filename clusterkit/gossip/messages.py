@@ -1,38 +1,39 @@
-"""The messages between rings: one msgpack array each, inside RING of the kernel.
+"""The messages between members, each one msgpack array, inside a RING message of the kernel.
 
 ::
 
     HELLO      [0, name, boot, host, port, settled, change | nil, claim, about | nil, digests]
-    HELLO_ACK  [1, full | nil]              you are in; the state when yours differs and you asked for it
-    CLOSED     [2, fence, known]            your boot is over here: removed up to fence, known up to known
-    ABSENT     [3, boot, removed]           this run was removed, or superseded, and has not joined again
-    INVITE     [4]                          somebody inserted you again: join through me
+    HELLO_ACK  [1, full | nil]              accepted; with the state if the digests differ and the caller is not settled
+    CLOSED     [2, fence, known]            your boot is over: removed up to fence, or known up to known
+    ABSENT     [3, boot, removed]           this run was removed or superseded, and has not joined again
+    INVITE     [4]                          you were inserted again: join through me
     NEWS       [5, origin, number, tree, wanted, changes, accusations, refusals]
-    GOT        [6, number]                  the news that wanted an answer came
-    PROBE      [7, number, digests]         are you there, and do we agree
+    GOT        [6, number]                  acknowledges news with ``wanted``
+    PROBE      [7, number, digests]         are you alive, and do we agree?
     PROBE_ACK  [8, number, digests]
     ASK        [9, number, target]          probe that member for me
-    ASKED      [10, number, target, ok]
-    URGE       [11, target]                 probe that member yourself, now: somebody suspects it
+    ASKED      [10, number, target, ok]     the result
+    URGE       [11, target]                 probe that member too: somebody suspects it
     PULL       [12, clock, digests]         our digests differ: send what I lack
     DELTA      [13, delta]
     FULL       [14, full]
-    CLAIMS     [15, [[name, claim], ...], more]   what I believe of each; tell me better if you know better
-    PIECE      [16, index, count, bytes]    a part of one of these that is too large to go at once
+    CLAIMS     [15, [[name, claim], ...], more]   my claims; with more, return higher ones
+    PIECE      [16, index, count, bytes]    a part of a message that is too large for one record
     GOT_PIECE  [17, index]
 
-``digests`` are two numbers of 64 bits: of the ring, and of what is believed of its
+``digests`` are two 64-bit numbers, one of the ring and one of the claims about its
 members. docs/wire.md, "Ring messages".
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, fields
+from dataclasses import fields
 from typing import Any
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId, check_name, parse_host_port
 from clusterkit.errors import ConfigError, ProtocolError
-from clusterkit.gossip.audience import TREES
 from clusterkit.gossip.chunks import GotPiece, Piece
+from clusterkit.gossip.fanout import TREES
 from clusterkit.gossip.replication.entry import Claim
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full
 from clusterkit.gossip.replication.packing import (
@@ -49,13 +50,13 @@ from clusterkit.gossip.replication.packing import (
 )
 from clusterkit.wire.payload import PayloadError, decode, encode
 
-_MOST = 65_536  # elements of one list
+_MOST = 65_536  # items in one list
 Digests = tuple[int, int]
 
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """Here I am: my entry, what I claim of myself, what I believe of you, and what I know in short."""
+    """Introduces a node: its entry, its claim about itself and about the receiver, and its digests."""
 
     node: NodeId
     settled: bool
@@ -67,14 +68,14 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class HelloAck:
-    """You are in."""
+    """Accepts a node; with the full state if the node needs it."""
 
     full: Full | None
 
 
 @dataclass(frozen=True, slots=True)
 class Closed:
-    """Your boot is over: removed up to ``fence``, or superseded by ``known``."""
+    """Tells a run that it is over: its boot was removed up to ``fence``, or superseded by ``known``."""
 
     fence: int
     known: int
@@ -82,7 +83,7 @@ class Closed:
 
 @dataclass(frozen=True, slots=True)
 class Absent:
-    """This run is over: it was ``removed``, and waits to be told to join again, or superseded."""
+    """Answers for a run that is over: it was ``removed`` and may be invited again, or it was superseded."""
 
     boot: int
     removed: bool
@@ -90,12 +91,12 @@ class Absent:
 
 @dataclass(frozen=True, slots=True)
 class Invite:
-    """Somebody inserted you again: join through me."""
+    """Asks a removed run, which was inserted again, to join through the sender."""
 
 
 @dataclass(frozen=True, slots=True)
 class Accusation:
-    """What ``by`` believes of a member: a suspicion, a verdict, or the member's own word."""
+    """A claim about a member, made by ``by``: a suspicion, a verdict, or the member's own."""
 
     name: str
     claim: Claim
@@ -104,7 +105,7 @@ class Accusation:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """``by`` dialled a member's boot, and nobody listens there."""
+    """``by`` dialled a boot of a member, and nothing listens there."""
 
     name: str
     boot: int
@@ -113,7 +114,7 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class News:
-    """What happened, for all. ``tree`` 0 comes straight from the origin; 1 and 2 are passed on."""
+    """Changes for all members. ``tree`` is 0 if it comes directly from the origin; 1 and 2 are passed on."""
 
     origin: str
     number: int
@@ -126,14 +127,14 @@ class News:
 
 @dataclass(frozen=True, slots=True)
 class Got:
-    """News that wanted an answer came."""
+    """Acknowledges news."""
 
     number: int
 
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """Are you there, and do we agree. The answer is a `ProbeAck`."""
+    """Asks for a sign of life, and compares digests. The answer is a `ProbeAck`."""
 
     number: int
     digests: Digests
@@ -141,7 +142,7 @@ class Probe:
 
 @dataclass(frozen=True, slots=True)
 class ProbeAck:
-    """I am here."""
+    """Answers a `Probe`."""
 
     number: int
     digests: Digests
@@ -149,7 +150,7 @@ class ProbeAck:
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Probe that member for me."""
+    """Asks the receiver to probe ``target`` for the sender."""
 
     number: int
     target: str
@@ -157,7 +158,7 @@ class Ask:
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """What came of it."""
+    """Returns the result of an indirect probe."""
 
     number: int
     target: str
@@ -166,14 +167,14 @@ class Asked:
 
 @dataclass(frozen=True, slots=True)
 class Urge:
-    """Probe that member yourself, now."""
+    """Asks the receiver to probe ``target`` too, and judge for itself."""
 
     target: str
 
 
 @dataclass(frozen=True, slots=True)
 class Pull:
-    """Send what I lack."""
+    """Asks for everything that this clock does not cover."""
 
     clock: Clock
     digests: Digests
@@ -181,21 +182,21 @@ class Pull:
 
 @dataclass(frozen=True, slots=True)
 class Update:
-    """What you lack."""
+    """Returns a delta."""
 
     delta: Delta
 
 
 @dataclass(frozen=True, slots=True)
-class State:
-    """All that I know."""
+class FullState:
+    """Returns the full state."""
 
     full: Full
 
 
 @dataclass(frozen=True, slots=True)
 class Claims:
-    """What I believe of each member; with ``more`` tell me what you know better."""
+    """The sender's claims about all members; with ``more`` the receiver returns the ones where its own are higher."""
 
     claims: tuple[tuple[str, Claim], ...]
     more: bool
@@ -216,7 +217,7 @@ RingMessage = (
     | Urge
     | Pull
     | Update
-    | State
+    | FullState
     | Claims
     | Piece
     | GotPiece
@@ -227,25 +228,25 @@ RingMessage = (
 
 def _u64(value: Any) -> int:
     if type(value) is not int or not 0 <= value < 1 << 64:
-        raise ValueError(f"no number of 64 bits: {value!r}")
+        raise ValueError(f"expected a 64-bit number, not {value!r}")
     return value
 
 
 def _bytes(value: Any) -> bytes:
     if type(value) is not bytes:
-        raise TypeError(f"no bytes: {value!r:.40}")
+        raise TypeError(f"expected bytes, not {value!r:.40}")
     return value
 
 
 def _flag(value: Any) -> bool:
     if type(value) is not bool:
-        raise TypeError(f"neither true nor false: {value!r}")
+        raise TypeError(f"expected true or false, not {value!r}")
     return value
 
 
 def _tree(value: Any) -> int:
     if type(value) is not int or not 0 <= value < TREES:
-        raise ValueError(f"no tree has the number {value!r}")
+        raise ValueError(f"unknown tree {value!r}")
     return value
 
 
@@ -257,7 +258,7 @@ def _digests(value: Any) -> Digests:
 def _many(read: Callable[[Any], Any]) -> Callable[[Any], tuple[Any, ...]]:
     def read_all(values: Any) -> tuple[Any, ...]:
         if type(values) is not list or len(values) > _MOST:
-            raise TypeError("no list, or one that is too long")
+            raise TypeError("expected a list of at most 65536 items")
         return tuple(read(value) for value in values)
 
     return read_all
@@ -269,7 +270,7 @@ def _or_none(read: Callable[[Any], Any]) -> Callable[[Any], Any]:
 
 def _claim(value: Any) -> Claim:
     if (claim := unpack_claim(value)) is None:
-        raise TypeError("no claim")
+        raise TypeError("a claim is missing")
     return claim
 
 
@@ -334,7 +335,7 @@ _SHAPES: dict[int, tuple[type, tuple[_Field, ...]]] = {
     11: (Urge, (_NAME,)),
     12: (Pull, (_CLOCK, _DIGESTS)),
     13: (Update, ((pack_delta, unpack_delta),)),
-    14: (State, ((pack_full, unpack_full),)),
+    14: (FullState, ((pack_full, unpack_full),)),
     16: (Piece, (_NUMBER, _NUMBER, (_same, _bytes))),
     17: (GotPiece, (_NUMBER,)),
     15: (Claims, ((_each(lambda each: [each[0], pack_claim(each[1])]), _many(_named_claim)), _FLAG)),
@@ -357,17 +358,17 @@ def pack(message: RingMessage) -> bytes:
 
 
 def unpack(payload: bytes) -> RingMessage:
-    """Read a message; raises `ProtocolError` for anything else."""
+    """Unpack a message; raises `ProtocolError` if it is malformed."""
     try:
         number, *values = decode(payload)
         if type(number) is not int:
-            raise TypeError(f"no message begins with {number!r}")
+            raise TypeError(f"unknown message {number!r}")
         if number == 0:
             return _unpack_hello(values)
         kind, shape = _SHAPES[number]
         message: RingMessage = kind(*(read(value) for (_, read), value in zip(shape, values, strict=True)))
     except (PayloadError, ConfigError, ValueError, TypeError, KeyError) as error:
-        raise ProtocolError(f"a ring message that cannot be read: {error!r}", proven=True) from None
+        raise ProtocolError(f"invalid ring message: {error!r}", proven=True) from None
     return message
 
 
@@ -390,5 +391,5 @@ def _unpack_hello(values: list[Any]) -> Hello:
     name, boot, host, port, settled, change, claim, about, digests = values
     node = NodeId(check_name(name), host, port, _u64(boot))
     if type(port) is not int or parse_host_port(node.address) != (host, port) or not boot or not port:
-        raise ValueError(f"no address of a node: {host!r}, {port!r}")
+        raise ValueError(f"invalid address of a node: {host!r}, {port!r}")
     return Hello(node, _flag(settled), _CHANGE[1](change), _claim(claim), unpack_claim(about), _digests(digests))

@@ -1,9 +1,12 @@
-"""What this node tells of itself in its ring, and what the services above hear of the others.
+"""This node's metadata in its ring, and the services that follow the members.
 
-Metadata is kept here between rings, in parts that do not know of each other: each
-service, and the user, has keys of its own. Whoever follows hears the name of each
-member of which anything changed, and looks for itself: also when this node is out of
-the ring, and others are gone for it.
+The user and each service have keys of their own. Metadata is kept when the node leaves, and published
+again in the next ring. A follower gets the name of each member that may have changed, and reads
+the member itself: also when this node is out of the ring and the others are gone.
+
+Metadata is part of the member's ring entry, so it is spread, merged and repaired as addresses are,
+without a protocol of its own. The limit of 4,096 bytes exists because a node that joins gets the metadata
+of all members: a megabyte for 256 members.
 """
 
 import asyncio
@@ -23,55 +26,57 @@ Work = Callable[[float], Awaitable[object]]
 
 
 class Presence:
-    """The own entry's metadata; ``told`` is called with it, packed, whenever it changes."""
+    """This node's metadata and readiness; ``publish`` is called with the packed metadata when it changes."""
 
-    def __init__(self, told: Callable[[bytes], None]) -> None:
+    def __init__(self, publish: Callable[[bytes], None]) -> None:
         self.meta: dict[str, Any] = {}
         self.packed = b""
-        self._told = told
+        self.ready = True
+        """Whether this node is ready for work."""
+        self._publish = publish
         self._followers: dict[Callable[[str], object], None] = {}
         self._leaving: dict[Work, None] = {}
 
     def announce(self, key: str, value: Any) -> None:
-        """Put a value under a key of the user's; None takes it away."""
+        """Set a value of the user's; None removes it."""
         if not isinstance(key, str) or key.startswith(_RESERVED):
-            raise ConfigError(f"{key!r} is no key for metadata: a str that does not begin with {_RESERVED!r}")
+            raise ConfigError(f"invalid metadata key {key!r}: it must be a str that does not begin with {_RESERVED!r}")
         self.put(key, value)
 
     def put(self, key: str, value: Any) -> None:
-        """Put a value under a key; None takes it away. Raises before anything is changed."""
+        """Set a value; None removes it. If it raises, nothing has changed."""
         meta = {each: kept for each, kept in {**self.meta, key: value}.items() if kept is not None}
         packed = encode(meta, "meta") if meta else b""
         if packed and encode(decode_without_messages(packed)) != packed:
             raise UnsupportedPayload(
-                f"{key!r} holds a message: not every member may know its class", path=f"meta[{key!r}]"
+                f"{key!r} contains a message class, which other members may not know", path=f"meta[{key!r}]"
             )
         if len(packed) > MOST_META:
-            raise UsageError(f"{key!r} makes the metadata {len(packed)} bytes long; a node tells {MOST_META} of itself")
+            raise UsageError(f"{key!r} makes the metadata {len(packed)} bytes long; the maximum is {MOST_META}")
         if packed != self.packed:
             self.meta, self.packed = meta, packed
-            self._told(packed)
+            self._publish(packed)
 
-    def follow(self, told: Callable[[str], object]) -> Callable[[], None]:
-        """Call ``told`` with the name of each member that may have changed, at once; returns what ends it."""
-        self._followers[told] = None
-        return lambda: self._followers.pop(told, None)
+    def follow(self, callback: Callable[[str], object]) -> Callable[[], None]:
+        """Call ``callback`` with the name of each member that may have changed; returns a function that ends this."""
+        self._followers[callback] = None
+        return lambda: self._followers.pop(callback, None)
 
     def changed(self, name: str) -> None:
-        """Tell the followers; one that fails keeps nobody else from hearing."""
-        for told in list(self._followers):
+        """Call the followers; an error in one does not affect the others."""
+        for callback in list(self._followers):
             try:
-                told(name)
+                callback(name)
             except Exception:
                 logger.exception("a follower of the members failed")
 
     def before_leave(self, work: Work) -> Callable[[], None]:
-        """Await ``work(deadline)`` before this node leaves a ring; returns what takes that back."""
+        """Await ``work(deadline)`` before this node leaves a ring; returns a function that cancels this."""
         self._leaving[work] = None
         return lambda: self._leaving.pop(work, None)
 
     async def hand_over(self, deadline: float) -> None:
-        """Let all services give away what others will need, side by side, until the deadline."""
+        """Let all services hand over their data, concurrently, until the deadline."""
         if not self._leaving:
             return
         tasks = Tasks("hand over")

@@ -1,4 +1,4 @@
-"""The user's health check: asked again and again, and told to the ring when its answer changes."""
+"""The user's health check, called periodically."""
 
 import asyncio
 import logging
@@ -10,10 +10,10 @@ logger = logging.getLogger("clusterkit.ring")
 Check = Callable[[], bool | Awaitable[bool]]
 
 
-async def watch_health(check: Check, interval: float, told: Callable[[bool], None]) -> None:
-    """Ask ``check`` every ``interval`` seconds, for ever, and call ``told`` when its answer changes.
+async def watch_health(check: Check, interval: float, callback: Callable[[bool], None]) -> None:
+    """Call ``check`` every ``interval`` seconds, and ``callback`` when its answer changes.
 
-    One that raises, or takes longer than ``interval``, says no.
+    If the check raises, or takes longer than ``interval``, the answer is no.
     """
     before: bool | None = None
     while True:
@@ -27,5 +27,5 @@ async def watch_health(check: Check, interval: float, told: Callable[[bool], Non
                 logger.warning("the health check failed: %r", error)
         if ready != before:
             before = ready
-            told(ready)
+            callback(ready)
         await asyncio.sleep(interval)

@@ -1,136 +1,214 @@
-"""How members come to know the same: digests compared, and what is missing asked for and given.
+"""Anti-entropy: members compare digests, and request what they lack.
 
-Every probe and Hello carries two digests, of the ring and of what is believed. Equal
-ones are the whole conversation at rest. Where the ring's differ one asks with its clock
-(`Pull`), and is given a delta, or everything where a delta cannot be exact; where only
-the beliefs differ they are told, and better ones come back.
+Every `Probe` and `Hello` carries two digests: one of the ring, one of the claims about its
+members. As long as they are equal nothing else is sent. If the ring digests differ, a member
+sends its clock (`Pull`) and gets a delta, or the full state where a delta cannot be exact. If
+only the claims differ, the members exchange them and keep the higher ones.
 
-Nothing is taken that would grow this node's state beyond its bounds (`RingState.takes`).
+Changes on their way make digests differ for some milliseconds, and a `Pull` would then fetch
+everything twice. So `PullSchedule` waits until this node's state has been quiet for 50 ms, but at
+most a second. A change that depends on a missing one gets 200 ms for that one to arrive.
+
+Updates that would grow this node's state beyond its bounds are dropped (`RingState.takes`).
+
+A `Pull` carries the whole clock, 19 bytes for each member. Hashes of buckets or a Merkle tree would save
+some 10 KB at 1,000 members, a size that a full mesh does not reach, at the price of a second kind of delta.
 """
 
 from collections.abc import Callable, Iterable, Mapping
 
 from clusterkit.gossip.members import Member, State
-from clusterkit.gossip.messages import Claims, Digests, Pull, RingMessage
-from clusterkit.gossip.messages import State as WholeState
-from clusterkit.gossip.messages import Update as Lacking
-from clusterkit.gossip.repair import Repair
+from clusterkit.gossip.messages import Claims, Digests, FullState, Pull, RingMessage, Update
+from clusterkit.gossip.peers import Peers
 from clusterkit.gossip.replication.entry import Claim
-from clusterkit.gossip.replication.frames import Change, Clock, Delivery, Delta, Full
+from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Clock, Delta, Full
 from clusterkit.gossip.replication.state import RingState
 
 _NO_CLAIM = (0, 0, 0, False)
+_QUIET = 0.05  # seconds without a change here, after which a difference is real
+_PATIENCE = 1.0  # seconds after which it is taken as real anyway
+_AGAIN = 0.25  # seconds between two pulls from the same member
+_PARKED = 0.2  # seconds that a parked change waits for the one it depends on
 
 
-class Agreement:
-    """One node's side of it; ``send`` sends to a member, ``wall`` gives Unix time for stamps."""
+class AntiEntropy:
+    """Compares this node's state with that of its peers, and repairs differences.
 
-    def __init__(self, ring: RingState, wall: Callable[[], float], send: Callable[[str, RingMessage], None]) -> None:
-        self.told: dict[str, Digests] = {}
-        """What each linked member said last that it knows."""
+    ``send`` sends a message to a peer; ``wall`` returns Unix time, for stamps.
+    """
+
+    def __init__(
+        self, ring: RingState, peers: Peers, wall: Callable[[], float], send: Callable[[str, RingMessage], None]
+    ) -> None:
         self._ring = ring
+        self._peers = peers
         self._wall = wall
         self._send = send
-        self._repair = Repair()
+        self._schedule = PullSchedule(peers)
 
     @property
     def digests(self) -> Digests:
-        """What this node knows and believes, in short."""
+        """The digests of this node's ring and of its claims."""
         return self._ring.ring_digest, self._ring.claims_digest
 
     @property
     def next_deadline(self) -> float | None:
-        """When something that is missing is to be asked for."""
-        return self._repair.next_deadline
+        """When to call `pull_overdue`."""
+        return self._schedule.next_deadline
 
     def disagreeing(self, members: Mapping[str, Member], me: str) -> list[str]:
-        """The live members that have not said that they know what this node knows."""
+        """Return the live members whose last digests differ from ours, or that have sent none."""
         alive = (name for name, member in members.items() if member.state is State.ALIVE and name != me)
-        return [name for name in alive if self.told.get(name) != self.digests]
+        return [name for name in alive if name not in self._peers or self._peers[name].digests != self.digests]
 
-    # -- taking
+    # -- incoming state
 
-    def deliver(self, change: Change, sender: str, now: float) -> Delivery:
-        """Take a change; one that has to wait for another is asked for, in time, from who sent it."""
+    def deliver(self, change: Change, sender: str, now: float) -> ChangeOutcome:
+        """Apply a change. If it depends on a missing one, pull that from the sender in 200 ms."""
         actor, n = change.dot
-        if not self._ring.takes(Clock({actor: n}, {change.name: change.floor}), 1):
-            return Delivery.CLOSED
+        if not self._ring.accepts(Clock({actor: n}, {change.name: change.floor}), 1):
+            return ChangeOutcome.CLOSED
         delivery = self._ring.deliver(change, self._wall())
-        if delivery is Delivery.PARKED:
-            self._repair.parked(sender, now)
+        if delivery is ChangeOutcome.PARKED:
+            self._schedule.park(sender, now)
         return delivery
 
     def merge(self, full: Full) -> None:
-        """Take a whole state."""
+        """Merge a full state."""
         names = set(full.entries).union(full.fences, *full.log.values())
-        if self._ring.takes(full.clock, len(names)):
+        if self._ring.accepts(full.clock, len(names)):
             self._ring.merge(full, self._wall())
 
     def apply(self, name: str, delta: Delta) -> None:
-        """Take a delta; one that does not fit any more is asked for again."""
-        if self._ring.takes(delta.clock, len(delta.items)) and not self._ring.apply(delta, self._wall()):
+        """Apply a delta; if its base is not covered here any more, pull again."""
+        if self._ring.accepts(delta.clock, len(delta.items)) and not self._ring.apply(delta, self._wall()):
             self.pull(name)
 
-    def take_claims(self, name: str, message: Claims, members: Iterable[str]) -> None:
-        """Take what another believes, and tell it better if it asks."""
+    def merge_claims(self, name: str, message: Claims, members: Iterable[str]) -> None:
+        """Merge a member's claims, and return higher ones if it asks for them."""
         for each, claim in message.claims:
-            self._ring.hear(each, claim)
+            self._ring.merge_claim(each, claim)
         if message.more:
             theirs = dict(message.claims)
-            better = [(each, claim) for each, claim in self._beliefs(members) if claim > theirs.get(each, _NO_CLAIM)]
-            if better:
-                self._send(name, Claims(tuple(better), more=False))
+            higher = [(each, claim) for each, claim in self._claims(members) if claim > theirs.get(each, _NO_CLAIM)]
+            if higher:
+                self._send(name, Claims(tuple(higher), more=False))
 
-    def _beliefs(self, members: Iterable[str]) -> list[tuple[str, Claim]]:
+    def _claims(self, members: Iterable[str]) -> list[tuple[str, Claim]]:
         return [(name, self._ring.claim(name)) for name in members]
 
-    # -- comparing and asking
+    # -- comparing and pulling
+
+    def record(self, name: str, digests: Digests) -> None:
+        """Store the digests that a peer sent."""
+        if (peer := self._peers.get(name)) is not None:
+            peer.digests = digests
 
     def compare(self, name: str, digests: Digests, now: float) -> None:
-        """Take a member's digests; where they differ, and not only for a moment, ask it."""
-        self.told[name] = digests
+        """Compare a member's digests with ours, and pull from it if they really differ."""
+        self.record(name, digests)
         self._ring.report(name, digests[0])
         if digests == self.digests:
-            self._repair.agrees()
-        elif self._repair.differs(name, now):
+            self._schedule.note_agreement()
+        elif self._schedule.is_due(name, now):
             self.pull(name)
 
-    def ask(self, name: str, now: float, *, sure: bool) -> None:
-        """Ask a member at once, unless it was asked a moment ago and it is not ``sure`` that something is missing."""
-        if sure or self._repair.asks(name, now):
+    def pull_soon(self, name: str, now: float) -> None:
+        """Pull from a member, unless that was done in the last 250 ms."""
+        if self._schedule.take_turn(name, now):
             self.pull(name)
 
     def pull(self, name: str) -> None:
         """Ask a member for what is missing here."""
         self._send(name, Pull(self._ring.clock(), self.digests))
 
-    def ask_overdue(self, now: float) -> None:
-        """Ask for what has not come in time."""
-        for name in self._repair.overdue(now):
+    def pull_overdue(self, now: float) -> None:
+        """Pull the changes that parked ones have waited for long enough."""
+        for name in self._schedule.overdue(now):
             self.pull(name)
 
     def answer(self, name: str, message: Pull, members: Iterable[str], now: float) -> None:
-        """Give a member what it lacks, and ask for what it has more."""
-        self.told[name] = message.digests
+        """Send a member what it lacks, and pull what it has and we lack."""
+        self.record(name, message.digests)
         clock = message.clock
         if message.digests[0] != self.digests[0]:
             answer = self._ring.answer(clock, differs=clock == self._ring.clock())
             if isinstance(answer, Full):
-                self._send(name, WholeState(answer))
+                self._send(name, FullState(answer))
             elif any(not clock.covers(*known) for known in answer.clock.counts.items()):
-                self._send(name, Lacking(answer))
+                self._send(name, Update(answer))
             if self._ring.lacks(clock):
-                self.ask(name, now, sure=False)
+                self.pull_soon(name, now)
         if message.digests[1] != self.digests[1]:
-            self._send(name, Claims(tuple(self._beliefs(members)), more=True))
+            self._send(name, Claims(tuple(self._claims(members)), more=True))
 
-    # -- coming and going
+    # -- what happened here
 
-    def changed(self, now: float) -> None:
-        """Take note that this node's state changed."""
-        self._repair.changed(now)
+    def note_change(self, now: float) -> None:
+        """Record that this node's state changed."""
+        self._schedule.note_change(now)
 
     def forget(self, name: str) -> None:
-        """Take note that the link to a member ended."""
-        self.told.pop(name, None)
-        self._repair.forget(name)
+        """Record that the link to a peer ended."""
+        self._schedule.forget(name)
+
+
+class PullSchedule:
+    """When to pull, and from which peer.
+
+    >>> from clusterkit.gossip.peers import Peer
+    >>> schedule = PullSchedule({"b": Peer(), "c": Peer()})
+    >>> schedule.take_turn("b", 10.0), schedule.take_turn("b", 10.1), schedule.take_turn("c", 10.1)
+    (True, False, True)
+    """
+
+    def __init__(self, peers: Peers) -> None:
+        self._peers = peers
+        self._changed_at = -_QUIET
+        self._differs_since: float | None = None
+        self._parked: dict[
+            str, float
+        ] = {}  # not in the table of peers: it is nearly always empty, and read at each step
+
+    @property
+    def next_deadline(self) -> float | None:
+        """When the first parked change has waited long enough."""
+        return min(self._parked.values(), default=None)
+
+    def note_change(self, now: float) -> None:
+        """Record that this node's state changed."""
+        self._changed_at = now
+
+    def note_agreement(self) -> None:
+        """Record that a member has the same digests."""
+        self._differs_since = None
+
+    def is_due(self, name: str, now: float) -> bool:
+        """Record that a member's digests differ; return whether to pull from it now."""
+        if self._differs_since is None:
+            self._differs_since = now
+        is_real = now - self._changed_at >= _QUIET or now - self._differs_since >= _PATIENCE
+        return is_real and self.take_turn(name, now)
+
+    def take_turn(self, name: str, now: float) -> bool:
+        """Count a pull from a peer; return False if the last one is too recent, or its link has ended."""
+        peer = self._peers.get(name)
+        if peer is None or now - peer.pulled_at < _AGAIN:
+            return False
+        peer.pulled_at = now
+        return True
+
+    def park(self, name: str, now: float) -> None:
+        """Give a change from this member 200 ms until the change that it depends on is pulled."""
+        self._parked.setdefault(name, now + _PARKED)
+
+    def overdue(self, now: float) -> list[str]:
+        """Take out the members to pull from now."""
+        late = [name for name, at in self._parked.items() if at <= now]
+        for name in late:
+            del self._parked[name]
+        return late
+
+    def forget(self, name: str) -> None:
+        """Pull nothing from a peer whose link has ended."""
+        self._parked.pop(name, None)

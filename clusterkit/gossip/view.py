@@ -1,7 +1,8 @@
-"""The members as one node sees them: ring entry and belief read together, name by name."""
+"""The members as one node sees them: each ring entry combined with the claim about its liveness."""
 
 from collections.abc import Mapping
 from dataclasses import replace
+from enum import Enum, auto
 from typing import Any
 
 from sortedcontainers import SortedDict
@@ -15,99 +16,117 @@ from clusterkit.wire.payload import PayloadError, decode_without_messages
 _STATES = {Rank.ALIVE: State.ALIVE, Rank.SUSPECT: State.SUSPECT, Rank.DOWN: State.DOWN, Rank.LEFT: State.LEFT}
 
 
+class _Phase(Enum):
+    """What a name is, if it is not an available member."""
+
+    SUSPECT = auto()
+    DOWN = auto()
+    """Down, or leaving."""
+    GONE = auto()
+    """Out of the ring."""
+
+
 class MemberView:
-    """What `ring` says, as `Member` values; a name is looked at again when it changed."""
+    """The ring as `Member` values. Call `update` for each name that changed."""
 
     def __init__(self, ring: RingState) -> None:
         self.members: SortedDict[str, Member] = SortedDict()
-        self.why: dict[str, str] = {}
-        """What is known of a name that cannot be reached."""
-        self.down_since: dict[str, float] = {}
-        self._gone_since: dict[str, float] = {}
-        self._suspect_since: dict[str, float] = {}
-        self._doubted: dict[str, float] = {}
+        self.reasons: dict[str, str] = {}
+        """Why a name cannot be reached, where that is known."""
+        self._since: dict[str, tuple[_Phase, float]] = {}  # in the order in which the phases began
+        self._contested: dict[str, float] = {}
         self._ring = ring
 
-    def look(self, name: str, now: float) -> tuple[Member | None, Member | None]:
-        """Look at a name again; return how it was seen before, and how it is now."""
+    def update(self, name: str, now: float) -> tuple[Member | None, Member | None]:
+        """Read a name again; return the member as it was before, and as it is now."""
         before, after = self.members.get(name), self._read(name)
-        if after is None:
-            self.members.pop(name, None)
-        else:
+        if after is not None:
             self.members[name] = after
-            self._gone_since.pop(name, None)
-        if after is not None and after.state is State.SUSPECT:
-            self._suspect_since.setdefault(name, now)
-        else:
-            self._suspect_since.pop(name, None)
-        if after is not None and after.is_out:
-            self.down_since.setdefault(name, now)
-        else:
-            self.down_since.pop(name, None)
-        if before is not None and after is None:
-            self._gone_since[name] = now
+            phase = _Phase.SUSPECT if after.state is State.SUSPECT else _Phase.DOWN if after.is_out else None
+            self._enter(name, phase, now)
+        elif before is not None:
+            del self.members[name]
+            self._enter(name, _Phase.GONE, now)
             before = self._departed(before)
         return before, after
 
-    def suspected_for(self, name: str, now: float) -> float:
-        """For how many seconds a member has been suspected; 0 for one that is not."""
-        return now - self._suspect_since.get(name, now)
-
-    def doubt(self, name: str, until: float) -> None:
-        """See a member that others call down as suspected until then: it may not have heard, and can refute it."""
-        self._doubted[name] = until
-
-    def believe(self, name: str) -> bool:
-        """Doubt no more; True when there was a doubt."""
-        return self._doubted.pop(name, None) is not None
-
-    def doubtless(self, now: float) -> list[str]:
-        """The names that have had time to refute; whom nobody calls down any more is forgotten."""
-        over = [name for name, until in self._doubted.items() if until <= now]
-        for name in over:
-            del self._doubted[name]
-        return over
-
-    @property
-    def next_doubtless(self) -> float | None:
-        """When the first of them has had time."""
-        return min(self._doubted.values(), default=None)
+    def _enter(self, name: str, phase: _Phase | None, now: float) -> None:
+        if phase is not (self._since[name][0] if name in self._since else None):
+            self._since.pop(name, None)
+            if phase is not None:
+                self._since[name] = phase, now
 
     def _read(self, name: str) -> Member | None:
         entry = self._ring.entry(name)
         if entry is None:
             return None
-        by_hand = entry.announced.name != name
-        node = NodeId(name, entry.host, entry.port, 0 if by_hand else entry.boot)
+        was_inserted = entry.announced.name != name  # by a user, and it has not announced itself yet
+        node = NodeId(name, entry.host, entry.port, 0 if was_inserted else entry.boot)
         claim = self._ring.claim(name)
-        state = State.SUSPECT if claim.rank == Rank.DOWN and name in self._doubted else _STATES[claim.rank]
-        why = self.why.get(name, "does not answer") if state is State.DOWN else ""
+        state = State.SUSPECT if claim.rank == Rank.DOWN and name in self._contested else _STATES[claim.rank]
+        why = self.reasons.get(name, "does not answer") if state is State.DOWN else ""
         return Member(node, state, claim.ready, entry.weight, _meta(entry.meta), why)
 
     def _departed(self, before: Member) -> Member:
-        """Say of one that is in the ring no more whether it left by itself."""
+        """Return a member that is out of the ring, as LEFT if it left by itself."""
         claim = self._ring.claim(before.name)
         left = claim.rank is Rank.LEFT and claim.boot >= before.node.incarnation
         return replace(before, state=State.LEFT, ready=False) if left else replace(before, ready=False)
 
+    # -- members that only others believe down
+
+    def contest(self, name: str, until: float) -> None:
+        """Show a member that others declared down as suspect until then, so that it can refute.
+
+        When a partition heals, each side declares the other down; without this, calls over links that never failed
+        would end.
+        """
+        self._contested[name] = until
+
+    def concede(self, name: str) -> bool:
+        """Contest a verdict no longer; return whether it was contested."""
+        return self._contested.pop(name, None) is not None
+
+    def concede_overdue(self, now: float) -> list[str]:
+        """Take out the names that have had enough time to refute."""
+        overdue = [name for name, until in self._contested.items() if until <= now]
+        for name in overdue:
+            del self._contested[name]
+        return overdue
+
+    @property
+    def next_deadline(self) -> float | None:
+        """When to call `concede_overdue`."""
+        return min(self._contested.values(), default=None)
+
+    # -- lists
+
     def reachable(self) -> list[str]:
-        """The members that take part in spreading news, by name."""
+        """Return the members that take part in gossip, by name."""
         return [name for name, member in self.members.items() if not member.is_out]
 
-    def down_for(self, duration: float, now: float) -> list[str]:
-        """The members that have been down for so many seconds."""
-        return [name for name, since in self.down_since.items() if now - since >= duration]
+    def suspect_for(self, name: str, now: float) -> float:
+        """Return for how many seconds a member has been suspect; 0 if it is not."""
+        phase, since = self._since.get(name, (None, now))
+        return now - since if phase is _Phase.SUSPECT else 0.0
 
-    def gone_for(self, duration: float, now: float) -> list[str]:
-        """The names that have been out of the ring for so many seconds; each is told once."""
-        gone = [name for name, since in self._gone_since.items() if now - since >= duration]
+    def down_for(self, duration: float, now: float) -> list[str]:
+        """Return the members that have been down for that many seconds, the first that went down first."""
+        return self._in_phase(_Phase.DOWN, duration, now)
+
+    def take_gone_for(self, duration: float, now: float) -> list[str]:
+        """Take out the names that have been out of the ring for that many seconds."""
+        gone = self._in_phase(_Phase.GONE, duration, now)
         for name in gone:
-            del self._gone_since[name]
+            del self._since[name]
         return gone
+
+    def _in_phase(self, phase: _Phase, duration: float, now: float) -> list[str]:
+        return [name for name, (its, since) in self._since.items() if its is phase and now - since >= duration]
 
 
 def _meta(packed: bytes) -> Mapping[str, Any]:
-    """Unpack metadata; what cannot be read, or is no map, is none."""
+    """Unpack metadata; if it cannot be read, or is not a map, there is none."""
     try:
         meta = decode_without_messages(packed) if packed else {}
     except PayloadError:

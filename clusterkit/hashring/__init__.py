@@ -1,1 +1,1 @@
-"""Consistent hashing: which node owns a key. Usable without a node or a loop."""
+"""Consistent hashing: which node owns a key. Works without a node or an event loop."""

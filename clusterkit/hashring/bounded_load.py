@@ -1,13 +1,13 @@
-"""Consistent hashing with bounded loads: no node holds more than its share and a little.
+"""Consistent hashing with bounded loads: no node gets much more than its share.
 
-A plain ring gives a node its tokens' share of the keys, which strays from the mean,
-and far when keys are few. Here a key goes to the first node clockwise that is not
-full; full means ``ceil(c * keys * weight / sum of weights)``, ``c`` at least 1. The
-price is memory: where a key is, this object remembers, and no hash can tell.
+A plain ring gives each node the share of keys that its tokens cover, which can be far from the
+mean if there are few keys. Here a key goes to the first node clockwise that is not
+full: a node is full at ``ceil(c * keys * weight / sum of weights)`` keys, with ``c`` at least 1. The
+price is memory: this object has to remember where each key is, because no hash can tell.
 
-At every moment every load is within its capacity. Where a capacity falls (a key was
-released, a node came), what is over moves on, the newest key first; where one rises,
-nothing moves back. So loads are the same for the same history, not for any history.
+Every load is within its capacity at every moment. If a capacity falls (a key was
+released, a node was added), the surplus moves on, the newest key first; if one rises,
+nothing moves back. So loads depend on the history, and are equal for equal histories.
 
 Source: Mirrokni, Thorup, Zadimoghaddam, "Consistent Hashing with Bounded Loads" (2016).
 """
@@ -22,12 +22,12 @@ from clusterkit.hashring.tokens import Key
 
 
 class BoundedLoad(Generic[RingNode]):
-    """Keys assigned to the nodes of a ring, none of which gets more than ``c`` times its share.
+    """Assigns keys to the nodes of a ring, so that no node gets more than ``c`` times its share.
 
-    ``c`` is a number from 1 up: 1.25 is usual, 1 the hardest; the nearer to 1, the
-    more keys are off their ring's owner (about 3 % at 1.25, 9 % at 1.1 with 100
-    keys a node). `ConfigError` if it is below 1 or not finite. The ring is copied:
-    tell of later changes with `move_to`.
+    ``c`` is a finite number from 1; 1.25 is usual, and 1 gives the most even loads. The closer to 1, the
+    more keys are not at their owner in the ring (about 3 % at 1.25, 9 % at 1.1 with 100
+    keys per node). Raises `ConfigError` for other values. The ring is copied: call
+    `move_to` when it changes.
 
     >>> loads = BoundedLoad(HashRing(["a", "b"]), c=1)
     >>> [loads.assign(key) for key in ("k1", "k2", "k3", "k4")].count("a")
@@ -38,19 +38,19 @@ class BoundedLoad(Generic[RingNode]):
 
     def __init__(self, ring: HashRing[RingNode], c: float | Fraction = 1.25) -> None:
         if isinstance(c, bool) or not isinstance(c, int | float | Fraction):
-            raise TypeError(f"c is a number, not {type(c).__name__}: {c!r}")
+            raise TypeError(f"c must be a number, not {type(c).__name__}: {c!r}")
         if not 1 <= c < float("inf"):
-            raise ConfigError(f"c is finite and at least 1, not {c}")
+            raise ConfigError(f"c must be finite and at least 1, not {c}")
         self._c = Fraction(c)
-        # Per node its keys, oldest first; a dict for its order.
+        # The keys of each node, oldest first; a dict for its order.
         self._keys: dict[str, dict[Key, None]] = {}
         self._placed: dict[Key, str] = {}
         self._take(ring)
 
     def assign(self, key: Key) -> RingNode:
-        """Return the node of ``key``; assign it, once, if it has none.
+        """Return the node of ``key``; assign the key if it has none.
 
-        `EmptyRing` if there are no nodes. Expected O(log T + 1 / (c - 1)^2), T tokens.
+        Raises `EmptyRing` if there are no nodes. Expected O(log T + 1 / (c - 1)^2) for T tokens.
 
         >>> loads = BoundedLoad(HashRing(["a"]))
         >>> loads.assign("k"), loads.assign("k"), len(loads)
@@ -61,7 +61,9 @@ class BoundedLoad(Generic[RingNode]):
         return self._node(self._placed[key])
 
     def release(self, key: Key) -> None:
-        """Forget ``key``; `KeyError` if it is not assigned. O(nodes), and moves what is over.
+        """Release ``key``, and move keys that are now above a capacity; O(nodes).
+
+        Raises `KeyError` if the key is not assigned.
 
         >>> loads = BoundedLoad(HashRing(["a"]))
         >>> _ = loads.assign("k")
@@ -73,10 +75,10 @@ class BoundedLoad(Generic[RingNode]):
         self._shed()
 
     def move_to(self, ring: HashRing[RingNode]) -> dict[Key, tuple[str, str]]:
-        """Go over to a changed ring; return the keys that moved: from which id to which.
+        """Switch to a changed ring; return the keys that moved, with the ids (from, to).
 
-        Keys of nodes that are gone are placed anew, then what is over moves on.
-        `EmptyRing`, and nothing done, if keys are assigned and ``ring`` has no nodes.
+        Keys of nodes that are gone are assigned again, then keys above a capacity move on.
+        Raises `EmptyRing`, and changes nothing, if keys are assigned and ``ring`` has no nodes.
 
         >>> loads = BoundedLoad(HashRing(["a", "b"]), c=1)
         >>> _ = [loads.assign(key) for key in ("k1", "k2")]
@@ -94,7 +96,7 @@ class BoundedLoad(Generic[RingNode]):
         return {key: (old, self._placed[key]) for key, old in before.items() if self._placed[key] != old}
 
     def capacity(self, node: RingNode | str) -> int:
-        """Return how many keys ``node`` may hold now; `UnknownNode` if the ring has no such id.
+        """Return how many keys ``node`` may have now; raises `UnknownNode`.
 
         >>> loads = BoundedLoad(HashRing(["a", "b"]), c=1.5)
         >>> _ = loads.assign("k1"), loads.assign("k2")
@@ -105,7 +107,7 @@ class BoundedLoad(Generic[RingNode]):
 
     @property
     def loads(self) -> dict[str, int]:
-        """A new dict of ids and how many keys each has, in order of id.
+        """The number of keys of each id, in order of id.
 
         >>> BoundedLoad(HashRing(["b", "a"])).loads
         {'a': 0, 'b': 0}
@@ -131,22 +133,22 @@ class BoundedLoad(Generic[RingNode]):
         return node
 
     def _capacity(self, weight: int, keys: int) -> int:
-        # Exact, with fractions written out: a float's rounding could leave no room at c = 1.
+        # Exact integers: the rounding of a float could leave no room at c = 1.
         return -(-self._c.numerator * keys * weight // (self._c.denominator * self._total_weight))
 
     def _place(self, key: Key, total: int) -> None:
-        """Put ``key`` on the first node with room, ``total`` keys counted."""
+        """Put ``key`` on the first node with room, if there are ``total`` keys."""
         for node in self._ring.walk(key):
             name = node_id(node)
             if len(self._keys[name]) < self._capacity(self._weights[name], total):
                 self._keys[name][key] = None
                 self._placed[key] = name
                 return
-        # The capacities add up to c * total at least: only an empty ring has no room.
+        # The capacities add up to at least c * total, so only an empty ring has no room.
         raise EmptyRing("the hash ring has no nodes")
 
     def _shed(self) -> None:
-        """Move what is over its node's capacity on, the newest first, nodes in order of id."""
+        """Move the keys above a capacity on, the newest first, nodes in order of id."""
         total = len(self._placed)
         for name in sorted(self._keys):
             most = self._capacity(self._weights[name], total)

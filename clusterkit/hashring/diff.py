@@ -1,20 +1,20 @@
-"""What moves when one hash ring takes the place of another.
+"""Which keys move when one hash ring replaces another.
 
-Between two neighbouring tokens, of either ring, all keys have one owner before and
-one after; where the two differ, the range moves. Costs one pass over both rings.
+Between two neighbouring tokens of either ring, all keys have one owner before and
+one after; if they differ, the range moves. Costs one pass over both rings.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Generic
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.hashring.circle import TokenCircle
 from clusterkit.hashring.nodes import RingNode, node_id
 
 
 @dataclass(frozen=True, slots=True)
 class Move(Generic[RingNode]):
-    """Keys with ``start <= token < end`` go from ``source`` to ``target``.
+    """Keys with ``start <= token < end`` move from ``source`` to ``target``.
 
     ``source`` is None if the old ring had no nodes, ``target`` if the new one has none.
     """
@@ -27,9 +27,9 @@ class Move(Generic[RingNode]):
 
 @dataclass(frozen=True, slots=True)
 class RingDiff(Generic[RingNode]):
-    """The ranges that move, in ascending order, none next to another with the same two nodes.
+    """The ranges that move, in ascending order; adjacent ranges with the same two nodes are merged.
 
-    ``space`` is the number of all tokens, ``2**bits``.
+    ``space`` is the number of all possible tokens, ``2**bits``.
 
     >>> from clusterkit.hashring.ring import HashRing
     >>> before, after = HashRing(["a", "b"]), HashRing(["a", "b", "c"])
@@ -69,7 +69,7 @@ class RingDiff(Generic[RingNode]):
 
 
 def compare_rings(old: TokenCircle[RingNode], new: TokenCircle[RingNode], bits: int) -> RingDiff[RingNode]:
-    """Return what moves when ``new`` takes the place of ``old``; O(tokens of both).
+    """Return what moves when ``new`` replaces ``old``; O(tokens of both).
 
     >>> from clusterkit.hashring.circle import build
     >>> old, new = build([("a", [2]), ("b", [6])], bits=3), build([("b", [4])], bits=3)
@@ -78,7 +78,7 @@ def compare_rings(old: TokenCircle[RingNode], new: TokenCircle[RingNode], bits: 
     """
     moves: list[Move[RingNode]] = []
     start = i = j = 0
-    # The owner of a key is that of the first token *above* it: a token begins the next range.
+    # A key belongs to the first token *above* it, so each token begins the next range.
     for end in sorted({*old.tokens, *new.tokens, 1 << bits}):
         source, target = _owner(old, i), _owner(new, j)
         if start < end and _id_or_none(source) != _id_or_none(target):
@@ -99,7 +99,7 @@ def _skip(tokens: Sequence[int], index: int, token: int) -> int:
 
 
 def _append(moves: list[Move[RingNode]], move: Move[RingNode]) -> None:
-    """Add a move, as one with the last where both touch and go the same way."""
+    """Add a move, merged with the last one if they are adjacent and have the same nodes."""
     if moves:
         last = moves[-1]
         if last.end == move.start and last.source == move.source and last.target == move.target:

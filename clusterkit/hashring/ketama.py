@@ -1,14 +1,14 @@
-"""Rings that agree with libketama and its many clients, point by point.
+"""Hash rings compatible with libketama and its clients, point by point.
 
 libketama (Richard Jones, last.fm, 2007) hashes ``server-0``, ``server-1`` ... with
-MD5 and reads each digest as four little-endian 32-bit points; a server has 40
-digests, shared out by memory: ``floor(share * 40 * servers)``. A key belongs to
-the first point *not below* its hash, where this package asks for a point *above*
-the token: the token of a key is therefore its hash less one.
+MD5 and reads each digest as four little-endian 32-bit points. The servers have 40
+digests each on average, in proportion to their memory: ``floor(share * 40 * servers)``. A key belongs to
+the first point *not below* its hash; here it belongs to the first point *above* its
+token, so the token of a key is its hash minus one.
 
 Use it to take over keys from such a client, not for a new ring: 32-bit points
 collide, MD5 is not allowed everywhere, and since a server's points follow from its
-share of the whole, any change of memory moves points of servers it does not touch.
+share of the whole, any change of memory moves points of unrelated servers.
 """
 
 from collections.abc import Mapping
@@ -47,14 +47,14 @@ def _server_points(server: str, digests: int) -> list[int]:
 
 
 KETAMA = TokenScheme("ketama", 32, _key_token, _server_points)
-"""One unit of weight is one digest, four points: servers of one size have weight 40."""
+"""One unit of weight is one digest, four points: servers of equal size have weight 40."""
 
 
 def ketama_ring(servers: Mapping[str, int]) -> HashRing[str]:
-    """Build the ring that libketama builds of servers and their memory, in any unit.
+    """Build the ring that libketama builds from servers and their memory, in any unit.
 
-    A server whose share is under a fortieth of the mean gets no points there, and
-    is left out here. `ConfigError` if a memory is no positive int, or if one
+    A server whose share is below a fortieth of the mean gets no points there, and
+    is left out here. Raises `ConfigError` if a memory is not a positive int, or if one
     server would get more than 1000 digests.
 
     >>> ring = ketama_ring({"127.0.0.1:11211": 600, "127.0.0.1:11212": 400})
@@ -62,14 +62,14 @@ def ketama_ring(servers: Mapping[str, int]) -> HashRing[str]:
     (320, '127.0.0.1:11211')
     """
     if any(type(memory) is not int or memory < 1 for memory in servers.values()):
-        raise ConfigError(f"memory is a positive int, not all of these are: {dict(servers)!r:.200}")
+        raise ConfigError(f"memory must be a positive int for every server: {dict(servers)!r:.200}")
     total = sum(servers.values())
     digests = {server: _digests(memory, total, len(servers)) for server, memory in servers.items()}
     return HashRing({server: count for server, count in digests.items() if count}, tokens=KETAMA)
 
 
 def _digests(memory: int, total: int, servers: int) -> int:
-    # The reference computes the share as a C float: its rounding is part of the result.
+    # The reference computes the share as a C float, and its rounding affects the result.
     return int(_as_float32(_as_float32(_as_float32(memory) / _as_float32(total)) * DIGESTS_PER_SERVER * servers))
 
 

@@ -1,29 +1,35 @@
-"""What a hash ring takes for a node: its id, its zone, its rank.
+"""The nodes of a hash ring: id, zone, rank and weight.
 
-A node is a string, or a value that carries one. The ring needs three things of it:
+A node is a string, or an object with these attributes:
 
 - the *id*: the string itself, else the ``id`` attribute, else the ``name``
-  attribute (as `NodeId` has). One id is one node, whatever else differs;
-- the *zone*: the ``zone`` attribute if it has one that is not None. Nodes of one
-  zone (a rack, a site) are lost together, so replicas are spread over zones;
-- the *rank*, which decides between two nodes that claim one id when rings are
-  merged: the later incarnation, then the greater ``repr``. A node type should
-  therefore be a value whose ``repr`` tells all of it, as a dataclass is.
+  attribute (as in `NodeId`). Two nodes with the same id are the same node;
+- the *zone*: the ``zone`` attribute, unless it is None. Nodes in one zone (a rack, a
+  site) fail together, so replicas are spread over zones;
+- the *rank* decides between two nodes with the same id when rings are merged: the
+  higher ``incarnation`` wins, then the greater ``repr``. So the ``repr`` of a node type should
+  show all its fields, as that of a dataclass does.
+
+A ring stores its nodes as *entries*, ``{id: (node, weight)}``. Weights are ints from 1 to 1000; a
+node that should own no keys is not in the ring. `join` and `meet` form a lattice, so
+merging is commutative, associative and idempotent, and each absorbs the other.
 """
 
-from collections.abc import Hashable
-from typing import Protocol, TypeVar
+from collections.abc import Hashable, Iterable, Mapping
+from typing import Any, Protocol, TypeVar
+
+from clusterkit.errors import ConfigError
 
 
 class Identified(Protocol):
-    """A value with a string ``id``."""
+    """An object with a string ``id``."""
 
     @property
     def id(self) -> str: ...  # noqa: D102
 
 
 class Named(Protocol):
-    """A value with a string ``name``, which is its id."""
+    """An object with a string ``name``, which is its id."""
 
     @property
     def name(self) -> str: ...  # noqa: D102
@@ -47,7 +53,7 @@ def node_id(node: object) -> str:
         value = getattr(node, attribute, None)
         if isinstance(value, str):
             return value
-    raise TypeError(f"a node is a str or has a str .id or .name; {type(node).__name__} has none: {node!r}")
+    raise TypeError(f"a node must be a str, or have a str .id or .name, not {type(node).__name__}: {node!r}")
 
 
 def zone_of(node: object) -> Hashable | None:
@@ -61,9 +67,105 @@ def zone_of(node: object) -> Hashable | None:
 
 
 def rank(node: object) -> tuple[int, str]:
-    """Order nodes that claim one id: the later incarnation is greater, then the greater ``repr``.
+    """Return the sort key that decides between nodes with the same id: the incarnation, then the ``repr``.
 
     >>> rank("a") < rank("b")
     True
     """
     return getattr(node, "incarnation", 0), repr(node)
+
+
+MAX_WEIGHT = 1000
+
+Entries = dict[str, tuple[RingNode, int]]
+
+
+def gather(nodes: Iterable[RingNode] | Mapping[RingNode, int]) -> Entries[RingNode]:
+    """Return entries for nodes (with weight 1) or a mapping to weights; of two nodes with one id the first stays.
+
+    >>> gather({"a": 2})
+    {'a': ('a', 2)}
+    """
+    if isinstance(nodes, str | bytes):
+        raise TypeError(f"nodes must be a list or a mapping, not one {type(nodes).__name__}: {nodes!r}")
+    weighted = nodes.items() if isinstance(nodes, Mapping) else ((node, 1) for node in nodes)
+    entries: Entries[RingNode] = {}
+    for node, weight in weighted:
+        entries.setdefault(node_id(node), (node, checked_weight(weight)))
+    return entries
+
+
+def join(one: Entries[RingNode], two: Entries[RingNode]) -> Entries[RingNode]:
+    """Return the entries of both; for an id in both, the node of higher rank and the greater weight.
+
+    >>> join({"a": ("a", 2)}, {"a": ("a", 1), "b": ("b", 1)})
+    {'a': ('a', 2), 'b': ('b', 1)}
+    """
+    both = {name: _pick(max, one[name], two[name]) for name in one.keys() & two.keys()}
+    return {**one, **two, **both}
+
+
+def meet(one: Entries[RingNode], two: Entries[RingNode]) -> Entries[RingNode]:
+    """Return the entries of ids in both, each with the node of lower rank and the smaller weight.
+
+    >>> meet({"a": ("a", 2)}, {"a": ("a", 1), "b": ("b", 1)})
+    {'a': ('a', 1)}
+    """
+    return {name: _pick(min, one[name], two[name]) for name in one.keys() & two.keys()}
+
+
+def describe(entries: Entries[RingNode]) -> list[list[Any]]:
+    """Return ``[node, weight]`` for each entry, in order of id.
+
+    >>> describe({"b": ("b", 1), "a": ("a", 2)})
+    [['a', 2], ['b', 1]]
+    """
+    return [list(entries[name]) for name in sorted(entries)]
+
+
+def read(description: Iterable[Any]) -> Entries[Any]:
+    """Read the output of `describe`, in any order; raise `ConfigError` for anything else.
+
+    >>> read([["a", 2]])
+    {'a': ('a', 2)}
+    """
+    entries: Entries[Any] = {}
+    try:
+        for node, weight in description:
+            if node_id(node) in entries:
+                raise ConfigError(f"the data of the ring has {node_id(node)!r} twice")
+            entries[node_id(node)] = node, checked_weight(weight)
+    except (TypeError, ValueError) as error:
+        raise ConfigError(f"not the nodes of a hash ring: {error}") from error
+    return entries
+
+
+def checked_weight(weight: int) -> int:
+    """Return ``weight`` if it is an int from 1 to 1000, else raise `TypeError` or `ConfigError`.
+
+    >>> checked_weight(2)
+    2
+    """
+    return _checked(weight, "weight", MAX_WEIGHT)
+
+
+def checked_count(n: int) -> int:
+    """Return ``n`` if it is an int above 0, else raise `TypeError` or `ConfigError`.
+
+    >>> checked_count(3)
+    3
+    """
+    return _checked(n, "number of nodes", None)
+
+
+def _checked(value: int, what: str, most: int | None) -> int:
+    wanted = f"a {what} must be an int from 1" if most is None else f"a {what} must be an int from 1 to {most}"
+    if type(value) is not int:  # a bool is an int for isinstance, and a mistake here
+        raise TypeError(f"{wanted}, not {type(value).__name__}: {value!r}")
+    if value < 1 or (most is not None and value > most):
+        raise ConfigError(f"{wanted}, not {value}")
+    return value
+
+
+def _pick(better: Any, one: tuple[RingNode, int], two: tuple[RingNode, int]) -> tuple[RingNode, int]:
+    return better(one[0], two[0], key=rank), better(one[1], two[1])

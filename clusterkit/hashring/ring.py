@@ -1,18 +1,19 @@
-"""A consistent hash ring: which nodes own a key, and who owns it when one of them goes.
+"""`HashRing`, a consistent hash ring: which node owns a key, and which nodes hold its replicas.
 
-Every node has 128 tokens (virtual nodes) per unit of weight on a circle of
-integers; a key belongs to the node of the first token *above* the key's own, the
-last wrapping to the first. A node that comes or goes moves only the keys next to
-its own tokens (Karger et al. 1997; weights and preference lists as in Dynamo, 2007).
+Each node has 128 tokens (virtual nodes) per unit of weight on a circle of
+integers. A key belongs to the node of the first token *above* its own token, after the
+last one to the first. Adding or removing a node moves only the keys next to
+its tokens (Karger et al. 1997; weights and preference lists as in Dynamo, 2007).
 
 Rules:
 
-- The state is a function of {id: (node, weight)} alone, whatever the history.
-- The circle is never changed in place: copies share it, running iterators keep theirs.
+- The state depends only on {id: (node, weight)}, not on the history.
+- The circle is never changed in place: copies share it, and running iterators keep theirs.
 - ``_replicas`` holds, per position, the longest answer of `range` so far. It is
-  dropped at each change and filled on demand: n replicas then cost one bisection.
+  dropped at each change and filled on demand, so n replicas cost one bisection. Keeping the
+  answers that are still right would cost each change another 1.5 ms at 1,000 nodes.
 
-Not thread-safe: change a ring and look up in it from one thread, or look up in a copy.
+Not thread-safe: change a ring and look up keys in it from one thread, or use a copy.
 """
 
 # ruff: noqa: SLF001  # a value looks into others of its own class
@@ -24,31 +25,53 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, Self
 
 from clusterkit.errors import ConfigError, EmptyRing, UnknownNode
-from clusterkit.hashring.circle import TokenCircle, build, drawn_tokens, place_of, position, splice_in, splice_out
+from clusterkit.hashring.circle import (
+    TokenCircle,
+    build,
+    clockwise,
+    counter_clockwise,
+    distinct,
+    drawn_tokens,
+    place_of,
+    position,
+    splice_in,
+    splice_out,
+    spread,
+    zone_sizes,
+)
 from clusterkit.hashring.diff import RingDiff, compare_rings
-from clusterkit.hashring.entries import Entries, checked_count, checked_weight, describe, gather, join, meet, read
-from clusterkit.hashring.nodes import RingNode, node_id
-from clusterkit.hashring.replica_walk import clockwise, counter_clockwise, distinct, spread, zone_sizes
+from clusterkit.hashring.nodes import (
+    Entries,
+    RingNode,
+    checked_count,
+    checked_weight,
+    describe,
+    gather,
+    join,
+    meet,
+    node_id,
+    read,
+)
 from clusterkit.hashring.tokens import SHA256, Key, TokenScheme
 
 if TYPE_CHECKING:
     from array import array
 
-# Longer answers of `range` are walked anew each time: kept for every token they would fill the memory.
+# Longer answers of `range` are not kept: one for every token would take too much memory.
 _LONGEST_KEPT = 8
 
 
 class HashRing(Generic[RingNode]):
-    """A set of weighted nodes on a circle of tokens.
+    """A consistent hash ring: weighted nodes, and which of them own a key.
 
-    ``nodes`` are nodes, or a mapping of nodes to weights; a node is a str or has a
-    str ``id`` or ``name``; keys are str or bytes. ``tokens`` is the `TokenScheme`,
-    the same for all who share the ring. Building costs O(T log T), T being 128
-    times the sum of the weights: about 0.2 s for 1000 nodes.
+    ``nodes`` is a list of nodes, or a mapping of nodes to weights. A node is a str, or an object with a
+    str ``id`` or ``name``. Keys are str or bytes. ``tokens`` is the `TokenScheme`; all processes that
+    share the ring must use the same one. Building costs O(T log T) for T tokens, 128
+    per unit of weight: about 0.2 s for 1000 nodes.
 
-    `TypeError` is raised for a key, node, weight or count of a wrong type (a bool
-    is no weight), `ConfigError` for a weight outside 1..1000 and a count below 1,
-    `EmptyRing` for a look-up without nodes. A call that raises has changed nothing.
+    All methods raise `TypeError` for a key, node, weight or count of the wrong type (a bool
+    is not a weight), `ConfigError` for a weight outside 1..1000 or a count below 1, and
+    `EmptyRing` for a lookup without nodes. A call that raises changes nothing.
 
     >>> ring = HashRing(["a", "b", "c"])
     >>> ring.find("some key")
@@ -76,7 +99,7 @@ class HashRing(Generic[RingNode]):
     # -- changing it
 
     def insert(self, node: RingNode, weight: int = 1) -> None:
-        """Add ``node``; nothing happens if its id is known, also under another address or weight.
+        """Add ``node``. Does nothing if a node with its id exists, even with another address or weight.
 
         Costs O(T) copies of pointers and 128 ``weight`` bisections.
 
@@ -91,10 +114,10 @@ class HashRing(Generic[RingNode]):
         if name not in self._entries:
             drawn = self._draw(name, weight)
             circle = splice_in(self._circle, node, drawn)
-            self._settle({**self._entries, name: (node, weight)}, {**self._drawn, name: drawn}, circle)
+            self._set_state({**self._entries, name: (node, weight)}, {**self._drawn, name: drawn}, circle)
 
     def remove(self, node: RingNode | str) -> None:
-        """Take out the node with the id of ``node``; raise `UnknownNode` if there is none.
+        """Remove the node with the id of ``node``; raises `UnknownNode`.
 
         Costs O(T) copies of pointers and 128 ``weight`` bisections.
 
@@ -106,12 +129,12 @@ class HashRing(Generic[RingNode]):
         name = self._known_id(node)
         entries, drawn = dict(self._entries), dict(self._drawn)
         known, _ = entries.pop(name)
-        self._settle(entries, drawn, splice_out(self._circle, known, drawn.pop(name)))
+        self._set_state(entries, drawn, splice_out(self._circle, known, drawn.pop(name)))
 
     def update(self, node: RingNode, weight: int | None = None) -> None:
-        """Replace the node with the id of ``node``, address and all, and set its weight.
+        """Replace the node with the id of ``node``, including its address, and set its weight.
 
-        Without ``weight`` it keeps the one it has. An unknown node is inserted.
+        Without ``weight`` the node keeps its weight. An unknown node is inserted.
 
         >>> ring = HashRing({"a": 5})
         >>> ring.update("a", weight=2)
@@ -129,15 +152,15 @@ class HashRing(Generic[RingNode]):
             without = splice_out(self._circle, old[0], self._drawn[name])
             drawn = self._draw(name, new[1])
             circle = splice_in(without, node, drawn)
-            self._settle({**self._entries, name: new}, {**self._drawn, name: drawn}, circle)
+            self._set_state({**self._entries, name: new}, {**self._drawn, name: drawn}, circle)
 
     def merge(self, other: "HashRing[RingNode]") -> Self:
-        """Add the nodes of ``other`` in place, each at the greater of two weights; return this ring.
+        """Add the nodes of ``other`` in place, with the greater of two weights; return this ring.
 
-        Where both have an id with different nodes, the later incarnation stays,
-        then the greater ``repr``. Commutative, associative and idempotent. It
-        knows no removals: a node that one side removed comes back. `ConfigError`
-        if the token schemes differ. ``a | b`` makes a new ring. Costs a build.
+        For an id with different nodes, the one with the later incarnation stays,
+        then the one with the greater ``repr``. Commutative, associative and idempotent. Removals are
+        not merged: a node that only one side removed comes back. Raises `ConfigError`
+        if the token schemes differ. ``a | b`` returns a new ring. Costs a build.
 
         >>> HashRing({"a": 2}).merge(HashRing({"a": 1, "b": 3})).weights
         {'a': 2, 'b': 3}
@@ -146,10 +169,10 @@ class HashRing(Generic[RingNode]):
         return self._rebuilt(join(self._entries, other._entries))
 
     def intersect(self, other: "HashRing[RingNode]") -> Self:
-        """Keep in place the nodes that ``other`` has too, at the smaller weight; return this ring.
+        """Keep only the nodes that ``other`` has too, with the smaller of two weights; return this ring.
 
-        The counterpart of `merge`: of two nodes with one id the lesser stays.
-        ``a & b`` makes a new ring. Costs a build.
+        The counterpart of `merge`: for an id with different nodes, the one that `merge` drops stays.
+        ``a & b`` returns a new ring. Costs a build.
 
         >>> HashRing({"a": 2, "b": 1}).intersect(HashRing({"a": 1, "c": 3})).weights
         {'a': 1}
@@ -166,7 +189,7 @@ class HashRing(Generic[RingNode]):
         'c'
         """
         try:
-            draw = self._key_token  # calling the attribute itself would take the slow way of a method call
+            draw = self._key_token  # faster than calling the attribute, which is looked up as a method
             token = draw(key)
             bucket = token >> self._shift
             return self._owners[bisect_right(self._tokens, token, self._index[bucket], self._index[bucket + 1])]
@@ -176,10 +199,10 @@ class HashRing(Generic[RingNode]):
     def range(self, key: Key, n: int = 3) -> tuple[RingNode, ...]:
         """Return the first ``n`` distinct nodes clockwise from ``key``: its owner, then its replicas.
 
-        All nodes if there are fewer. The answer for a smaller ``n`` is the head of
-        the one for a greater. If nodes have zones, no two of one zone are taken
-        while another zone has a node left. Once asked, a stretch of the ring
-        answers about as fast as `find`, for ``n`` up to 8; else O(n) to O(T).
+        Returns all nodes if there are fewer. The answer for a smaller ``n`` is a prefix of
+        the one for a greater. If nodes have zones, a second node of a zone comes only
+        when every zone has one. After the first call, a part of the ring
+        answers about as fast as `find` for ``n`` up to 8; otherwise O(n) to O(T).
 
         >>> HashRing(["a", "b", "c"]).range("some key", 5)
         ('c', 'a', 'b')
@@ -190,17 +213,17 @@ class HashRing(Generic[RingNode]):
         here = bisect_right(self._tokens, token, self._index[bucket], self._index[bucket + 1])
         try:
             known = self._replicas[here]
-        except IndexError:  # nothing is kept yet
+        except IndexError:  # no answer is kept yet
             known = ()
         if len(known) == n and known and type(n) is int:
             return known
         return self._replicas_at(here, checked_count(n))
 
     def range_prev(self, key: Key, n: int = 3) -> tuple[RingNode, ...]:
-        """Return the first ``n`` distinct nodes counter-clockwise from ``key``, zones not regarded.
+        """Return the first ``n`` distinct nodes counter-clockwise from ``key``, without regard to zones.
 
-        It starts at the greatest token below the key's, so the owner is the first
-        only by chance. O(n) to O(T).
+        It starts at the greatest token below the key's, so the owner is usually
+        not the first. O(n) to O(T).
 
         >>> HashRing(["a", "b", "c"]).range_prev("some key", 2)
         ('b', 'c')
@@ -212,9 +235,9 @@ class HashRing(Generic[RingNode]):
         return tuple(islice(distinct(self._owners, counter_clockwise(above - 1, self.size)), n))
 
     def walk(self, key: Key) -> Iterator[RingNode]:
-        """Yield every node once, clockwise from ``key``, zones not regarded; lazily.
+        """Yield every node once, clockwise from ``key``, lazily and without regard to zones.
 
-        Nothing on an empty ring. The walk stays on the ring as it was at the call.
+        Yields nothing on an empty ring. The walk uses the ring as it was at the call.
 
         >>> list(HashRing(["a", "b", "c"]).walk("some key"))
         ['c', 'a', 'b']
@@ -227,7 +250,7 @@ class HashRing(Generic[RingNode]):
     def next(self, node: RingNode | str, n: int = 2) -> tuple[RingNode, ...]:
         """Return the first ``n`` distinct other nodes clockwise from the first token of ``node``.
 
-        `UnknownNode` if the ring has no such id. O(n) to O(T). Zones are not regarded.
+        Raises `UnknownNode`. O(n) to O(T). Zones are not regarded.
 
         >>> HashRing(["a", "b", "c"]).next("a", 1)
         ('c',)
@@ -235,7 +258,7 @@ class HashRing(Generic[RingNode]):
         return self._others(node, n, clockwise)
 
     def prev(self, node: RingNode | str, n: int = 2) -> tuple[RingNode, ...]:
-        """Return the first ``n`` distinct other nodes counter-clockwise; the mirror of `next`.
+        """Return the first ``n`` distinct other nodes counter-clockwise, as `next` does clockwise.
 
         >>> HashRing(["a", "b", "c"]).prev("a", 1)
         ('b',)
@@ -243,7 +266,7 @@ class HashRing(Generic[RingNode]):
         return self._others(node, n, counter_clockwise)
 
     def get(self, node: RingNode | str, default: RingNode | None = None) -> RingNode | None:
-        """Return the node of the ring that has the id of ``node``, or ``default``.
+        """Return the node in the ring with the id of ``node``, or ``default``.
 
         >>> HashRing(["a"]).get("b", "none")
         'none'
@@ -252,7 +275,7 @@ class HashRing(Generic[RingNode]):
         return default if entry is None else entry[0]
 
     def weight(self, node: RingNode | str) -> int:
-        """Return the weight of ``node``; raise `UnknownNode` if there is none of that id.
+        """Return the weight of ``node``; raises `UnknownNode`.
 
         >>> HashRing({"a": 3}).weight("a")
         3
@@ -261,7 +284,7 @@ class HashRing(Generic[RingNode]):
 
     @property
     def weights(self) -> dict[str, int]:
-        """A new dict of ids and weights, in order of id.
+        """The weights by id, in order of id.
 
         >>> HashRing({"b": 1, "a": 3}).weights
         {'a': 3, 'b': 1}
@@ -270,7 +293,7 @@ class HashRing(Generic[RingNode]):
 
     @property
     def nodes(self) -> list[RingNode]:
-        """A new list of the nodes, in order of id.
+        """The nodes, in order of id.
 
         >>> HashRing(["b", "a"]).nodes
         ['a', 'b']
@@ -289,7 +312,7 @@ class HashRing(Generic[RingNode]):
     # -- whole rings
 
     def diff(self, other: "HashRing[RingNode]") -> RingDiff[RingNode]:
-        """Return which token ranges move, from whom to whom, when ``other`` takes this ring's place.
+        """Return which token ranges move between which nodes when ``other`` replaces this ring.
 
         Only owners are compared, not replicas. O(T log T).
 
@@ -300,7 +323,7 @@ class HashRing(Generic[RingNode]):
         return compare_rings(self._circle, other._circle, self.scheme.bits)
 
     def copy(self) -> Self:
-        """Return a ring of its own with the same nodes; O(nodes), the tokens are shared until a change.
+        """Return an independent ring with the same nodes; O(nodes), since tokens are shared until a change.
 
         >>> ring = HashRing(["a"])
         >>> other = ring.copy()
@@ -315,10 +338,10 @@ class HashRing(Generic[RingNode]):
         return twin
 
     def checksum(self) -> int:
-        """Return 64 bits that are equal where ids, weights and token scheme are; O(nodes).
+        """Return 64 bits that are equal for equal ids, weights and token schemes; O(nodes).
 
-        Two processes compare it to see whether they send every key to the same id.
-        Addresses do not enter.
+        Two processes compare it to check that they map every key to the same id.
+        Addresses are not included.
 
         >>> HashRing(["a", "b"]).checksum() == HashRing(["b", "a"]).checksum()
         True
@@ -327,9 +350,9 @@ class HashRing(Generic[RingNode]):
         return int.from_bytes(sha256(text.encode("utf-8", "backslashreplace")).digest()[:8], "big")
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the ring as plain data: the name of its scheme, its nodes with weights, never tokens.
+        """Return the ring as plain data: the name of its token scheme, and its nodes with weights.
 
-        Ready for JSON or msgpack if the nodes are strings; other nodes stand there
+        If the nodes are strings, the result can be written as JSON or msgpack. Other nodes are included
         as they are, in order of id, for the caller to encode.
 
         >>> HashRing({"a": 2}).to_dict()
@@ -339,18 +362,20 @@ class HashRing(Generic[RingNode]):
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any], *, tokens: TokenScheme = SHA256) -> Self:
-        """Build the ring that `to_dict` described; costs a build.
+        """Build a ring from the output of `to_dict`; costs a build.
 
-        `ConfigError` if it was made with another token scheme than ``tokens``,
-        names an id twice, has a bad weight or is no such description.
+        Raises `ConfigError` if the ring was made with another token scheme than ``tokens``,
+        or if the data has an id twice, an invalid weight or another shape.
 
         >>> HashRing.from_dict({"tokens": "sha256", "nodes": [["a", 2]]}) == HashRing({"a": 2})
         True
         """
         if not isinstance(data, Mapping) or not {"tokens", "nodes"} <= data.keys():
-            raise ConfigError(f"this describes no hash ring, 'tokens' and 'nodes' are missing: {data!r:.200}")
+            raise ConfigError(f"not the data of a hash ring: 'tokens' or 'nodes' is missing: {data!r:.200}")
         if data["tokens"] != tokens.name:
-            raise ConfigError(f"the ring was made with tokens {data['tokens']!r}, not {tokens.name!r}")
+            raise ConfigError(
+                f"the ring has the token scheme {data['tokens']!r}, not {tokens.name!r}: pass the same one as tokens"
+            )
         return cls(tokens=tokens)._rebuilt(read(data["nodes"]))
 
     def __or__(self, other: "HashRing[RingNode]") -> Self:
@@ -369,7 +394,7 @@ class HashRing(Generic[RingNode]):
         return node_id(node) in self._entries
 
     def __iter__(self) -> Iterator[tuple[int, RingNode]]:
-        """Yield (token, node) in ascending order of (token, id), of the ring as it is now."""
+        """Yield (token, node) for the current ring, in ascending order of (token, id)."""
         return zip(self._tokens, self._owners, strict=False)
 
     def __eq__(self, other: object) -> bool:
@@ -390,24 +415,24 @@ class HashRing(Generic[RingNode]):
     def _rebuilt(self, entries: Entries[RingNode]) -> Self:
         drawn = {name: self._draw(name, entries[name][1]) for name in sorted(entries)}
         circle = build(((entries[name][0], tokens) for name, tokens in drawn.items()), self.scheme.bits)
-        self._settle(entries, drawn, circle)
+        self._set_state(entries, drawn, circle)
         return self
 
-    def _settle(
+    def _set_state(
         self, entries: Entries[RingNode], drawn: dict[str, "array[int]"], circle: TokenCircle[RingNode]
     ) -> None:
-        """Take a new state, whole: all that can fail has been done."""
+        """Replace the whole state; everything that can fail has been done before."""
         self._zones = zone_sizes(node for node, _ in entries.values())
         self._entries = entries
         self._drawn = drawn
         self._circle = circle
-        # A look-up needs all four: one attribute each, not two.
+        # A lookup needs all four: one attribute each saves a step.
         self._tokens, self._owners = circle.tokens, circle.owners
         self._index, self._shift = circle.index, circle.shift
         self._replicas: list[tuple[RingNode, ...]] = []
 
     def _replicas_at(self, here: int, n: int) -> tuple[RingNode, ...]:
-        """Answer `range` from what is kept for the position, or walk and keep the answer."""
+        """Return the kept answer of `range` for the position, or walk and keep it."""
         if not self._tokens:
             raise self._no_owner()
         if not self._replicas:
@@ -423,7 +448,7 @@ class HashRing(Generic[RingNode]):
         return found
 
     def _others(self, node: RingNode | str, n: int, order: Callable[[int, int], Iterator[int]]) -> tuple[RingNode, ...]:
-        """Return the ``n`` distinct nodes after ``node`` in an order from its first token."""
+        """Return the ``n`` distinct nodes after ``node``, in an order that starts at its first token."""
         name = self._known_id(node)
         start = place_of(self._circle, self._drawn[name][0], self._entries[name][0])
         n = min(checked_count(n), len(self))
@@ -437,9 +462,9 @@ class HashRing(Generic[RingNode]):
 
     def _check_scheme(self, other: "HashRing[RingNode]") -> None:
         if not isinstance(other, HashRing):
-            raise TypeError(f"the other is no HashRing but a {type(other).__name__}: {other!r}")
+            raise TypeError(f"the other ring must be a HashRing, not {type(other).__name__}: {other!r}")
         if self.scheme.name != other.scheme.name:
-            raise ConfigError(f"the rings draw tokens differently: {self.scheme.name!r}, {other.scheme.name!r}")
+            raise ConfigError(f"the rings have different token schemes: {self.scheme.name!r}, {other.scheme.name!r}")
 
     def _no_owner(self) -> Exception:
         if self._tokens:

@@ -1,28 +1,29 @@
-"""Tokens: the points of a hash ring, drawn from ids and keys.
+"""Tokens: the points of a hash ring, computed from ids and keys.
 
 A token is an integer in ``range(2**bits)``. A `TokenScheme` says how the tokens of
-a node and of a key are drawn; it is the only thing besides nodes and weights that
-decides where a key goes, so every process that shares a ring must use one scheme.
-Its name travels with the ring and is checked wherever two rings meet.
+a node and of a key are computed. Together with nodes and weights it decides
+where a key belongs, so all processes that share a ring must use the same scheme.
+Its name is part of the ring's data and is checked when two rings are combined.
 
 Rules for a scheme:
 
-- the same arguments give the same tokens, in every process and for ever;
-- a greater weight keeps the tokens of the smaller one and adds to them, else
+- the same arguments always give the same tokens, in every process;
+- a greater weight keeps the tokens of the smaller one and adds more, since otherwise
   raising a weight would also take keys from the node;
-- colliding tokens are harmless: the ring orders entries by (token, id).
+- tokens may collide: the ring sorts by (token, id).
 
-The default draws 64-bit tokens from SHA-256: the fastest cryptographic hash of the
+The default computes 64-bit tokens with SHA-256: the fastest cryptographic hash of the
 standard library on today's processors, and allowed where MD5 is not. A digest is
-cut into four tokens, as libketama cuts its MD5 digests, so a node costs 32 hashes.
+split into four tokens, as libketama splits its MD5 digests, so a node costs 32 hashes.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
 from struct import Struct
 from typing import Self
+
+from clusterkit.core.dataclass import dataclass
 
 Key = str | bytes
 
@@ -35,12 +36,12 @@ _DIGESTS_PER_WEIGHT = TOKENS_PER_WEIGHT // 4
 
 @dataclass(frozen=True, slots=True)
 class TokenScheme:
-    """How the tokens of nodes and keys are drawn.
+    """How the tokens of nodes and keys are computed.
 
-    ``name`` tells schemes apart; ``bits`` is the width of a token, at most 64;
-    ``of_key(key)`` gives the token of a key, and raises `TypeError` for a key that
-    is neither str nor bytes; ``of_node(id, weight)`` gives the tokens of a node, in
-    an order that never changes: the first is where `HashRing.next` starts.
+    ``name`` identifies the scheme; ``bits`` is the width of a token, at most 64;
+    ``of_key(key)`` returns the token of a key, and raises `TypeError` if the key is
+    neither str nor bytes; ``of_node(id, weight)`` returns the tokens of a node, in
+    an order that never changes: `HashRing.next` starts at the first.
     """
 
     name: str
@@ -50,10 +51,10 @@ class TokenScheme:
 
     @classmethod
     def hashing(cls, name: str, function: Callable[[bytes], int], *, bits: int = 64, per_weight: int = 128) -> Self:
-        """Make a scheme of one hash function from bytes to ``range(2**bits)``.
+        """Make a scheme from one hash function, which maps bytes to ``range(2**bits)``.
 
         Token ``i`` of a node is the hash of ``id_i``, counted from 1; the token of
-        a key is the hash of the key, a str as UTF-8.
+        a key is the hash of the key, with a str as UTF-8.
 
         >>> from zlib import crc32
         >>> crc = TokenScheme.hashing("crc32", crc32, bits=32, per_weight=2)
@@ -64,7 +65,7 @@ class TokenScheme:
 
 
 def key_bytes(key: Key) -> bytes:
-    """Return the bytes of a key, a str as UTF-8; raise `TypeError` for any other type.
+    """Return a key as bytes, a str as UTF-8; raise `TypeError` for any other type.
 
     >>> key_bytes("é") == "é".encode()
     True
@@ -73,7 +74,7 @@ def key_bytes(key: Key) -> bytes:
         return key.encode()
     if isinstance(key, bytes):
         return key
-    raise TypeError(f"a key is a str or bytes, not {type(key).__name__}: {key!r}")
+    raise TypeError(f"a key must be a str or bytes, not {type(key).__name__}: {key!r}")
 
 
 def _hash_key(function: Callable[[bytes], int], key: Key) -> int:
@@ -85,7 +86,7 @@ def _hash_node(function: Callable[[bytes], int], per_weight: int, node_id: str, 
 
 
 def _sha256_key(key: Key) -> int:
-    # Every look-up passes here: the usual case comes first, and copying a hash is quicker than making one.
+    # Every lookup comes here: the usual case is first, and copying a hash is faster than making one.
     state = _FRESH_HASH()
     state.update(key.encode() if type(key) is str else key_bytes(key))
     token: int = _FIRST_WORD(state.digest())[0]

@@ -1,4 +1,4 @@
-"""Where a message goes."""
+"""Addresses of actors: a node, and a name or serial number on it."""
 
 from dataclasses import dataclass
 
@@ -7,10 +7,10 @@ from clusterkit.core.identity import NodeId
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Address:
-    """A node, and a name or a serial on it.
+    """A node, and the name or serial number of an actor on it.
 
-    ``node`` None is this node. ``pinned`` means this very incarnation of it. Two are equal that mean the
-    same: however much of the node each knows, its name says which it is.
+    ``node`` is None for this node. A ``pinned`` address is valid for one incarnation of the node only. Addresses are equal
+    if they mean the same actor: of the node, only the name counts, and the incarnation if pinned.
     """
 
     node: NodeId | None
@@ -19,7 +19,7 @@ class Address:
 
     @property
     def key(self) -> tuple[str | None, int, str | int]:
-        """What it means: the node's name, its incarnation if that matters, and whom there."""
+        """The node's name, its incarnation if pinned, and the actor: equal for equal addresses."""
         if self.node is None:
             return None, 0, self.to
         return self.node.name, self.node.incarnation if self.pinned else 0, self.to
@@ -36,7 +36,7 @@ class Address:
 
 
 def missing(to: str | int, node: str) -> str:
-    """Say that an actor is not on a node. A serial is given out once: its actor has run there.
+    """Return the text of the error for a missing actor. Serial numbers are used once, so that actor has run there.
 
     >>> missing("greeter", "a"), missing(5, "a")
     ("no server 'greeter' runs on a", 'actor #5 of a has ended')

@@ -1,30 +1,33 @@
-"""Callbacks of a node's users: plain functions, and async ones, whose tasks the node owns.
+"""Functions of the user that are called with events: plain ones, and ``async def`` ones, whose tasks the node owns.
 
-A callback is called at once for each event. If it is an ``async def``, a task of the node awaits the
-calls one after the other, in the order of the events: a slow callback holds up its own events only. At
-most 1,000 of them wait; then the oldest is dropped, and a warning says so.
+Rules:
 
-An error in a callback goes to its ``failed``, and never to the code that reports the event.
+- Callbacks for one event are called at once, in the order in which they were added.
+- If a callback causes another event, that event is reported after the current one has reached all callbacks.
+- A callback that is added during an event gets the next one. After it is removed it is not called again.
+- The calls of an ``async def`` are awaited one after the other, in the order of the events, so a slow callback delays
+  only itself. At most 1,000 calls wait; then the oldest is dropped, and a warning is logged.
+- An error in a callback goes to its ``failed``, and never to the code that reports the event.
 """
 
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Coroutine
-from typing import Any
+from collections.abc import Callable, Coroutine, Iterator
+from typing import Any, Generic, TypeVar
 
-from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import UsageError
 from clusterkit.runtime import Tasks, now
 
 logger = logging.getLogger("clusterkit.callbacks")
 
+K = TypeVar("K")
 _MOST_WAITING = 1_000
-_PATIENCE = 1.0  # seconds that callbacks have to end when the node closes
+_CLOSE_TIMEOUT = 1.0  # seconds that callbacks have to end when the node closes
 
 
-class Callbacks:
-    """The owner of a node's async callbacks."""
+class CallbackTasks:
+    """The owner of the tasks that await a node's async callbacks."""
 
     def __init__(self) -> None:
         self.tasks = Tasks("callbacks")
@@ -32,10 +35,10 @@ class Callbacks:
         self.closed = False
 
     async def aclose(self, deadline: float) -> None:
-        """Give what runs and waits a second to end, or until ``deadline``, then cancel it."""
+        """Wait a second for running and queued calls, or until ``deadline``, then cancel them."""
         me = asyncio.current_task()
         if others := [task for task in self.busy.values() if task is not me]:
-            await asyncio.wait(others, timeout=max(0.0, min(_PATIENCE, deadline - now())))
+            await asyncio.wait(others, timeout=max(0.0, min(_CLOSE_TIMEOUT, deadline - now())))
         self.closed = True
         await self.tasks.aclose()
         for callback in list(self.busy):
@@ -43,15 +46,15 @@ class Callbacks:
 
 
 class Callback:
-    """One function that is called with events. ``failed`` is called with its errors.
+    """One function of the user. Its errors go to ``failed``.
 
-    Raises `UsageError` for what cannot be called.
+    Raises `UsageError` if the function is not callable.
     """
 
     __slots__ = ("_dropped", "_failed", "_function", "_owner", "_waiting")
 
     def __init__(
-        self, owner: Callbacks, function: Callable[..., object], failed: Callable[[BaseException], object]
+        self, owner: CallbackTasks, function: Callable[..., object], failed: Callable[[BaseException], object]
     ) -> None:
         if not callable(function):
             raise UsageError(f"a callback is a function, plain or async, not {function!r}")
@@ -62,14 +65,14 @@ class Callback:
         self._dropped = False
 
     def __call__(self, *event: object) -> None:
-        """Call the function, and have awaited what an async one returns."""
+        """Call the function. If it returns a coroutine, a task awaits that."""
         try:
-            done = self._function(*event)
+            result = self._function(*event)
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - the user's own code
             self._failed(error)
             return
-        if done is not None and asyncio.iscoroutine(done):
-            self._await(done)
+        if result is not None and asyncio.iscoroutine(result):
+            self._await(result)
 
     def _await(self, work: Coroutine[Any, Any, object]) -> None:
         owner = self._owner
@@ -83,11 +86,8 @@ class Callback:
             self._waiting.popleft().close()
             if not self._dropped:
                 self._dropped = True
-                logger.warning("callback %r is too slow: %d events wait, older ones are dropped", *self._shown)
-
-    @property
-    def _shown(self) -> tuple[Callable[..., object], int]:
-        return self._function, len(self._waiting)
+                text = "callback %r is too slow: %d events wait, older ones are dropped"
+                logger.warning(text, self._function, len(self._waiting))
 
     async def _run(self) -> None:
         while self._waiting:
@@ -102,12 +102,66 @@ class Callback:
         self._owner.busy.pop(self, None)
 
     def forget(self) -> None:
-        """Drop the calls that wait."""
+        """Drop the queued calls."""
         while self._waiting:
             self._waiting.popleft().close()
         self._owner.busy.pop(self, None)
 
 
-def logged(log: logging.Logger, kind: type) -> Callable[[BaseException], None]:
-    """Make the ``failed`` that logs the errors of a listener to one type of event."""
-    return lambda error: log.error("a listener to %s failed", kind.__name__, exc_info=printable(error))
+class Callbacks(Generic[K]):
+    """Callbacks by kind of event: a type, or a name.
+
+    >>> callbacks = Callbacks[str](CallbackTasks())
+    >>> remove = callbacks.add("up", lambda peer: print(peer, "is up"), print)
+    >>> callbacks.put("up", "b")
+    >>> callbacks.run()
+    b is up
+    >>> remove()
+    >>> "up" in callbacks
+    False
+    """
+
+    def __init__(self, tasks: CallbackTasks) -> None:
+        self.tasks = tasks
+        self._by_kind: dict[K, dict[Callback, None]] = {}
+        self._pending: deque[tuple[dict[Callback, None], list[Callback], tuple[object, ...]]] = deque()
+        self._calling = False
+
+    def __contains__(self, kind: K) -> bool:
+        return bool(self._by_kind.get(kind))
+
+    def __iter__(self) -> Iterator[K]:
+        """Iterate over the kinds of event that have callbacks."""
+        return (kind for kind, callbacks in self._by_kind.items() if callbacks)
+
+    def add(
+        self, kind: K, function: Callable[..., object], failed: Callable[[BaseException], object]
+    ) -> Callable[[], None]:
+        """Call ``function`` at each event of this kind, and return a function that removes it."""
+        callback = Callback(self.tasks, function, failed)
+        callbacks = self._by_kind.setdefault(kind, {})
+        callbacks[callback] = None
+        return lambda: callbacks.pop(callback, None)
+
+    def put(self, kind: K, *event: object) -> None:
+        """Add an event for the callbacks that this kind has now; `run` calls them."""
+        if callbacks := self._by_kind.get(kind):
+            self._pending.append((callbacks, list(callbacks), event))
+
+    def run(self) -> None:
+        """Call the callbacks with all added events. Within a callback: return at once, they are called later."""
+        if self._calling:
+            return
+        self._calling = True
+        try:
+            while self._pending:
+                listening, called, event = self._pending.popleft()
+                for callback in called:
+                    if callback in listening:  # it may have been removed since the event
+                        callback(*event)
+        finally:
+            self._calling = False
+
+    async def aclose(self, deadline: float) -> None:
+        """End the async callbacks, see `CallbackTasks.aclose`."""
+        await self.tasks.aclose(deadline)

@@ -3,11 +3,16 @@
 A call to another node waits in the ``waiting`` of that node's link, under its
 number, so that only the peer that was asked can answer it. All wait in one
 `Deadlines`, under one timer.
+
+An answer goes into the session that asked, never into the one that is open by then: its caller
+has got `NodeDown`, and in a new run of the peer the number may mean another call.
 """
 
 import asyncio
 from asyncio import AbstractEventLoop
-from typing import Any
+from collections.abc import Callable
+from heapq import heappop, heappush
+from typing import Any, Generic, TypeVar
 
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import (
@@ -23,15 +28,20 @@ from clusterkit.errors import (
     ServerDown,
 )
 from clusterkit.kernel.address import Address
-from clusterkit.kernel.deadlines import Deadlines
-from clusterkit.kernel.mailbox import From, Inbox
+from clusterkit.kernel.mailbox import Inbox
+from clusterkit.kernel.request import Request
+from clusterkit.kernel.waiter import Waiter
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Code, pack_cancel
 from clusterkit.wire.session import Fate, Lane, Notice, Outgoing
 
+T = TypeVar("T")
+Outcome = tuple[bool, bool, Any]
+
 _REQUEST_LANE, _NEW = int(Lane.REQUEST), int(Fate.NEW)
 _TICK = 0.01  # seconds; a timeout may come this much late
 _NEVER = float("inf")
+_NO_SLOT: dict[Any, None] = {}  # of a call without a deadline yet
 _REFUSALS: dict[str, type[CallError]] = {
     Code.NO_SERVER: NoSuchServer,
     Code.NO_METHOD: NoSuchMethod,
@@ -41,50 +51,72 @@ _REFUSALS: dict[str, type[CallError]] = {
 }
 
 
-class Call(Outgoing):
-    """One call: the request on its way, and who waits for the reply.
+class Call(Outgoing, Waiter):
+    """One call: the message to the other node, and what its caller awaits.
 
-    Its future ends in ``(packed, ok, value or error)``. A call on this node is never
-    put into a session.
+    ``outcome`` is ``(packed, ok, value or error)`` when it ``is_done``. A call on this node is never put into a session.
     """
 
-    __slots__ = ("address", "chain", "frm", "future", "handler", "inbox", "link", "number", "slot", "started")
+    __slots__ = (
+        "_asyncio_future_blocking",
+        "_cancelled",
+        "_context",
+        "_loop",
+        "_step",
+        "address",
+        "chain",
+        "handler",
+        "inbox",
+        "is_done",
+        "link",
+        "number",
+        "outcome",
+        "request",
+        "slot",
+        "started",
+    )
+
+    outcome: Outcome
+    # Set where they mean something, for this is made for each call. To another node:
+    number: int
+    # And on this node:
+    inbox: Inbox | None  # the mailbox that took its request
+    request: Request
+    started: bool  # its handler has begun
 
     def __init__(
-        self, address: Address, handler: str, future: asyncio.Future[Any], chain: tuple[str, ...] | None = None
+        self, loop: AbstractEventLoop, address: Address, handler: str, chain: tuple[str, ...] | None = None
     ) -> None:
-        self.body = b""
+        self._loop = loop
+        self.is_done = False
+        self._step = None
+        self.address = address
+        self.handler = handler
+        self.chain = chain
+        self.link: Link | None = None
+        self.slot = _NO_SLOT
         self.lane = _REQUEST_LANE
         self.by_name = not address.pinned
         self.fate = _NEW
-        self.address = address
-        self.handler = handler
-        self.future = future
-        self.link: Link | None = None
-        self.number = 0
-        self.slot: dict[Call, None] = {}
-        self.chain = chain
-        self.inbox: Inbox | None = None  # where it waits on this node, as this
-        self.frm: From | None = None
-        self.started = False  # a local handler took it out of the mailbox
 
     @property
     def target(self) -> str:
         """Server and handler, for errors."""
         return f"{self.address.to}.{self.handler}"
 
-    def finish(self, outcome: tuple[bool, bool, Any]) -> None:
-        """End it, unless it has ended."""
+    def finish(self, outcome: Outcome) -> None:
+        """End the call, unless it has ended."""
         self.slot.pop(self, None)
-        if not self.future.done():
-            self.future.set_result(outcome)
+        if not self.is_done:
+            self.outcome = outcome
+            self.wake()
 
     def fail(self, error: BaseException) -> None:
-        """End it with an error."""
+        """End the call with an error."""
         self.finish((False, False, error))
 
     def refusal(self, code: str, text: str, node: NodeId, *, maybe: bool) -> Exception:
-        """Make the error for a code that the other side gave."""
+        """Make the error for a code of the other side."""
         if code == Code.BAD_ARGUMENTS:
             error = TypeError(text)
             vars(error)["executed"] = "maybe" if maybe else "no"  # as `CallError` says it
@@ -108,16 +140,18 @@ class Call(Outgoing):
         )
 
     def withdraw(self) -> bool:
-        """Take the request back; True when nobody can have run it."""
+        """Take the request back. True if no handler can have run."""
         if self.link is None:
-            if self.inbox is not None and self.frm is not None and not self.started:
-                self.inbox.remove(self.frm)
+            if self.inbox is not None and not self.started:
+                self.inbox.remove(self.request)
             return not self.started
         self.link.waiting.pop(self.number, None)
         return self.fate == _NEW or self.link.withdraw(self)
 
-    def cancel(self) -> None:
-        """Take the request back because its caller gave up: also from where it waits or runs by now."""
+    def give_up(self) -> None:
+        """Take the request back because its caller gave up, also from the other node or a cancellable handler."""
+        self.slot.pop(self, None)
+        self.is_done = True
         if self.withdraw():
             return
         if self.link is not None:
@@ -126,10 +160,68 @@ class Call(Outgoing):
             self.inbox.holder.give_up(None, 0, self)
 
     def lose(self, why: str, *, never_sent: bool) -> None:
-        """End it because its node is gone."""
+        """End the call because its node is gone."""
         if self.link is not None:
             self.link.waiting.pop(self.number, None)
         self.fail(self.node_down(why, "no" if never_sent else "maybe"))
+
+
+class Question(Call):
+    """A question of the runtime to a peer; ``answered`` is called with its outcome.
+
+    It is not reported as lost when the session ends.
+    """
+
+    __slots__ = ()
+    is_notice = True
+
+    def __init__(
+        self, loop: AbstractEventLoop, address: Address, handler: str, answered: Callable[[Outcome], object]
+    ) -> None:
+        super().__init__(loop, address, handler)
+        self.add_done_callback(lambda _: answered(self.outcome))
+
+
+class Deadlines(Generic[T]):
+    """Things with a deadline, found when it has passed, at most one ``tick`` late (seconds).
+
+    Most calls end long before their deadline, so a timer object for each would be waste. Deadlines in the same tick share
+    a slot: adding and discarding cost one dict operation each, and a small heap gives the next slot.
+
+    >>> deadlines = Deadlines[str](tick=0.01)
+    >>> slot = deadlines.add("a", 1.0)
+    >>> deadlines.due(0.99), deadlines.due(1.02)
+    ([], ['a'])
+    """
+
+    def __init__(self, tick: float, opened: Callable[[], object] = lambda: None) -> None:
+        self._opened = opened  # called with each new slot
+        self._per_second = 1.0 / tick
+        self._slots: dict[int, dict[T, None]] = {}
+        self._order: list[int] = []
+
+    def add(self, thing: T, deadline: float) -> dict[T, None]:
+        """Add a thing; return its slot, from which ``pop(thing, None)`` discards it."""
+        number = int(deadline * self._per_second) + 1
+        slot = self._slots.get(number)
+        if slot is None:
+            slot = self._slots[number] = {}
+            heappush(self._order, number)
+            self._opened()
+        slot[thing] = None
+        return slot
+
+    @property
+    def next_at(self) -> float | None:
+        """When to look for due things next; None when there can be none."""
+        return self._order[0] / self._per_second if self._order else None
+
+    def due(self, now: float) -> list[T]:
+        """Take out everything whose deadline has passed, in the order of ticks."""
+        things: list[T] = []
+        while self._order and self._order[0] / self._per_second <= now:
+            things.extend(self._slots.pop(heappop(self._order)))
+        return things
 
 
 class Waiting:
@@ -138,21 +230,19 @@ class Waiting:
     def __init__(self, me: NodeId, loop: AbstractEventLoop) -> None:
         self._me = me
         self._loop = loop
-        self._deadlines = Deadlines[Call](_TICK)
+        self._deadlines = Deadlines[Call](_TICK, self._arm)
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = _NEVER
-
-    def add(self, call: Call, deadline: float) -> None:
-        """End the call at ``deadline``, if nothing ends it sooner."""
-        call.slot = self._deadlines.add(call, deadline)
-        if deadline < self._timer_at:
-            self._arm()
+        self.add = self._deadlines.add
+        """End a call at its deadline, if nothing ends it sooner: it discards itself from the slot that this returns."""
 
     def _arm(self) -> None:
+        at = self._deadlines.next_at
         if self._timer is not None:
+            if at == self._timer_at:
+                return
             self._timer.cancel()
             self._timer = None
-        at = self._deadlines.next_at
         self._timer_at = _NEVER if at is None else at
         if at is not None:
             self._timer = self._loop.call_at(at, self._sweep)
@@ -160,7 +250,7 @@ class Waiting:
     def _sweep(self) -> None:
         self._timer = None
         for call in self._deadlines.due(self._loop.time()):
-            if not call.future.done():
+            if not call.is_done:
                 call.fail(self._expired(call))
         self._arm()
 

@@ -1,10 +1,10 @@
-"""Whether a debugger has stopped a thread, or may have: a person who reads code is no stall."""
+"""Detect debuggers, because a loop that a debugger has stopped is not stalled."""
 
 import sys
 from types import FrameType
 
 _MODULES = {"bdb", "pdb", "pydevd", "_pydevd_bundle", "debugpy"}
-"""Of pdb and all that build on it (ipdb, pudb), of PyCharm and of VS Code."""
+"""The modules of pdb and the debuggers built on it (ipdb, pudb), of PyCharm and of VS Code."""
 
 
 def _is_debuggers(module: object) -> bool:
@@ -12,7 +12,7 @@ def _is_debuggers(module: object) -> bool:
 
 
 def is_in_debugger(frame: FrameType | None) -> bool:
-    """Whether a stack has a call of a debugger in it; any thread may ask."""
+    """Return whether a debugger is on the stack. May be called from any thread."""
     while frame is not None:
         if _is_debuggers(frame.f_globals.get("__name__")):
             return True
@@ -21,7 +21,7 @@ def is_in_debugger(frame: FrameType | None) -> bool:
 
 
 def has_debugger() -> bool:
-    """Whether a debugger watches the calling thread: it may have held all threads."""
+    """Return whether a debugger traces the calling thread; if so, it may have stopped all threads."""
     monitoring = getattr(sys, "monitoring", None)  # from Python 3.12 on
     if monitoring is not None and monitoring.get_tool(monitoring.DEBUGGER_ID) is not None:
         return True

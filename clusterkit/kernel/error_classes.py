@@ -1,6 +1,6 @@
-"""Classes of exceptions: found by name among what is loaded, and made without their own code.
+"""Find a class of exceptions by name among the loaded modules, and create an exception without running its own code.
 
-Nothing is imported for a name from the wire, and of what is found only exceptions are made.
+A name from the wire imports nothing, and creates nothing but exceptions.
 """
 
 from collections.abc import Sequence
@@ -39,9 +39,9 @@ def _renamed(names: dict[str, Any], own_name: str) -> type[Exception] | None:
 
 
 def make(kind: type[Exception], args: Sequence[Any], state: dict[str, Any], *, bare: bool = False) -> Exception:
-    """Make an exception without calling the ``__init__`` of its class.
+    """Create an exception without calling the ``__init__`` of its class.
 
-    That of its builtin base is called, unless the class itself did not (``bare``).
+    The ``__init__`` of its builtin base is called, unless the class itself did not call it (``bare``).
     """
     base = builtin_base(kind)
     error: Exception
@@ -59,14 +59,14 @@ def make(kind: type[Exception], args: Sequence[Any], state: dict[str, Any], *, b
 
 
 def builtin_base(kind: type[BaseException]) -> type[BaseException]:
-    """Find the nearest base that is not made while the program runs: its constructor sets what C code reads."""
+    """Return the nearest base class written in C, whose constructor sets the fields that C code reads."""
     while kind.__flags__ & _HEAP_TYPE:
         kind = kind.__base__  # type: ignore[assignment]
     return kind
 
 
 def constructor_args(error: BaseException) -> tuple[Any, ...]:
-    """Return what `make` needs: of a compiled class with a constructor of its own, as pydantic's, what pickle would use."""
+    """Return the arguments for `make`; for a compiled class with its own constructor (pydantic's), those that pickle uses."""
     maker = getattr(type(error).__new__, "__self__", None)
     if isinstance(maker, type) and maker.__flags__ & _HEAP_TYPE:
         return tuple(error.__reduce__()[1])

@@ -1,9 +1,8 @@
-"""Values inside exceptions, on the wire: what a payload would change arrives as it was.
+"""Arguments and attributes of exceptions on the wire: each value arrives with the type that it had.
 
-No annotation says what the arguments of an exception are, and its text is made of them. So
-tuples stay tuples here, and some standard types cross that payloads do not have. Each is
-an array ``[tag, ...]``; scalars stand for themselves. The list of types is closed: the
-only thing that a name from the wire can find is a class of exceptions that is loaded.
+No annotation gives the types of an exception's arguments, and its text is made of them. So tuples stay tuples here, and
+some standard types cross that payloads do not have. Each is an array ``[tag, ...]``; scalars have no tag. The list of
+types is closed: a name from the wire can only find a loaded class of exceptions.
 """
 
 from collections.abc import Callable
@@ -20,7 +19,7 @@ from clusterkit.kernel.error_classes import find_class, make
 from clusterkit.wire.message_types import type_of
 
 _MOST_DEEP = 16
-_LONGEST = 4_096  # characters of what stands for a value that cannot cross
+_LONGEST = 4_096  # characters of the text in place of a value that cannot cross
 _INT_64 = range(-(1 << 63), 1 << 64)
 _SCALARS = (type(None), bool, int, float, str, bytes)
 _SEQUENCES: dict[type, str] = {list: "list", tuple: "tuple", set: "set", frozenset: "frozenset"}
@@ -58,13 +57,13 @@ _READERS: dict[str, Callable[[Any], Any]] = {
 
 
 class Absent(str):
-    """Stands for an argument that could not cross, and reads as that did."""
+    """The text in place of an argument that could not cross."""
 
     __slots__ = ("_shown",)
     _shown: str
 
     def __new__(cls, text: str, shown: str) -> Self:
-        """Make it of what `str` and `repr` said."""
+        """Create it from the `str` and the `repr` of the argument."""
         made = super().__new__(cls, text)
         made._shown = shown
         return made
@@ -77,7 +76,7 @@ _WRITERS[Absent] = "absent", lambda value: [str(value), repr(value)]
 
 
 def is_payload(value: Any, deeper: int = _MOST_DEEP) -> bool:
-    """Say whether every release can read a value, if maybe as a list or a plain int."""
+    """Return whether every release can read a value, possibly as a list or a plain int."""
     if isinstance(value, dict):
         return deeper > 0 and all(type(key) is str and is_payload(each, deeper - 1) for key, each in value.items())
     if isinstance(value, list | tuple):
@@ -86,7 +85,7 @@ def is_payload(value: Any, deeper: int = _MOST_DEEP) -> bool:
 
 
 def is_exact(value: Any) -> bool:
-    """Say whether what `is_payload` arrives as it was, without tags."""
+    """Return whether a value that `is_payload` arrives unchanged without tags."""
     kind = type(value)
     if kind is list:
         return all(map(is_exact, value))
@@ -95,10 +94,10 @@ def is_exact(value: Any) -> bool:
     return kind in _SCALARS or type_of(value) is not None
 
 
-def tell(value: Any, deeper: int = _MOST_DEEP, *, whole: bool = True) -> Any:
-    """Return a value with its tags; raises `TypeError` for one that cannot cross.
+def add_tags(value: Any, deeper: int = _MOST_DEEP, *, whole: bool = True) -> Any:
+    """Return a value with the tags of its types.
 
-    If it need not be ``whole``, `Absent` stands for what cannot.
+    Raises `TypeError` if a part of it cannot cross; without ``whole`` there is an `Absent` in the place of that part.
     """
     kind = type(value)
     if kind is str and not _has_utf8(value):
@@ -110,20 +109,20 @@ def tell(value: Any, deeper: int = _MOST_DEEP, *, whole: bool = True) -> Any:
         return [tag, write(value)]
     if isinstance(value, _SCALARS) or type_of(value) is not None:  # also a member of an enum
         return value
-    return _tell_parts(value, deeper, whole=whole)
+    return _tag_parts(value, deeper, whole=whole)
 
 
-def _tell_parts(value: Any, deeper: int, *, whole: bool) -> Any:
+def _tag_parts(value: Any, deeper: int, *, whole: bool) -> Any:
     if deeper and isinstance(value, dict):
-        return ["dict", [[tell(part, deeper - 1, whole=whole) for part in item] for item in value.items()]]
+        return ["dict", [[add_tags(part, deeper - 1, whole=whole) for part in item] for item in value.items()]]
     if deeper and isinstance(value, list | tuple | set | frozenset):
         tag = next(tag for base, tag in _SEQUENCES.items() if isinstance(value, base))
-        return [tag, [tell(each, deeper - 1, whole=whole) for each in value]]
+        return [tag, [add_tags(each, deeper - 1, whole=whole) for each in value]]
     if isinstance(value, type) and issubclass(value, Exception):
         return ["class", _name_of(value)]
     if deeper and isinstance(value, Exception):
         parts = list(args_of(value)), state_of(value)
-        return ["raised", [_name_of(type(value)), text_of(value), *(tell(part, deeper - 1) for part in parts)]]
+        return ["raised", [_name_of(type(value)), text_of(value), *(add_tags(part, deeper - 1) for part in parts)]]
     if whole:
         raise TypeError(f"a {type(value).__qualname__} does not cross")
     return ["absent", [str(value)[:_LONGEST], repr(value)[:_LONGEST]]]
@@ -137,15 +136,15 @@ def _has_utf8(text: str) -> bool:
     return True
 
 
-def read(told: Any) -> Any:
-    """Return what `tell` was given; raises anything for what it did not make."""
-    if type(told) is not list:
-        return told
-    tag, given = told
+def remove_tags(tagged: Any) -> Any:
+    """Return the value that `add_tags` was given; raises any exception for other input."""
+    if type(tagged) is not list:
+        return tagged
+    tag, given = tagged
     if tag in _SEQUENCES.values():
-        given = map(read, given)
+        given = map(remove_tags, given)
     elif tag == "dict":
-        return {read(key): read(value) for key, value in given}
+        return {remove_tags(key): remove_tags(value) for key, value in given}
     return _READERS[tag](given)
 
 
@@ -161,7 +160,11 @@ def _class_of(name: str) -> type[Exception]:
 
 def _raised(name: str, text: str, args: Any, state: Any) -> Exception:
     kind = find_class(name)
-    return make(kind, read(args), read(state)) if kind is not None else RemoteError(name.partition(":")[2], text)
+    return (
+        make(kind, remove_tags(args), remove_tags(state))
+        if kind is not None
+        else RemoteError(name.partition(":")[2], text)
+    )
 
 
 _READERS |= {"class": _class_of, "raised": lambda parts: _raised(*parts)}

@@ -1,29 +1,19 @@
-"""What a node tells of itself to those who listen: dead letters, what others refused, actors that end, links.
+"""Events of a node, for ``node.on``: undeliverable messages, stopped actors, links, conflicts in a store."""
 
-Listeners are called at once and in the order in which they were added; async ones are awaited
-by a task of the node. One that fails is logged, and the others still get the event.
-"""
+from typing import Any, TypeVar
 
-import logging
-from collections import defaultdict
-from collections.abc import Callable
-from dataclasses import dataclass
-from typing import TypeVar
-
+from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import Executed, UsageError
-from clusterkit.kernel.callbacks import Callback, Callbacks, logged
-
-logger = logging.getLogger("clusterkit.kernel")
+from clusterkit.errors import Executed
 
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """A message that reached nobody: where it was going, and why it did not arrive.
+    """A message that could not be delivered: its target, and the reason.
 
-    ``executed`` is "maybe" for one that was written to a connection, when the session ended
-    before it was acknowledged. The node where the message ended reports it. The sender's node does too when there is no
-    such actor or handler, or the arguments do not fit: once for each kind, beside `Refused`, which has the number.
+    ``executed`` is "maybe" if the message was written to a connection, and the session ended before it was acknowledged.
+    The node that dropped the message reports it. If there is no such actor or handler, or the arguments do not fit, the
+    sender's node reports it too, once for each kind; `Refused` has the number.
     """
 
     node: NodeId
@@ -34,10 +24,10 @@ class DeadLetter:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """``count`` casts and infos of this node reached nobody on another one, which says why.
+    """Another node refused ``count`` casts and infos of this node, for a ``reason``.
 
-    After "mailbox_full" the next cast to that server raises `MailboxFull`. The other reasons are "no_server",
-    "server_down", "no_method" and "bad_arguments".
+    After "mailbox_full" the next cast to that server raises `MailboxFull`: its sender can slow down. The other reasons
+    are "no_server", "server_down", "no_method" and "bad_arguments"; they may be over by the next cast, and raise nothing.
     """
 
     node: NodeId
@@ -55,9 +45,9 @@ class LinkUp:
 
 @dataclass(frozen=True, slots=True)
 class LinkDown:
-    """A connection to a peer ended, or its session did.
+    """A connection to a peer ended, or its session.
 
-    ``lost`` messages had been written and are in doubt: 0 when the session goes on.
+    ``lost`` messages were written, and may or may not have arrived; 0 if the session continues.
     """
 
     peer: NodeId
@@ -88,42 +78,31 @@ class ActorStopped:
     """The exception that ended it; None when it was stopped."""
 
     restarted: bool = False
-    """Whether its supervisor starts it again. When a supervisor gives up, its own supervisor may still
-    start all of them again."""
+    """Whether its supervisor restarts it. If that supervisor gives up, its own supervisor may still restart all."""
 
     fault: str = ""
-    """What went wrong: an exception of its own, a crash of an actor that it is linked to, or, for a supervisor, that
-    it gave up. Empty when it was asked to stop, and when its ``init`` failed, which its starter gets as an exception."""
+    """The error: its own exception, the crash of a linked actor, or, for a supervisor, that it gave up. Empty if the
+    actor was stopped, and if its ``init`` failed, because the starter gets that exception."""
 
     @property
     def crashed(self) -> bool:
-        """Whether something went wrong."""
+        """Whether the actor ended because of an error."""
         return bool(self.fault)
 
 
-NodeEvent = DeadLetter | Refused | LinkUp | LinkDown | ActorStopped
-E = TypeVar("E", DeadLetter, Refused, LinkUp, LinkDown, ActorStopped)
-_KINDS = (DeadLetter, Refused, LinkUp, LinkDown, ActorStopped)
+@dataclass(frozen=True, slots=True)
+class StoreConflict:
+    """A key of a ring's store has several values, because two sides of a partition have written it.
+
+    The latest one is served; the others are ``(await store.item(key)).siblings`` until the next write. The member that found
+    them reports it, unless the store was opened there with ``merge``.
+    """
+
+    store: str
+    key: str
+    values: tuple[Any, ...]
+    """All of them, the latest first; empty if this program cannot read them, because it has not imported their classes."""
 
 
-class Events:
-    """The listeners of one node, by the type of event."""
-
-    def __init__(self) -> None:
-        self.callbacks = Callbacks()
-        """The owner of all async callbacks of the node, those of its ring and of its services too."""
-        self._listeners: defaultdict[type, list[Callback]] = defaultdict(list)
-
-    def on(self, kind: type[E], told: Callable[[E], object]) -> Callable[[], None]:
-        """Call ``told`` with every event of a type; returns what ends it. Raises `UsageError` for another type."""
-        if kind not in _KINDS:
-            raise UsageError(f"unknown event {kind!r}: a node has {', '.join(each.__name__ for each in _KINDS)}")
-        listeners = self._listeners[kind]
-        callback = Callback(self.callbacks, told, logged(logger, kind))
-        listeners.append(callback)
-        return lambda: listeners.remove(callback) if callback in listeners else None
-
-    def tell(self, event: NodeEvent) -> None:
-        """Tell all who listen to this type."""
-        for callback in list(self._listeners[type(event)]):
-            callback(event)
+NodeEvent = DeadLetter | Refused | LinkUp | LinkDown | ActorStopped | StoreConflict
+E = TypeVar("E", DeadLetter, Refused, LinkUp, LinkDown, ActorStopped, StoreConflict)

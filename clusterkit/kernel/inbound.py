@@ -1,46 +1,46 @@
-"""What comes up from the links: messages to mailboxes and calls, and the end of peers.
+"""Messages from other nodes, on their way from a link to a mailbox or to the call that waits for them.
 
-The one gate behind the handshake. Rules: a reply is taken only from the peer that
-was asked; a client reaches the command server and nothing else; a message of no
-known shape breaks the protocol, a payload that cannot be read only its own call.
+Rules: a reply is accepted only from the peer that was asked; a client reaches only the command server; a malformed
+message ends the connection, an unreadable payload only its own call.
 """
 
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Callable, Iterable
+from typing import Any, Protocol
 
 import msgpack
 
 from clusterkit.core.foreign_errors import add_note
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import ClusterError, Executed, JoinError, ProtocolError
-from clusterkit.kernel.address import missing
+from clusterkit.errors import ClusterError, Executed, JoinError, MessageTooLarge, ProtocolError
+from clusterkit.kernel.address import Address, missing
 from clusterkit.kernel.calls import Call
 from clusterkit.kernel.events import LinkDown, LinkUp
-from clusterkit.kernel.faults import doubt, unpack_exception
-from clusterkit.kernel.mailbox import From, Inbox, Letter, Op
-from clusterkit.kernel.pushback import ROOM
+from clusterkit.kernel.exceptions import doubt, unpack_exception
+from clusterkit.kernel.mailbox import Inbox
+from clusterkit.kernel.monitors import Monitors
+from clusterkit.kernel.pushback import ROOM, FlowRouter
+from clusterkit.kernel.request import CALL, CAST, INFO, Request
 from clusterkit.kernel.telemetry import LINK_DOWN, LINK_UP
 from clusterkit.kernel.turns import cycle_text
 from clusterkit.kernel.untaken import UNTAKEN, Untaken
+from clusterkit.kernel.waiter import Waiter, resume
+from clusterkit.runtime import clock
 from clusterkit.transport.link import Link
+from clusterkit.transport.links import Links
 from clusterkit.wire.channel import Reason
-from clusterkit.wire.messages import Code, check
-from clusterkit.wire.messages import Op as Kind
+from clusterkit.wire.messages import Code, Op, check
 from clusterkit.wire.payload import PayloadError, decode
 from clusterkit.wire.proof import Role
 from clusterkit.wire.session import Fate, Lane, Outgoing
 
-if TYPE_CHECKING:
-    from clusterkit.kernel.kernel import Kernel
-
 COMMAND_SERVER = "clusterkit.command"  # the one actor that a client reaches
 _QUESTIONS = (ROOM, UNTAKEN)  # that kernels ask each other
 _NODE, _CLIENT = Role.NODE, Role.CLIENT  # an enum's attribute costs 100 ns
-_RING, _CALL, _CAST, _INFO, _REPLY, _ERROR = range(6)
-_OP_CALL, _OP_CAST, _OP_INFO = int(Op.CALL), int(Op.CAST), int(Op.INFO)
+_REPLY, _ERROR = int(Op.REPLY), int(Op.ERROR)
 
 
 class RingDoor(Protocol):
-    """What the ring is told."""
+    """What the ring learns of links and peers."""
 
     def link_opened(self, link: Link) -> None:
         """A link to a node opened."""
@@ -52,30 +52,64 @@ class RingDoor(Protocol):
         """A link to a node ended."""
 
     def unreached(self, dialled: NodeId, error: OSError | ClusterError) -> None:
-        """A member was dialled in vain."""
+        """Dialling a member failed."""
 
     def link_parted(self, link: Link, reason: Reason) -> None:
         """A node said goodbye."""
 
     def link_refused(self, link: Link, error: JoinError) -> None:
-        """A node will not have us."""
+        """A node refused this node."""
+
+
+class InboundRouter(FlowRouter, Protocol):
+    """A kernel, for the messages that come from its links."""
+
+    links: Links
+    monitors: Monitors
+
+    def is_cycle(self, inbox: Inbox, handler: str, chain: Iterable[str]) -> bool:
+        """Whether a call would wait for itself."""
+
+    def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
+        """End a call with an error."""
+
+    def mailbox_full(self, inbox: Inbox, request: Request) -> None:
+        """Report that a full mailbox did not take a request."""
+
+    def too_large(self, link: Link, size: int, address: Address, handler: str) -> MessageTooLarge:
+        """Make the error for a message over the peer's limit."""
 
 
 class Inbound:
-    """The upward side of a kernel."""
+    """The receiving side of a kernel."""
 
-    def __init__(self, kernel: "Kernel") -> None:
+    def __init__(self, kernel: InboundRouter) -> None:
         self.ring: RingDoor | None = None
         self.untaken = Untaken(kernel)
+        self.handlers: dict[str | int, Callable[[Request, list[Waiter]], object]] = {}
+        """Functions that handle the calls of other nodes to a name without an actor. Such a function adds the tasks that
+        it wakes to the list: they go on after all messages that came together, and before the answers leave."""
         self._kernel = kernel
+        self._now = clock()
         self._cancels: dict[str | int, set[int]] = {}  # of the batch that is being taken: server to numbers of calls
 
     # -- messages
 
     def delivered(self, link: Link, messages: list[Any]) -> None:
-        """Take a batch off the wire; raises `ProtocolError` at the first that is no message."""
+        """Deliver a batch of messages, then resume the callers and actors that waited for them.
+
+        Raises `ProtocolError` at the first malformed one.
+        """
+        woken: list[Waiter] = []
+        try:
+            self._deliver(link, messages, woken)
+        finally:
+            if woken:
+                resume(self._kernel.loop, woken)
+
+    def _deliver(self, link: Link, messages: list[Any], woken: list[Waiter]) -> None:
         waiting = link.waiting
-        now = self._kernel.loop.time()
+        now = self._now()
         self._cancels.clear()
         for message in messages:
             try:
@@ -91,12 +125,14 @@ class Inbound:
                         self._kernel.counters["late_replies"] += 1
                     else:
                         call.slot.pop(call, None)
-                        if not call.future.done():
-                            call.future.set_result((True, True, payload))
-                elif op == _CALL:
-                    self._call(link, message, now)
-                elif op == _CAST:
-                    self._cast(link, message)
+                        if not call.is_done:  # the next lines are `Call.finish`, but for the moment
+                            call.is_done = True
+                            call.outcome = (True, True, payload)
+                            woken.append(call)
+                elif op == CALL:
+                    self._call(link, message, now, woken)
+                elif op == CAST:
+                    self._cast(link, message, woken)
                 else:
                     check(message)
                     self._other(link, message)
@@ -106,7 +142,7 @@ class Inbound:
         if self._cancels:
             self._cancel(link)
 
-    def _call(self, link: Link, message: list[Any], now: float) -> None:
+    def _call(self, link: Link, message: list[Any], now: float, woken: list[Waiter]) -> None:
         kernel = self._kernel
         kwargs: Any = None
         chain: Any = None
@@ -119,32 +155,43 @@ class Inbound:
         else:
             _, number, to, handler, ttl, args, kwargs, chain = message
             chain = _read_chain(chain)
-        if type(number) is not int or type(ttl) is not int or not _is_send(to, handler, args, kwargs):
+        if not (
+            type(number) is type(ttl) is int
+            and type(handler) is str
+            and type(args) is bytes
+            and (type(to) is str or type(to) is int)
+            and (kwargs is None or type(kwargs) is bytes)
+        ):
             raise TypeError(message)
-        frm = From(link.peer, now + ttl / 1000, link, number, link.session, True, chain)
+        deadline = now + ttl / 1000
+        request = Request(CALL, handler, args, kwargs, link.peer, deadline, chain, link)
+        request.number, request.session = number, link.session
         inbox = kernel.find(to)
         if inbox is None or chain is not None or kernel.links.leaving or link.role is _CLIENT:
-            if (refusal := self._refusal(link, to, handler, frm, inbox)) is not None:
-                kernel.fail(frm, *refusal, maybe=False)
+            if (refusal := self._refusal(link, to, request, inbox)) is not None:
+                kernel.fail(request, *refusal, maybe=False)
                 return
             if inbox is None:
-                self._asked(to, frm, args)
+                if (handle := self.handlers.get(to)) is not None:
+                    handle(request, woken)
+                else:
+                    self._asked(to, link, number, args)
                 return
-        letter = (_OP_CALL, handler, args, kwargs, frm, True)
-        if not (inbox.put(letter) or self._squeeze(inbox, letter)):
-            kernel.fail(frm, Code.SERVER_DOWN if inbox.closing else Code.MAILBOX_FULL, inbox.full_text, maybe=False)
+        if not inbox.arrival.is_done:
+            inbox.arrival.is_done = True  # so `put` does not wake it later
+            woken.append(inbox.arrival)
+        if not (inbox.put(request) or self._squeeze(inbox, request)):
+            kernel.fail(request, Code.SERVER_DOWN if inbox.closing else Code.MAILBOX_FULL, inbox.full_text, maybe=False)
 
-    def _asked(self, to: str | int, frm: From, args: bytes) -> None:
+    def _asked(self, to: str | int, link: Link, number: int, args: bytes) -> None:
         """Answer a question of the peer's kernel."""
         if to == ROOM:
-            self._kernel.pushback.asked(frm, args)
+            self._kernel.pushback.asked(link, number, args)
         else:
-            self.untaken.asked(frm)
+            self.untaken.asked(link, number)
 
-    def _refusal(
-        self, link: Link, to: str | int, handler: str, frm: From, inbox: Inbox | None
-    ) -> tuple[Code, str] | None:
-        """Why a call is not taken."""
+    def _refusal(self, link: Link, to: str | int, request: Request, inbox: Inbox | None) -> tuple[Code, str] | None:
+        """Return why a call is refused, or None."""
         kernel = self._kernel
         if link.role is _CLIENT:
             if to != COMMAND_SERVER:
@@ -154,24 +201,23 @@ class Inbound:
         elif kernel.links.leaving:
             return Code.LEAVING, f"node {kernel.id.name} is stopping"
         if inbox is None:
-            return Code.NO_SERVER, missing(to, kernel.id.name)
-        if frm._chain is not None and kernel.is_cycle(inbox, handler, frm._chain):
-            return Code.CYCLE, cycle_text(inbox, frm._chain)
+            return None if to in self.handlers else (Code.NO_SERVER, missing(to, kernel.id.name))
+        if request.chain is not None and kernel.is_cycle(inbox, request.handler, request.chain):
+            return Code.CYCLE, cycle_text(inbox, request.chain)
         return None
 
-    def _squeeze(self, inbox: Inbox, letter: Letter) -> bool:
-        """Put what a peer sent into an inbox that is full: False when the peer is to be told that it was not taken."""
-        if inbox.overflow == "block" and inbox.put_anyway(letter):
+    def _squeeze(self, inbox: Inbox, request: Request) -> bool:
+        """Try to put a request into a full inbox. False if it has to be refused."""
+        if inbox.overflow == "block" and inbox.put_anyway(request):
             return True
         if not inbox.closing:
-            self._kernel.mailbox_full(inbox, letter[4])
+            self._kernel.mailbox_full(inbox, request)
         return False
 
     def _other(self, link: Link, message: list[Any]) -> None:
         op = message[0]
-        if op == _INFO:
-            frm = From(link.peer, None, link, 0, link.session, False)
-            self._put(link, message[1], (_OP_INFO, "info", message[2], None, frm, True))
+        if op == INFO:
+            self._put(link, message[1], Request(INFO, "info", message[2], None, link.peer, link=link))
         elif op == _ERROR:
             self._error(link, message)
         elif link.role is _NODE:
@@ -180,39 +226,39 @@ class Inbound:
     def _from_member(self, link: Link, op: int, fields: list[Any]) -> None:
         monitors, pushback = self._kernel.monitors, self._kernel.pushback
         match op:
-            case Kind.RING if self.ring is not None:
+            case Op.RING if self.ring is not None:
                 self.ring.ring_message(link, fields[0])
-            case Kind.CANCEL:
+            case Op.CANCEL:
                 self._cancels.setdefault(fields[1], set()).add(fields[0])
-            case Kind.REFUSED:
-                pushback.told(link, *fields)
-                self.untaken.told(link, *fields[:2])
-            case Kind.MONITOR | Kind.LINK:
+            case Op.REFUSED:
+                pushback.note_refused(link, *fields)
+                self.untaken.note_refused(link, *fields[:2])
+            case Op.MONITOR | Op.LINK:
                 monitors.asked(link, *fields)
-            case Kind.DEMONITOR:
+            case Op.DEMONITOR:
                 monitors.dropped(link, *fields)
-            case Kind.DOWN:
+            case Op.DOWN:
                 monitors.down(link, *fields)
-            case Kind.EXIT:
+            case Op.EXIT:
                 monitors.exit(link, *fields)
-            case Kind.LINKED:
+            case Op.LINKED:
                 monitors.linked(link, *fields)
 
     def _cancel(self, link: Link) -> None:
-        """Take out requests whose callers wait no more, or stop the handlers that run for them, if that may be."""
+        """Remove calls whose callers gave up, or cancel their handlers if these are cancellable."""
         cancels, self._cancels = self._cancels, {}
         for to, numbers in cancels.items():
             if (inbox := self._kernel.find(to)) is None:
                 continue
-            for frm in inbox.numbered(link, numbers):
-                if inbox.remove(frm):
-                    numbers.discard(frm._number)
+            for request in inbox.numbered(link, numbers):
+                if inbox.remove(request):
+                    numbers.discard(request.number)
                     self._kernel.counters["cancelled"] += 1
             for number in numbers:
                 if inbox.holder is not None:
                     inbox.holder.give_up(link, number, None)
 
-    def _cast(self, link: Link, message: list[Any]) -> None:
+    def _cast(self, link: Link, message: list[Any], woken: list[Waiter]) -> None:
         kwargs: Any = None
         if len(message) == 4:
             _, to, handler, args = message
@@ -220,14 +266,25 @@ class Inbound:
             _, to, handler, args, kwargs = message
             if kwargs is None:
                 raise TypeError(message)
-        if not _is_send(to, handler, args, kwargs):
+        if not (
+            type(handler) is str
+            and type(args) is bytes
+            and (type(to) is str or type(to) is int)
+            and (kwargs is None or type(kwargs) is bytes)
+        ):
             raise TypeError(message)
-        letter = (_OP_CAST, handler, args, kwargs, From(link.peer, None, link, 0, link.session, False), True)
+        request = Request(CAST, handler, args, kwargs, link.peer, None, None, link)
         inbox = self._kernel.find(to)
-        if inbox is None or link.role is not _NODE or not inbox.put(letter):
-            self._put(link, to, letter)
+        if inbox is None or link.role is not _NODE:
+            self._put(link, to, request)
+            return
+        if not inbox.arrival.is_done:
+            inbox.arrival.is_done = True
+            woken.append(inbox.arrival)
+        if not inbox.put(request):
+            self._put(link, to, request)
 
-    def _put(self, link: Link, to: str | int, letter: Letter) -> None:
+    def _put(self, link: Link, to: str | int, request: Request) -> None:
         kernel = self._kernel
         inbox = kernel.find(to) if link.role is _NODE else None
         if inbox is None:
@@ -235,12 +292,12 @@ class Inbound:
             what = f"node {kernel.id.name} is stopping" if is_stopping else f"no server {to!r}"
             reason = f"{what}, for a message from {link.peer.name}"
             code = Code.SERVER_DOWN if is_stopping else Code.NO_SERVER
-        elif inbox.put(letter) or self._squeeze(inbox, letter):
+        elif inbox.put(request) or self._squeeze(inbox, request):
             return
         else:
             reason = f"{inbox.full_text}, for a message from {link.peer.name}"
             code = Code.SERVER_DOWN if inbox.closing else Code.MAILBOX_FULL
-        self.untaken.refuse(letter[4], to, f"{to}.{letter[1]}", code, reason)
+        self.untaken.refuse(request, to, f"{to}.{request.handler}", code, reason)
 
     def _error(self, link: Link, message: list[Any]) -> None:
         _, number, code, maybe, payload = message
@@ -258,22 +315,22 @@ class Inbound:
     # -- peers
 
     def opened(self, link: Link) -> None:
-        """Pass on: a link opened."""
-        self._kernel.events.tell(LinkUp(link.peer))
+        """Report that a link opened."""
+        self._kernel.events.notify(LinkUp(link.peer))
         self._kernel.telemetry.tell(LINK_UP, {}, {"peer": str(link.peer)})
         if self.ring is not None and link.role is _NODE:
             self.ring.link_opened(link)
 
     def closed(self, link: Link, why: str, lost: int) -> None:
-        """Tell: a link ended, or its session did."""
-        self._kernel.events.tell(LinkDown(link.peer, why, lost))
+        """Report that a connection or a session ended."""
+        self._kernel.events.notify(LinkDown(link.peer, why, lost))
         self._kernel.telemetry.tell(LINK_DOWN, {"lost": lost}, {"peer": str(link.peer), "why": why})
         self._kernel.pushback.look_again(link)
         if self.ring is not None and link.role is _NODE and not link.open:
             self.ring.link_lost(link)
 
     def session_ended(self, link: Link, written: list[Outgoing], queued: list[Outgoing], why: str) -> None:
-        """End the calls of the session, and report what nobody waits for."""
+        """End the calls of a session, and report its other messages as dead letters."""
         never = {id(message) for message in queued}
         for call in list(link.waiting.values()):
             if id(call) in never:
@@ -283,16 +340,16 @@ class Inbound:
         self._kernel.pushback.forget(link)
         self.untaken.forget(link)
         self._kernel.monitors.forget(link)
-        self._report(link, written, why, "maybe")
-        self._report(link, queued, why, "no")
+        self._report(link, written, why, "maybe", "session_ended")
+        self._report(link, queued, why, "no", "session_ended")
 
     def too_large(self, link: Link, messages: list[Outgoing]) -> None:
-        """Fail messages that were queued before the peer said how much it takes."""
+        """Fail messages that were queued before the peer announced its limit."""
         for message in messages:
             if isinstance(message, Call):
                 link.waiting.pop(message.number, None)
                 message.fail(self._kernel.too_large(link, len(message.body), message.address, message.handler))
-        self._report(link, messages, f"over the {link.most_body} bytes that the peer takes", "no")
+        self._report(link, messages, f"over the {link.most_body} bytes that the peer takes", "no", "too_large")
 
     def down(self, link: Link, why: str) -> None:
         """End the calls that wait for a peer that is down."""
@@ -301,30 +358,24 @@ class Inbound:
         self._kernel.monitors.unreachable(link)
 
     def parted(self, link: Link, reason: Reason) -> None:
-        """Pass on: a node said goodbye."""
+        """Pass on that a node said goodbye."""
         if self.ring is not None and link.role is _NODE:
             self.ring.link_parted(link, reason)
 
     def unreached(self, link: Link, dialled: NodeId, error: OSError | ClusterError) -> None:  # noqa: ARG002
-        """Pass on: a member was dialled in vain."""
+        """Pass on that a dial failed."""
         if self.ring is not None:
             self.ring.unreached(dialled, error)
 
     def refused(self, link: Link, error: JoinError) -> None:
-        """Pass on: a node will not have us."""
+        """Pass on that a node refused this one."""
         if self.ring is not None:
             self.ring.link_refused(link, error)
 
-    def _report(self, link: Link, messages: list[Outgoing], why: str, executed: Executed) -> None:
+    def _report(self, link: Link, messages: list[Outgoing], why: str, executed: Executed, code: str) -> None:
         for message in messages:
             if not (isinstance(message, Call) or message.is_notice or message.lane == Lane.CONTROL):
-                self._kernel.dead(link.peer, _target_of(message.body), why, executed)
-
-
-def _is_send(to: Any, handler: Any, args: Any, kwargs: Any) -> bool:
-    """Whether the elements that CALL and CAST share have their types."""
-    named = kwargs is None or type(kwargs) is bytes
-    return (type(to) is str or type(to) is int) and type(handler) is str and type(args) is bytes and named
+                self._kernel.dead(link.peer, _target_of(message.body), why, executed, code)
 
 
 def _text(payload: bytes, code: str) -> str:
@@ -335,11 +386,11 @@ def _text(payload: bytes, code: str) -> str:
 
 
 def _target_of(body: bytes) -> str:
-    """Where a message of our own was going; read again, so that sending need not note it."""
+    """Return the target of a message of this node, read from its bytes: so sending need not note it."""
     fields = msgpack.unpackb(body)
     if fields[0] in (_REPLY, _ERROR):
         return "reply"
-    return f"{fields[1]}.{fields[2] if fields[0] == _CAST else 'info'}"
+    return f"{fields[1]}.{fields[2] if fields[0] == CAST else 'info'}"
 
 
 def _read_chain(chain: Any) -> tuple[str, ...]:

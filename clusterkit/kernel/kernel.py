@@ -1,8 +1,7 @@
-"""The kernel: names to mailboxes, calls to their replies, messages here or to a link.
+"""The kernel routes messages: to a mailbox of this node, or over a link to another one.
 
-One way for local and remote: who sends does not care where the receiver is. Local
-payloads pass by reference and count as given away; remote ones are packed here and
-unpacked at the receiver's door.
+Senders use the same methods for both. Payloads pass by reference on this node, and the sender must not change them any
+more; for another node they are packed here and unpacked by the receiving actor.
 
 Rules: a call ends in a value, a typed error, or at its deadline; a reply goes into
 the session that asked, and no other; what cannot be delivered is a dead letter,
@@ -11,13 +10,12 @@ never silence. What comes from the links is in `clusterkit.kernel.inbound`.
 
 import asyncio
 import logging
-import os
-from asyncio import get_running_loop
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import count
-from typing import Any, NoReturn
+from threading import get_ident
+from typing import Any, get_args
 
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId, draw_incarnation
@@ -38,33 +36,37 @@ from clusterkit.errors import (
 )
 from clusterkit.kernel.address import Address, missing
 from clusterkit.kernel.calls import Call, Waiting
-from clusterkit.kernel.events import DeadLetter, Events
-from clusterkit.kernel.faults import pack_exception, pack_text, raised_here
+from clusterkit.kernel.events import DeadLetter, NodeEvent
+from clusterkit.kernel.exceptions import pack_exception, pack_text, raised_here
+from clusterkit.kernel.home import Home
 from clusterkit.kernel.inbound import Inbound
-from clusterkit.kernel.mailbox import From, Inbox, Letter, Mailbox, Op
+from clusterkit.kernel.inner_calls import InnerCalls
+from clusterkit.kernel.listeners import Listeners
+from clusterkit.kernel.mailbox import Inbox, Mailbox
 from clusterkit.kernel.monitors import Monitors
 from clusterkit.kernel.pushback import MESSAGE_COST, Flow, Pushback
+from clusterkit.kernel.request import CALL, CAST, INFO, Request
 from clusterkit.kernel.telemetry import DEAD_LETTER, MAILBOX_FULL, Telemetry
 from clusterkit.kernel.turns import AMBIENT, cycle_text, inherited
-from clusterkit.runtime import entropy, wall_time
+from clusterkit.runtime import clock, entropy, task_of, wall_time
 from clusterkit.transport.base import Network
 from clusterkit.transport.link import Link
 from clusterkit.transport.links import Links
 from clusterkit.transport.senders import Room
 from clusterkit.wire.channel import Reason
-from clusterkit.wire.messages import Code, pack_call, pack_cast, pack_error, pack_info, pack_reply, pack_ring
+from clusterkit.wire.messages import Code, Op, pack, pack_call, pack_cast, pack_error, pack_info, pack_ring
 from clusterkit.wire.payload import PayloadError, decode, encode
 from clusterkit.wire.proof import Party, Role
-from clusterkit.wire.session import Lane, Outgoing
-from clusterkit.wire.signatures import UNTYPED, Crossing, Signature
+from clusterkit.wire.session import Fate, Lane, Outgoing
+from clusterkit.wire.signatures import UNTYPED, Signature
 
 logger = logging.getLogger("clusterkit.kernel")
 
 _RENEW_TIMEOUT = 2.0
 _ERROR_HEAD = 64  # bytes of an ERROR beside its payload
 # Plain ints on the path of every message: an enum's attribute costs 100 ns.
-_CALL, _CAST, _INFO = int(Op.CALL), int(Op.CAST), int(Op.INFO)
 _REPLY_LANE, _REQUEST_LANE, _CONTROL_LANE = int(Lane.REPLY), int(Lane.REQUEST), int(Lane.CONTROL)
+_NEW, _REPLY = int(Fate.NEW), int(Op.REPLY)
 
 
 _COUNTED = (
@@ -76,6 +78,18 @@ _COUNTED = (
     "cancelled",
     "cycles",
     "restarts",
+)
+
+_DEAD = (  # codes of dead letters, as docs/telemetry.md explains them
+    "no_server",
+    "no_method",
+    "bad_arguments",
+    "server_down",
+    "mailbox_full",
+    "session_ended",
+    "too_large",
+    "no_caller",
+    "unreadable",
 )
 
 
@@ -90,16 +104,17 @@ class Kernel:
     def __init__(self, me: NodeId, party: Party, keys: tuple[bytes, ...], network: Network, config: Config) -> None:
         self.id = me
         self.config = config
-        self.loop = get_running_loop()
-        self._process = os.getpid()
+        self.home = Home(me.name)
+        self.loop = self.home.loop
         self.inbound = Inbound(self)
         self.links = Links(party, keys, network, config, self.inbound)
         self.counters: Counter[str] = Counter(dict.fromkeys(_COUNTED, 0))
+        self.dead_letters: Counter[str] = Counter(dict.fromkeys(_DEAD, 0))
+        """The number of dead letters by code."""
         self.telemetry = Telemetry()
-        self.events = Events()
+        self.events: Listeners[NodeEvent] = Listeners(get_args(NodeEvent), logger)
         self.monitors = Monitors(self)
         self.pushback = Pushback(self)
-        self.closed = False
         self.find: Callable[[str | int], Inbox | None]
         self._boxes: dict[str | int, Inbox] = {}
         self.find = self._boxes.get  # the mailbox of a name or serial on this node
@@ -107,6 +122,8 @@ class Kernel:
         self._numbers = count(1)
         self.new_number: Callable[[], int] = self._numbers.__next__  # of a call or a monitor, never used twice
         self._waiting = Waiting(me, self.loop)
+        self._now = clock()
+        self._inner = InnerCalls(self.loop)
 
     # -- names
 
@@ -114,42 +131,42 @@ class Kernel:
         """Make an inbox; raises `NameInUse`."""
         if name is not None and name in self._boxes:
             raise NameInUse(f"an actor named {name!r} runs on {self.id.name}: stop it first, or take another name")
-        inbox: Inbox = Inbox(next(self._serials), name, policy, lambda letter, why: self._drop(inbox, letter, why))
+        inbox: Inbox = Inbox(next(self._serials), name, policy, lambda request, why: self._drop(inbox, request, why))
         self._boxes[inbox.serial] = inbox
         if name is not None:
             self._boxes[name] = inbox
         return inbox
 
     def unregister(self, inbox: Inbox) -> None:
-        """Close an inbox: what waits in it is answered, or a dead letter."""
+        """Close an inbox: queued calls get an error, other messages are dead letters."""
         self._boxes.pop(inbox.serial, None)
         if inbox.name is not None and self._boxes.get(inbox.name) is inbox:
             del self._boxes[inbox.name]
-        for letter in inbox.close():
-            self._refuse(inbox, letter, Code.SERVER_DOWN, f"{inbox.shown} stopped before it took {letter[1]!r}")
+        for request in inbox.close():
+            text = f"{inbox.shown} stopped before it took {request.handler!r}"
+            self._refuse(inbox, request, Code.SERVER_DOWN, text)
 
-    def _drop(self, inbox: Inbox, letter: Letter, why: str) -> None:
-        """Take note of a letter that its inbox dropped for another."""
-        self.mailbox_full(inbox, letter[4])
-        self._refuse(inbox, letter, Code.MAILBOX_FULL, f"{why}: {letter[1]!r} was dropped")
+    def _drop(self, inbox: Inbox, request: Request, why: str) -> None:
+        """Report a request that its inbox dropped for another."""
+        self.mailbox_full(inbox, request)
+        self._refuse(inbox, request, Code.MAILBOX_FULL, f"{why}: {request.handler!r} was dropped")
 
-    def _refuse(self, inbox: Inbox, letter: Letter, code: Code, text: str) -> None:
-        frm = letter[4]
-        if letter[0] == _CALL:
-            self.fail(frm, code, text, maybe=False)
+    def _refuse(self, inbox: Inbox, request: Request, code: Code, text: str) -> None:
+        if request.kind == CALL:
+            self.fail(request, code, text, maybe=False)
         else:
-            self.dead(self.id, f"{inbox.shown}.{letter[1]}", text, "no")
+            self.dead(self.id, f"{inbox.shown}.{request.handler}", text, "no", code)
 
-    def mailbox_full(self, inbox: Inbox, frm: From) -> None:
-        """Count and tell that an inbox did not take a message."""
+    def mailbox_full(self, inbox: Inbox, request: Request) -> None:
+        """Report that a full mailbox did not accept a request."""
         self.counters["mailbox_full"] += 1
         if self.telemetry.wants(MAILBOX_FULL):
-            who = {"server": inbox.shown, "overflow": inbox.overflow, "sender": str(frm.peer)}
+            who = {"server": inbox.shown, "overflow": inbox.overflow, "sender": str(request.peer)}
             self.telemetry.tell(MAILBOX_FULL, {"depth": len(inbox)}, who)
 
     # -- calls
 
-    async def call(
+    async def call(  # noqa: C901 - the way of each call, in one piece
         self,
         address: Address,
         handler: str,
@@ -164,14 +181,13 @@ class Kernel:
         ``timeout`` seconds, nor past a deadline that it inherits.
         """
         loop = self.loop
-        if self.closed or get_running_loop() is not loop:
-            self._misused()
-        future = loop.create_future()
-        now = loop.time()
+        if get_ident() != self.home.thread or task_of(self.loop) is None:
+            self.home.check()
+        now = self._now()
         deadline, chain = now + timeout, None
         if AMBIENT.get() is not None:
             deadline, chain = inherited(deadline)
-        call = Call(address, handler, future, chain)
+        call = Call(loop, address, handler, chain)
         try:
             if deadline <= now:
                 raise self._too_late(address, handler)
@@ -181,80 +197,91 @@ class Kernel:
             elif (link := self._call_there(call, address.node, args, kwargs, deadline - now, signature)) is not None:
                 await self._wait_for_room(link, call, address, handler, deadline)
         except CallError:
-            await asyncio.sleep(0)  # else who tries again and again would keep the loop from ever changing anything
+            await asyncio.sleep(0)  # so that a caller which retries in a loop does not starve the event loop
             raise
-        self._waiting.add(call, deadline)
-        try:
-            packed, ok, value = await future
-        except asyncio.CancelledError:
-            call.cancel()  # nobody waits any more
-            call.finish((False, False, None))
-            raise
+        if not call.is_done:
+            call.slot = self._waiting.add(call, deadline)
+            try:
+                await call
+            except asyncio.CancelledError:
+                call.give_up()
+                raise
+        packed, ok, value = call.outcome
         if not ok:
             raise value
-        return self._unpack_reply(call, value, signature.result) if packed else value
+        if not packed:
+            return value
+        try:
+            return decode(value, "reply", signature.result)
+        except PayloadError as error:
+            raise RemoteError("PayloadError", f"the reply of {address} cannot be read: {error}") from None
 
     def _too_late(self, address: Address, handler: str) -> CallTimeout:
         text = f"the deadline passed before {handler!r} was sent to {address}"
         return CallTimeout(text, node=address.node or self.id, target=f"{address.to}.{handler}", executed="no")
 
-    def _unpack_reply(self, call: Call, payload: bytes, crossing: Crossing) -> Any:
-        try:
-            return decode(payload, "reply", crossing)
-        except PayloadError as error:
-            raise RemoteError("PayloadError", f"the reply of {call.address} cannot be read: {error}") from None
+    @property
+    def closed(self) -> bool:
+        """Whether nothing can be sent any more."""
+        return self.home.is_closed
 
     def check_loop(self) -> None:
         """Raise `UsageError` unless the node's own loop runs, in the node's own process."""
-        if os.getpid() != self._process or get_running_loop() is not self.loop:
-            self._misplaced()
-
-    def _misused(self) -> NoReturn:
-        if self.closed:
-            raise UsageError(f"node {self.id.name} is closed")
-        self._misplaced()
-
-    def _misplaced(self) -> NoReturn:
-        if (here := os.getpid()) != self._process:
-            raise UsageError(
-                f"node {self.id.name} runs in process {self._process}, which forked this one ({here}): "
-                "open a Node here, with a name of its own"
-            )
-        raise UsageError(f"node {self.id.name} runs on another event loop: call it from there")
+        self.home.check_loop()
 
     def _call_here(
         self, call: Call, args: tuple[Any, ...], kwargs: dict[str, Any], deadline: float
-    ) -> tuple[Inbox, Letter] | None:
+    ) -> tuple[Inbox, Request] | None:
         """Queue a request; return it, with its inbox, when its sender has to wait for room."""
-        frm = call.frm = From(self.id, deadline, None, 0, call, True, call.chain)
-        return self._put_here(call.address, (_CALL, call.handler, args, kwargs, frm, False), call)
+        request = call.request = Request(CALL, call.handler, args, kwargs, self.id, deadline, call.chain)
+        request.call = call
+        call.inbox, call.started = None, False
+        return self._put_here(call.address, request, call)
 
-    def _put_here(self, address: Address, letter: Letter, call: Call | None = None) -> tuple[Inbox, Letter] | None:
-        """Put a letter into the inbox of an actor of this node; return both when its sender has to wait for room."""
+    def _put_here(self, address: Address, request: Request, call: Call | None = None) -> tuple[Inbox, Request] | None:
+        """Put a request into the inbox of an actor of this node; return both when its sender has to wait for room."""
         inbox = self.find(address.to)
-        handler = letter[1]
         if inbox is None:
             text = missing(address.to, self.id.name)
-            raise NoSuchServer(text, node=self.id, target=f"{address.to}.{handler}")
+            raise NoSuchServer(text, node=self.id, target=f"{address.to}.{request.handler}")
         if call is not None:
             call.inbox = inbox
-            if (chain := call.chain) is not None and self.is_cycle(inbox, handler, chain):
+            if (chain := call.chain) is not None and self.is_cycle(inbox, request.handler, chain):
                 raise CallCycle(cycle_text(inbox, chain), node=self.id, target=call.target, chain=chain)
-        if inbox.put(letter):
+        if call is not None and not inbox.arrival.is_done and self._inner.is_allowed:
+            return self._run_here(inbox, request)
+        if inbox.put(request):
             return None
-        if not inbox.closing and inbox.overflow == "block":
-            return inbox, letter
-        raise self._not_taken(inbox, letter)
+        return self._not_put(inbox, request)
 
-    def _not_taken(self, inbox: Inbox, letter: Letter) -> CallError:
-        target = f"{inbox.shown}.{letter[1]}"
+    def _run_here(self, inbox: Inbox, request: Request) -> tuple[Inbox, Request] | None:
+        """Let an idle actor handle a call up to its first wait, as the loop would do in its next iteration."""
+        inbox.arrival.is_done = True  # so `put` does not wake it later
+        if not inbox.put(request):
+            inbox.arrival.is_done = False
+            return self._not_put(inbox, request)
+        self._inner.run(inbox.arrival)
+        return None
+
+    def _not_put(self, inbox: Inbox, request: Request) -> tuple[Inbox, Request]:
+        if not inbox.closing and inbox.overflow == "block":
+            return inbox, request
+        raise self._not_taken(inbox, request)
+
+    def _not_taken(self, inbox: Inbox, request: Request) -> CallError:
+        target = f"{inbox.shown}.{request.handler}"
         if inbox.closing:
             return ServerDown(inbox.full_text, node=self.id, target=target)
-        self.mailbox_full(inbox, letter[4])
+        self.mailbox_full(inbox, request)
         return MailboxFull(inbox.full_text, node=self.id, target=target)
 
     def is_cycle(self, inbox: Inbox, handler: str, chain: Iterable[str]) -> bool:
-        """Whether a server waits, directly or not, for the very call that reaches it."""
+        """Return whether a server waits, directly or not, for the very call that reaches it.
+
+        A chain names turns and not servers: a server that has finished its turn is free, though it was in the chain.
+        The call is never let in while a handler waits, or the fields would change under that handler at each ``await``;
+        a handler that allows it is marked ``concurrent=True``.
+        """
         if inbox.holder is None or (turn := inbox.holder.turn) is None or turn not in chain:
             return False
         if handler in inbox.concurrent:
@@ -262,10 +289,10 @@ class Kernel:
         self.counters["cycles"] += 1
         return True
 
-    async def _wait_for_place(self, inbox: Inbox, letter: Letter, deadline: float) -> None:
+    async def _wait_for_place(self, inbox: Inbox, request: Request, deadline: float) -> None:
         """Wait for room in an inbox of this node that blocks its senders; raises `MailboxFull` at the deadline."""
-        if not await inbox.put_when_room(letter, deadline):
-            raise self._not_taken(inbox, letter)
+        if not await inbox.put_when_room(request, deadline):
+            raise self._not_taken(inbox, request)
 
     def _call_there(
         self,
@@ -278,13 +305,20 @@ class Kernel:
     ) -> Link | None:
         """Queue a request; return the link when its outbox has no room now."""
         address, handler = call.address, call.handler
-        link = call.link = self.link_to(address, node, handler)
-        if link.down:
+        link = self.links.get(node.name)
+        if link is None or link.parting or address.pinned:
+            link = self.link_to(address, node, handler)
+        call.link = link
+        if ((connection := link.connection) is None or not connection.open) and link.down:
             raise call.node_down(link.why, "no")
         number = call.number = self.new_number()
-        named = encode(kwargs, "kwargs", signature.named) if kwargs else None
         packed = encode(args, "args", signature.arguments)
-        body = call.body = pack_call(number, address.to, handler, ttl, packed, named, call.chain)
+        if kwargs or call.chain is not None:
+            named = encode(kwargs, "kwargs", signature.named) if kwargs else None
+            body = pack_call(number, address.to, handler, ttl, packed, named, call.chain)
+        else:
+            body = pack((CALL, number, address.to, handler, int(ttl * 1000), packed))  # as `pack_call` does
+        call.body = body
         if len(body) > link.most_body:
             raise self.too_large(link, len(body), address, handler)
         if not link.send(call):
@@ -354,16 +388,19 @@ class Kernel:
         signature: Signature = UNTYPED,
     ) -> None:
         """Send without an answer; returns when the mailbox here or the outbox has taken it."""
-        if self.closed or get_running_loop() is not self.loop:
-            self._misused()
+        if get_ident() != self.home.thread or task_of(self.loop) is None:
+            self.home.check()
         try:
             if address.node is None:
-                frm = From(self.id, None, None, 0, None, False)
-                if (waiting := self._put_here(address, (_CAST, handler, args, kwargs, frm, False))) is not None:
+                request = Request(CAST, handler, args, kwargs, self.id)
+                if (waiting := self._put_here(address, request)) is not None:
                     await self._wait_for_place(*waiting, inherited(self.loop.time() + timeout)[0])
                 return
-            named = encode(kwargs, "kwargs", signature.named) if kwargs else None
-            body = pack_cast(address.to, handler, encode(args, "args", signature.arguments), named)
+            packed = encode(args, "args", signature.arguments)
+            if kwargs:
+                body = pack_cast(address.to, handler, packed, encode(kwargs, "kwargs", signature.named))
+            else:
+                body = pack((CAST, address.to, handler, packed))  # as `pack_cast` does
             if (unsent := self._send_there(address, address.node, handler, body)) is not None:
                 await self._send_when_room(*unsent, address, handler, timeout)
         except CallError:
@@ -372,12 +409,12 @@ class Kernel:
 
     async def info(self, address: Address, value: Any, timeout: float) -> None:
         """Send a value to ``handle_info``; promises what `cast` does."""
-        if self.closed or get_running_loop() is not self.loop:
-            self._misused()
+        if get_ident() != self.home.thread or task_of(self.loop) is None:
+            self.home.check()
         try:
             if address.node is None:
-                frm = From(self.id, None, None, 0, None, False)
-                if (waiting := self._put_here(address, (_INFO, "info", (value,), {}, frm, False))) is not None:
+                request = Request(INFO, "info", (value,), {}, self.id)
+                if (waiting := self._put_here(address, request)) is not None:
                     await self._wait_for_place(*waiting, inherited(self.loop.time() + timeout)[0])
                 return
             body = pack_info(address.to, encode(value, "info"))
@@ -389,7 +426,9 @@ class Kernel:
 
     def _send_there(self, address: Address, node: NodeId, handler: str, body: bytes) -> tuple[Link, Outgoing] | None:
         """Queue a message that nobody answers; return it, with its link, when it has to wait for room."""
-        link = self.link_to(address, node, handler)
+        link = self.links.get(node.name)
+        if link is None or link.parting or address.pinned:
+            link = self.link_to(address, node, handler)
         if len(body) > link.most_body:
             raise self.too_large(link, len(body), address, handler)
         if self.pushback.refused:
@@ -417,63 +456,65 @@ class Kernel:
 
     # -- replies
 
-    def reply(self, frm: From, value: Any) -> None:
-        """Answer a call; a second answer, or one that nobody waits for, is dropped.
+    def reply(self, request: Request, value: Any) -> None:
+        """Answer a call; a second answer, or one whose caller has given up, is dropped.
 
         Raises `UnsupportedPayload` or `MessageTooLarge`, and the call still waits.
         """
-        if not frm.expects_reply:
+        if not request.expects_reply:
             return
-        link = frm._link
+        link = request.link
         if link is None:
-            frm.expects_reply = False
-            frm._waiting.finish((False, True, value))
+            request.expects_reply = False
+            request.call.finish((False, True, value))
             return
-        body = pack_reply(frm._number, encode(value, "reply", frm._result))
+        body = pack((_REPLY, request.number, encode(value, "reply", request.result)))
         if len(body) > link.most_body:
-            raise MessageTooLarge(f"a reply of {len(body)} bytes: the maximum is {link.most_body}", node=frm.peer)
-        frm.expects_reply = False
-        self._send_back(frm, body)
+            raise MessageTooLarge(f"a reply of {len(body)} bytes: the maximum is {link.most_body}", node=request.peer)
+        request.expects_reply = False
+        self._send_back(request, link, body)
 
-    def fail(self, frm: From, code: Code, error: BaseException | str, *, maybe: bool) -> None:
+    def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
         """End a call with an error."""
-        if not frm.expects_reply:
+        if not request.expects_reply:
             return
-        if frm._link is None:
-            frm.expects_reply = False
-            frm._waiting.fail(self._error_here(frm._waiting, code, error, maybe=maybe))
+        link = request.link
+        if link is None:
+            request.expects_reply = False
+            call = request.call
+            if isinstance(error, BaseException):
+                call.fail(raised_here(error))
+            else:
+                call.fail(call.refusal(code, error, self.id, maybe=maybe))
             return
-        most = frm._link.most_body - _ERROR_HEAD
-        trace = self.config.tracebacks and frm._link.role is Role.NODE
+        most = link.most_body - _ERROR_HEAD
+        trace = self.config.tracebacks and link.role is Role.NODE
         payload = pack_exception(error, most, trace=trace) if isinstance(error, BaseException) else pack_text(error)
-        frm.expects_reply = False
-        self._send_back(frm, pack_error(frm._number, code, payload, maybe=maybe))
+        request.expects_reply = False
+        self._send_back(request, link, pack_error(request.number, code, payload, maybe=maybe))
 
-    def _send_back(self, frm: From, body: bytes) -> None:
-        link = frm._link
-        if link.session is not frm._waiting or not link.send(Outgoing(body, _REPLY_LANE)):
-            self.dead(frm.peer, "reply", "the session that asked has ended, or its outbox is full", "maybe")
-
-    def _error_here(self, call: Call, code: Code, error: BaseException | str, *, maybe: bool) -> BaseException:
-        if isinstance(error, BaseException):
-            return raised_here(error)
-        return call.refusal(code, error, self.id, maybe=maybe)
+    def _send_back(self, request: Request, link: Link, body: bytes) -> None:
+        request.body, request.lane, request.by_name, request.fate = body, _REPLY_LANE, False, _NEW
+        if link.session is not request.session or not link.send(request):
+            text = "the session that asked has ended, or its outbox is full"
+            self.dead(request.peer, "reply", text, "maybe", "no_caller")
 
     # -- dead letters
 
-    def dead(self, node: NodeId, target: str, reason: str, executed: Executed) -> None:
-        """Count and tell of a message that reached nobody."""
+    def dead(self, node: NodeId, target: str, reason: str, executed: Executed, code: str) -> None:
+        """Report a dead letter: a message that was not delivered. ``reason`` is a text, ``code`` one of a few."""
         self.counters["dead_letters"] += 1
+        self.dead_letters[code] += 1
         logger.debug("dead letter for %s on %s: %s", target, node.name, reason)
-        self.events.tell(DeadLetter(node, target, reason, executed))
+        self.events.notify(DeadLetter(node, target, reason, executed))
         if self.telemetry.wants(DEAD_LETTER):
-            letter = {"target": target, "node": str(node), "reason": reason, "executed": executed}
+            letter = {"target": target, "node": str(node), "reason": reason, "executed": executed, "code": str(code)}
             self.telemetry.tell(DEAD_LETTER, {"count": 1}, letter)
 
     # -- the ring, and the end
 
     def send_ring(self, link: Link, payload: bytes) -> None:
-        """Send membership news while the link is open; otherwise it is discarded, and told anew at the next open."""
+        """Send membership news if the link is open; otherwise the next open sends it again."""
         if link.open:
             link.send(Outgoing(pack_ring(payload), _CONTROL_LANE))
 
@@ -488,7 +529,7 @@ class Kernel:
         self.links.me = replace(self.links.me, boot=self.id.incarnation)
 
     async def aclose(self, reason: Reason, deadline: float) -> None:
-        """Say goodbye to all peers and end what still waits."""
+        """Say goodbye to all peers, and end the calls that still wait."""
         await self.links.aclose(reason, deadline)
-        self.closed = True
+        self.home.close()
         self._waiting.close(UsageError(f"node {self.id.name} was closed while the call waited"))

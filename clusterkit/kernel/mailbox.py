@@ -1,34 +1,34 @@
-"""Mailboxes: what waits for one actor, bounded, in order.
+"""Mailboxes: the bounded queue of requests of each actor.
 
-An inbox has two lanes. The *system* lane (stop, suspend, resume) is read first and is
-not bounded; the *user* lane keeps the order in which messages came. In it calls, casts
-and infos count against the bound; *signals* (Down, Exit, timers, members) keep their
-place among them, count against nothing and are never dropped.
+An inbox has two lanes. The *system* lane (stop, suspend, resume) is read first and has no bound. The *user* lane keeps the
+order of arrival. Calls, casts and infos count against its bound; *signals* (`Down`, `Exit`, timers, members) keep their
+place among them, do not count, and are never dropped.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
-from dataclasses import dataclass
-from enum import IntEnum
-from typing import Any, Literal, Protocol, get_args
+from collections.abc import Callable, Generator
+from typing import Any, Literal, get_args
 
-from clusterkit.core.identity import NodeId
+from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
-from clusterkit.kernel.address import Address
+from clusterkit.kernel.request import CALL, SIGNAL, From, Holder, Request
+from clusterkit.kernel.waiter import Waiter
+from clusterkit.transport.link import Link
 from clusterkit.transport.senders import Room, Senders
-from clusterkit.wire.signatures import Crossing
+
+__all__ = ["From", "Inbox", "Mailbox", "Overflow"]  # `From` for programs that import it from here
 
 Overflow = Literal["reject", "block", "drop_oldest", "drop_newest"]
-_AHEAD, _AHEAD_SIZE = 32_768, 16 << 20  # an outbox: what a peer may have sent before it knows that this blocks
-_MOST_ASKERS = 4_096  # questions of other nodes that wait for room: two from each sender of each link, with some over
+_AHEAD, _AHEAD_SIZE = 32_768, 16 << 20  # a full outbox: a peer may send it before it learns that this mailbox blocks
+_MOST_ASKERS = 4_096  # questions of other nodes that wait for room: two of each sender on each link, and some to spare
 _CLOSED = 1 << 60  # less room than any number of messages makes
-_SWEEP_PERIOD = 0.05  # seconds between two searches of a full inbox for messages that nobody waits for
+_SWEEP_PERIOD = 0.05  # seconds between two searches of a full inbox for calls whose callers gave up
 
 
 @dataclass(frozen=True, slots=True)
 class Mailbox:
-    """How much may wait for an actor, and what becomes of the rest.
+    """The limits of an actor's queue, and what happens to messages beyond them.
 
     ``limit`` messages and ``bytes`` of packed payload (what comes from this node is not packed, and
     counts as a message only). ``overflow``: "reject" tells the sender `MailboxFull`; "block" lets
@@ -55,106 +55,46 @@ class Mailbox:
             raise ConfigError(f"Mailbox(overflow={self.overflow!r}): it must be one of {', '.join(get_args(Overflow))}")
 
 
-class Op(IntEnum):
-    """What a letter asks for."""
+class Arrival(Waiter):
+    """What the reader of an inbox awaits, again and again."""
 
-    CALL = 1
-    CAST = 2
-    INFO = 3
-    SIGNAL = 4  # put by the runtime: an INFO that no bound keeps out
-    STOP = 5  # from here on what is not the user's
-    SUSPEND = 6
-    RESUME = 7
-    FAILED = 8
+    __slots__ = ("_asyncio_future_blocking", "_cancelled", "_context", "_loop", "_step", "is_done")
 
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self.is_done = True
+        self._step = None
 
-_CALL, _SIGNAL = int(Op.CALL), int(Op.SIGNAL)
-
-
-class From:
-    """Who sent the message that a handler works on, and where a reply goes.
-
-    ``peer`` is the node; ``deadline`` the moment (loop time, seconds) after which
-    nobody waits any more, None for a cast; ``expects_reply`` is True for a call
-    that is not answered yet.
-    """
-
-    # The kernel's own: the link (None: this node), the call's number there, and the session
-    # that asked (the waiting `Call` itself on this node); the turns that wait for this one, who
-    # handles it now, and how the result of its handler crosses.
-    __slots__ = ("_chain", "_holder", "_link", "_number", "_result", "_waiting", "deadline", "expects_reply", "peer")
-
-    def __init__(
-        self,
-        peer: NodeId,
-        deadline: float | None,
-        link: Any,
-        number: int,
-        waiting: Any,
-        expects_reply: bool,
-        chain: tuple[str, ...] | None = None,
-    ) -> None:
-        self.peer = peer
-        self.deadline = deadline
-        self.expects_reply = expects_reply
-        self._link = link
-        self._number = number
-        self._waiting = waiting
-        self._chain = chain
-        self._holder: Holder | None = None
-        self._result: Crossing | None = None
-
-    def __repr__(self) -> str:
-        return f"<From {self.peer}{' (call)' if self.expects_reply else ''}>"
-
-
-class Holder(Protocol):
-    """What a kernel knows of who reads an inbox."""
-
-    @property
-    def turn(self) -> str | None:
-        """The name of the turn that lets no other message in now; None when there is none."""
-
-    def is_held_by(self, frm: From) -> bool:
-        """Whether that turn is the one that lets no other message in."""
-
-    def give_up(self, link: Any, number: int, waiting: Any) -> None:
-        """The caller of a request that was taken waits no more: by its number on a link, or on this node itself."""
-
-    def exited(self, address: Address, reason: str) -> None:
-        """A linked process ended."""
-
-
-# One message in a mailbox: op, handler, args, kwargs, from, packed. Packed payloads are
-# decoded at the actor's door. A plain tuple: every message makes one. In the place of kwargs a
-# signal has what says, when it is taken, whether it is still to be handled.
-Letter = tuple[int, str, Any, Any, From, bool]
+    def __await__(self) -> Generator[Any, None, None]:
+        self.is_done = False
+        return super().__await__()
 
 
 class Inbox:
-    """The queue of one actor, and where it stands in the kernel. ``dropped`` is told of each letter that is dropped, and why."""
+    """The queue of one actor. ``dropped`` is called with each request that is dropped, and the reason."""
 
-    def __init__(self, serial: int, name: str | None, policy: Mailbox, dropped: Callable[[Letter, str], None]) -> None:
+    def __init__(self, serial: int, name: str | None, policy: Mailbox, dropped: Callable[[Request, str], None]) -> None:
         self.serial = serial
         self.name = name
         self.limit = policy.limit
         self.most_bytes = policy.bytes
         self.overflow = policy.overflow
-        self.size = 0  # bytes of packed payload that wait
-        self.closing = False  # nothing new is taken
+        self.size = 0  # bytes of packed payload in the queue
+        self.closing = False  # it accepts nothing new
         self.held = False  # suspended: the user lane waits
         self.holder: Holder | None = None
         self.concurrent: frozenset[str] = frozenset()  # the handlers that may run while another awaits
-        self.watchers: dict[object, Callable[[str], None]] = {}  # told how it ended
+        self.watchers: dict[object, Callable[[str], None]] = {}  # monitors and links, called with the reason of its end
         self._dropped = dropped
         self._loop = asyncio.get_running_loop()
-        self._system: deque[Letter] = deque()
-        self._user: deque[Letter] = deque()
-        self._gone = 0  # requests in the user lane whose callers gave up
-        self._room_left = policy.limit  # messages until it is full; none when it is closing
-        self._line: Senders[Letter] | None = Senders() if policy.overflow == "block" else None
-        self._askers: deque[Callable[[], None]] = deque()  # who waits on other nodes for room
-        self._waiter: asyncio.Future[None] | None = None
+        self._system: deque[Request] = deque()
+        self._user: deque[Request] = deque()
+        self._gone = 0  # calls in the user lane whose callers gave up
+        self._room_left = policy.limit  # messages until it is full; far below 0 when it is closing
+        self._line: Senders[Request] | None = Senders() if policy.overflow == "block" else None
+        self._askers: deque[Callable[[], None]] = deque()  # of senders on other nodes that wait for room
+        self.arrival = Arrival(self._loop)
+        """Await it for a request, or for `wake`. One reader at a time."""
         self._swept_at = 0.0
 
     def __len__(self) -> int:
@@ -162,12 +102,12 @@ class Inbox:
 
     @property
     def shown(self) -> str:
-        """What to call the actor in a message to people."""
+        """The name of the actor for people, or its number."""
         return self.name or f"#{self.serial}"
 
     @property
     def full_text(self) -> str:
-        """What to say when it takes nothing."""
+        """Why it accepts nothing: the text of an error."""
         if self.closing:
             return f"{self.shown} is stopping"
         waiting = self.limit - self._room_left
@@ -176,71 +116,70 @@ class Inbox:
 
     # -- in
 
-    def put(self, letter: Letter) -> bool:
-        """Add to the user lane; False when it is closing, or full and the sender is to know."""
+    def put(self, request: Request) -> bool:
+        """Add to the user lane. False if the mailbox is closing, or is full and does not drop: then the sender gets an error."""
         if (self._room_left <= 0 or self.size >= self.most_bytes) and not self._has_room():
-            return self._overflowed(letter)
-        self._room_left -= 1  # what follows is _append, without its call
-        self._user.append(letter)
-        if letter[5]:
-            self.size += len(letter[2]) + (len(letter[3]) if letter[3] else 0)
-        if (waiter := self._waiter) is not None and not waiter.done():
-            waiter.set_result(None)
+            return self._overflowed(request)
+        self._room_left -= 1  # the next lines are `_append`, inlined
+        self._user.append(request)
+        if request.packed:
+            self.size += len(request.args) + (len(request.kwargs) if request.kwargs else 0)
+        if not self.arrival.is_done:
+            self.arrival.wake()
         return True
 
-    def put_anyway(self, letter: Letter) -> bool:
-        """Add what another node sent before it knew that senders have to wait; False when that is far too much."""
+    def put_anyway(self, request: Request) -> bool:
+        """Add a message that another node sent before it learned that this mailbox blocks. False far beyond the limit."""
         if self.closing or self._room_left <= -_AHEAD or self.size >= self.most_bytes + _AHEAD_SIZE:
             return False
-        self._append(letter)
+        self._append(request)
         return True
 
-    async def put_when_room(self, letter: Letter, deadline: float) -> bool:
-        """Add when there is room, in the order in which senders came; False at the deadline or when it closes."""
+    async def put_when_room(self, request: Request, deadline: float) -> bool:
+        """Wait for room, in the order of the senders, and add. False at the deadline, or when the mailbox closes."""
         assert self._line is not None
         try:
-            return await self._line.wait(letter, deadline) is Room.TAKEN
+            return await self._line.wait(request, deadline) is Room.TAKEN
         except asyncio.CancelledError:
-            if letter[0] == _CALL and any(each is letter for each in reversed(self._user)):
-                self.remove(letter[4])  # it was let in just now
+            if request.kind == CALL and any(each is request for each in reversed(self._user)):
+                self.remove(request)  # it was let in just now
             raise
 
     @property
     def has_room(self) -> bool:
-        """Whether a sender on another node may go on."""
+        """Whether a sender on another node may send more."""
         return self.closing or len(self._askers) >= _MOST_ASKERS or not (self._is_full or self._askers)
 
-    def when_room(self, told: Callable[[], None]) -> None:
-        """Tell once when there is room again, or when it closes."""
-        self._askers.append(told)
+    def when_room(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` once, when there is room again or the mailbox closes."""
+        self._askers.append(callback)
 
     @property
     def has_system(self) -> bool:
-        """Whether something waits in the system lane."""
+        """Whether the system lane has a request."""
         return bool(self._system)
 
-    def put_signal(self, letter: Letter) -> None:
-        """Add a signal: it keeps its place, and no bound keeps it out."""
+    def put_signal(self, request: Request) -> None:
+        """Add a signal, also beyond the limits."""
         if not self.closing:
-            self._user.append(letter)
+            self._user.append(request)
             self.wake()
 
-    def put_system(self, letter: Letter) -> None:
+    def put_system(self, request: Request) -> None:
         """Add to the system lane, which is read first."""
-        self._system.append(letter)
+        self._system.append(request)
         self.wake()
 
-    def _append(self, letter: Letter) -> None:
+    def _append(self, request: Request) -> None:
         self._room_left -= 1
-        self._user.append(letter)
-        if letter[5]:
-            self.size += len(letter[2]) + (len(letter[3]) if letter[3] else 0)
+        self._user.append(request)
+        if request.packed:
+            self.size += len(request.args) + (len(request.kwargs) if request.kwargs else 0)
         self.wake()
 
     def wake(self) -> None:
-        """Let the reader look again."""
-        if (waiter := self._waiter) is not None and not waiter.done():
-            waiter.set_result(None)
+        """Wake the reader."""
+        self.arrival.wake()
 
     # -- overflow
 
@@ -253,53 +192,53 @@ class Inbox:
             return False
         if self._is_full and (now := self._loop.time()) >= self._swept_at + _SWEEP_PERIOD:
             self._swept_at = now
-            for op, _, _, _, frm, _ in list(self._user):
-                if op == _CALL and not is_awaited(frm, now):
-                    self.remove(frm)
+            for request in list(self._user):
+                if request.kind == CALL and not request.is_awaited(now):
+                    self.remove(request)
             if self._gone:
                 self._sweep()  # for their bytes
         return not self._is_full
 
-    def _overflowed(self, letter: Letter) -> bool:
+    def _overflowed(self, request: Request) -> bool:
         if self.closing or self.overflow in ("reject", "block"):
             return False
         if self.overflow == "drop_newest":
-            self._dropped(letter, self.full_text)
+            self._dropped(request, self.full_text)
             return True
-        while self._is_full and (at := self._first(lambda each: each[0] != _SIGNAL)) is not None:
+        while self._is_full and (at := self._first(lambda each: each.kind != SIGNAL)) is not None:
             text = self.full_text
             oldest = self._pull(at)
             if not self._was_gone(oldest):
                 self._dropped(oldest, text)
-        self._append(letter)
+        self._append(request)
         return True
 
-    def _first(self, wanted: Callable[[Letter], bool]) -> int | None:
-        return next((at for at, letter in enumerate(self._user) if wanted(letter)), None)
+    def _first(self, wanted: Callable[[Request], bool]) -> int | None:
+        return next((at for at, request in enumerate(self._user) if wanted(request)), None)
 
-    def _pull(self, at: int) -> Letter:
-        letter = self._user[at]
+    def _pull(self, at: int) -> Request:
+        request = self._user[at]
         del self._user[at]
-        return letter
+        return request
 
-    def _was_gone(self, letter: Letter) -> bool:
-        """Take note that a letter left the user lane; True when it was taken out before."""
-        self._shrink(letter)
-        if letter[0] == _CALL and not letter[4].expects_reply:
+    def _was_gone(self, request: Request) -> bool:
+        """Count a request that left the user lane. True if its caller had given up."""
+        self._shrink(request)
+        if request.kind == CALL and not request.expects_reply:
             self._gone -= 1
             return True
         self._room_left += 1
         return False
 
-    def _shrink(self, letter: Letter) -> None:
-        if letter[5]:
-            self.size -= len(letter[2]) + (len(letter[3]) if letter[3] else 0)
+    def _shrink(self, request: Request) -> None:
+        if request.packed:
+            self.size -= len(request.args) + (len(request.kwargs) if request.kwargs else 0)
 
-    def remove(self, frm: From) -> bool:
-        """Take out the request of a caller that gave up; False when it was taken. Its place is free at once. O(1)."""
-        if frm._holder is not None or not frm.expects_reply:
+    def remove(self, request: Request) -> bool:
+        """Remove a call whose caller gave up; its place is free at once. False if a handler has it. O(1)."""
+        if request.holder is not None or not request.expects_reply:
             return False
-        frm.expects_reply = False  # it is passed over when its turn comes
+        request.expects_reply = False  # `take` skips it
         self._gone += 1
         self._room_left += 1
         if self._gone > 16 + len(self._user) // 2:
@@ -307,46 +246,46 @@ class Inbox:
         self._let_in()
         return True
 
-    def numbered(self, link: Any, numbers: set[int]) -> list[From]:
-        """Find requests of another node by their numbers there. O(n) for all of them."""
+    def numbered(self, link: Link, numbers: set[int]) -> list[Request]:
+        """Find calls of another node by their numbers there. O(n) for all of them."""
         return [
-            frm
-            for op, _, _, _, frm, _ in self._user
-            if op == _CALL and frm._link is link and frm._number in numbers and frm.expects_reply
+            request
+            for request in self._user
+            if request.expects_reply and request.link is link and request.number in numbers
         ]
 
     def _sweep(self) -> None:
-        """Forget what was taken out."""
-        kept: deque[Letter] = deque()
-        for letter in self._user:
-            if letter[0] == _CALL and not letter[4].expects_reply:
-                self._shrink(letter)
+        """Delete the calls that were removed."""
+        kept: deque[Request] = deque()
+        for request in self._user:
+            if request.kind == CALL and not request.expects_reply:
+                self._shrink(request)
             else:
-                kept.append(letter)
+                kept.append(request)
         self._user = kept
         self._gone = 0
 
     # -- out
 
-    def take(self) -> Letter | None:
-        """The next letter, or None when there is none."""
+    def take(self) -> Request | None:
+        """Remove and return the next request, or None."""
         if self._system:
             return self._system.popleft()
         if self._gone:
             self._pass_over_gone()
         if not self._user or self.held:
             return None
-        letter = self._user.popleft()
-        if letter[0] != _SIGNAL:
-            self._room_left += 1  # and this _shrink
-            if letter[5]:
-                self.size -= len(letter[2]) + (len(letter[3]) if letter[3] else 0)
+        request = self._user.popleft()
+        if request.kind != SIGNAL:
+            self._room_left += 1  # the next lines are `_shrink`, inlined
+            if request.packed:
+                self.size -= len(request.args) + (len(request.kwargs) if request.kwargs else 0)
             if self._line is not None:
                 self._let_in()
-        return letter
+        return request
 
-    def next(self) -> Letter | None:
-        """The letter that `take` would give, which stays."""
+    def next(self) -> Request | None:
+        """Return the request that `take` would return."""
         if self._system:
             return self._system[0]
         if self._gone:
@@ -354,49 +293,44 @@ class Inbox:
         return self._user[0] if self._user and not self.held else None
 
     def _pass_over_gone(self) -> None:
-        """Forget what was taken out and stands first."""
+        """Delete removed calls at the head of the queue."""
         user = self._user
-        while user and user[0][0] == _CALL and not user[0][4].expects_reply:
+        while user and user[0].kind == CALL and not user[0].expects_reply:
             self._shrink(user.popleft())
             self._gone -= 1
 
-    def take_reentrant(self) -> Letter | None:
-        """A request for a concurrent handler from somebody who waits, directly or not, for the turn that runs."""
+    def take_reentrant(self) -> Request | None:
+        """Take a call for a concurrent handler that the current turn itself waits for, directly or not.
+
+        It cannot keep its place in the queue, because the turn ends only after it.
+        """
         turn = self.holder.turn if self.holder is not None else None
         at = self._first(
-            lambda each: each[1] in self.concurrent and each[4].expects_reply and turn in (each[4]._chain or ())
+            lambda each: each.expects_reply and each.handler in self.concurrent and turn in (each.chain or ())
         )
         if at is None or self.held:
             return None
-        letter = self._pull(at)
-        self._was_gone(letter)
+        request = self._pull(at)
+        self._was_gone(request)
         self._let_in()
-        return letter
+        return request
 
     def _let_in(self) -> None:
         if self._line:
             self._line.let_in(self._admit)
         if self._askers and not self._is_full:
-            self._askers.popleft()()  # one for a place: each may send many
+            self._askers.popleft()()  # one for each place, because each may send many
             while self._askers and len(self._user) <= self._gone:
                 self._askers.popleft()()
 
-    def _admit(self, letter: Letter) -> bool:
+    def _admit(self, request: Request) -> bool:
         if self._is_full:
             return False
-        self._append(letter)
+        self._append(request)
         return True
 
-    async def arrival(self) -> None:
-        """Wait until a letter comes, or somebody calls `wake`. One reader at a time."""
-        self._waiter = self._loop.create_future()
-        try:
-            await self._waiter
-        finally:
-            self._waiter = None
-
     def shut(self) -> None:
-        """Take nothing new from now on; what waits stays, and who waits for room is turned away."""
+        """Accept nothing new. Queued requests stay; senders that wait for room are turned away."""
         if self.closing:
             return
         self.closing = True
@@ -406,19 +340,12 @@ class Inbox:
         while self._askers:
             self._askers.popleft()()
 
-    def close(self) -> list[Letter]:
-        """End: return what was waiting."""
+    def close(self) -> list[Request]:
+        """Close, and return the queued requests without signals."""
         self.shut()
         self._sweep()
-        waiting = [letter for letter in self._user if letter[0] != _SIGNAL]
+        waiting = [request for request in self._user if request.kind != SIGNAL]
         self._system.clear()
         self._user.clear()
         self.size = 0
         return waiting
-
-
-def is_awaited(frm: From, now: float) -> bool:
-    """Whether the caller of a request still waits."""
-    if frm._link is None:
-        return not frm._waiting.future.done()
-    return frm.deadline is None or frm.deadline >= now

@@ -1,23 +1,23 @@
-"""Who watches whom: each monitor is told once how what it watches ended, after all that came from there before.
+"""Monitors and links: notify a process once when another one has ended, after all messages that came from there before.
 
-Both sides of it. On the watcher's side a `Monitor` waits, here or for a peer's DOWN; when the
-peer is down, restarted or unknown the reason is "noconnection". On the watched side the inbox
-of a process holds who is to be told. A link is a monitor both ways, made by one message: its
-asker is told by DOWN, the other side by EXIT.
+On the side that watches, a `Monitor` waits for the end of a process of this node, or for DOWN from a peer; if the peer is
+down, restarted or unknown, the reason is "noconnection". On the watched side, the inbox of the process holds the callbacks.
+A link is a monitor in both directions, made by one message: the side that asked gets DOWN, the other side EXIT.
+
+DOWN and EXIT are sent in order with calls and casts, not ahead of them, so that `Down` comes after
+the last message of the process that ended. A link is one message because two monitors could
+fail by half: one process linked, the other not.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from clusterkit.errors import ClusterError, UsageError
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.mailbox import Inbox
+from clusterkit.kernel.router import Router
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import pack_demonitor, pack_down, pack_exit, pack_link, pack_linked, pack_monitor
 from clusterkit.wire.session import Lane, Notice
-
-if TYPE_CHECKING:
-    from clusterkit.kernel.kernel import Kernel
 
 NOPROC = "noproc"
 NOCONNECTION = "noconnection"
@@ -27,37 +27,39 @@ _REQUEST_LANE = int(Lane.REQUEST)
 
 
 class Monitor:
-    """One who watches, until it is told. Opaque to users: the token of `GenServer.monitor`."""
+    """One monitor of a process. `GenServer.monitor` returns it as an opaque token."""
 
-    __slots__ = ("_inbox", "_link", "_linked", "_notice", "_number", "_told", "address", "process")
+    __slots__ = ("_callback", "_inbox", "_link", "_linked", "_notice", "_number", "address", "process")
 
-    def __init__(self, address: Address, told: Callable[[str], None], linked: Inbox | None) -> None:
+    def __init__(self, address: Address, callback: Callable[[str], None], linked: Inbox | None) -> None:
         self.address = address
-        self.process: Address | None = None  # what it found there; of a link to another node when that has answered
-        self._told: Callable[[str], None] | None = told
+        self.process: Address | None = (
+            None  # the process itself, if ``address`` is a name; of a link to another node once that has answered
+        )
+        self._callback: Callable[[str], None] | None = callback
         self._linked = linked  # the process on this side, when it is a link
-        self._inbox: Inbox | None = None  # what is watched, on this node
+        self._inbox: Inbox | None = None  # the watched process, if it runs on this node
         self._link: Link | None = None
         self._number = 0
-        self._notice: Notice | None = None  # the message that asked for it
+        self._notice: Notice | None = None  # the message that asked the peer for it
 
     def __repr__(self) -> str:
         return f"<Monitor of {self.address}>"
 
     @property
     def is_live(self) -> bool:
-        """Whether it is still to be told."""
-        return self._told is not None
+        """Whether the process has not ended, as far as is known here."""
+        return self._callback is not None
 
-    def tell(self, reason: str) -> None:
-        """Tell, the first time."""
-        told, self._told = self._told, None
-        if told is not None:
-            told(reason)
+    def notify(self, reason: str) -> None:
+        """Call the callback with the reason, the first time only."""
+        callback, self._callback = self._callback, None
+        if callback is not None:
+            callback(reason)
 
 
 class _Peer:
-    """The monitors between this node and one peer."""
+    """The monitors between this node and one peer, by number."""
 
     __slots__ = ("linked", "ours", "theirs")
 
@@ -70,19 +72,18 @@ class _Peer:
 class Monitors:
     """All monitors of one kernel."""
 
-    def __init__(self, kernel: "Kernel") -> None:
+    def __init__(self, kernel: Router) -> None:
         self._kernel = kernel
         self._peers: dict[Link, _Peer] = {}
 
     # -- the watcher's side
 
-    def watch(self, address: Address, told: Callable[[str], None], *, linked: Inbox | None = None) -> Monitor:
-        """Watch a process; ``told`` gets the reason, once, and is never called before this returns.
+    def watch(self, address: Address, callback: Callable[[str], None], *, linked: Inbox | None = None) -> Monitor:
+        """Call ``callback`` with the reason when a process has ended: once, and never before this method returns.
 
-        ``linked`` is the process of this node that is to hear of the other's end by its
-        holder, and whose own end the other is told.
+        With ``linked``, a process of this node, it is a link: the other process is notified of the end of that one, too.
         """
-        monitor = Monitor(address, told, linked)
+        monitor = Monitor(address, callback, linked)
         if address.node is None:
             self._watch_here(monitor)
         else:
@@ -92,18 +93,18 @@ class Monitors:
     def _watch_here(self, monitor: Monitor) -> None:
         inbox = self._kernel.find(monitor.address.to)
         if inbox is None:
-            self._kernel.loop.call_soon(monitor.tell, NOPROC)
+            self._kernel.loop.call_soon(monitor.notify, NOPROC)
             return
         monitor._inbox = inbox
         monitor.process = Address(None, inbox.serial)
-        inbox.watchers[monitor] = monitor.tell
+        inbox.watchers[monitor] = monitor.notify
         if (mine := monitor._linked) is not None:
             mine.watchers[monitor] = lambda reason: self._end_of_asker(
                 monitor, inbox, Address(None, mine.serial), reason
             )
 
     def _end_of_asker(self, monitor: Monitor, other: Inbox, asker: Address, reason: str) -> None:
-        monitor._told = None
+        monitor._callback = None
         if other.watchers.pop(monitor, None) is not None and other.holder is not None:
             other.holder.exited(asker, reason)
 
@@ -113,10 +114,10 @@ class Monitors:
         try:
             link = kernel.link_to(address, address.node, "monitor")
         except ClusterError:
-            kernel.loop.call_soon(monitor.tell, NOCONNECTION)
+            kernel.loop.call_soon(monitor.notify, NOCONNECTION)
             return
         if link.down:
-            kernel.loop.call_soon(monitor.tell, NOCONNECTION)
+            kernel.loop.call_soon(monitor.notify, NOCONNECTION)
             return
         peer = self._peers.setdefault(link, _Peer())
         if len(peer.ours) >= _MOST:
@@ -131,13 +132,13 @@ class Monitors:
             mine.watchers[monitor] = lambda reason: self._asker_ended(link, monitor, reason)
 
     def _asker_ended(self, link: Link, monitor: Monitor, reason: str) -> None:
-        monitor._told = None
+        monitor._callback = None
         if self._forget_ours(link, monitor._number) is not None:
             self._send(link, pack_exit(monitor._number, reason))
 
     def unwatch(self, monitor: Monitor) -> None:
-        """Watch no more: nothing is told from now on."""
-        monitor._told = None
+        """Remove a monitor: its callback is not called any more."""
+        monitor._callback = None
         if monitor._linked is not None:
             monitor._linked.watchers.pop(monitor, None)
         if monitor._inbox is not None:
@@ -146,7 +147,7 @@ class Monitors:
             self._take_back(link, monitor)
 
     def _take_back(self, link: Link, monitor: Monitor) -> None:
-        """Undo what was asked of a peer: it need not hear of it, if the question was not written yet."""
+        """Take back a monitor on a peer: by DEMONITOR, or by not sending it if it is still queued."""
         if monitor._notice is None or not link.withdraw(monitor._notice):
             self._send(link, pack_demonitor(monitor._number))
 
@@ -155,12 +156,12 @@ class Monitors:
         return peer.ours.pop(number, None) if peer is not None else None
 
     def linked(self, link: Link, number: int, serial: int) -> None:
-        """A peer tells which process a link of ours has found."""
+        """Note which process of a peer a link of ours has reached (LINKED)."""
         if (peer := self._peers.get(link)) is not None and (monitor := peer.ours.get(number)) is not None:
             monitor.process = Address(link.peer, serial, pinned=True)
 
     def down(self, link: Link, number: int, reason: str) -> None:
-        """A peer tells that what was watched there has ended."""
+        """Notify the monitor of a process of a peer that has ended (DOWN)."""
         if (monitor := self._forget_ours(link, number)) is None:
             return
         if reason == _UNLINKED:
@@ -170,7 +171,7 @@ class Monitors:
 
     @staticmethod
     def _unlinked(monitor: Monitor) -> None:
-        monitor._told = None
+        monitor._callback = None
         if monitor._linked is not None:
             monitor._linked.watchers.pop(monitor, None)
 
@@ -178,12 +179,12 @@ class Monitors:
     def _tell(monitor: Monitor, reason: str) -> None:
         if monitor._linked is not None:
             monitor._linked.watchers.pop(monitor, None)
-        monitor.tell(reason)
+        monitor.notify(reason)
 
     # -- the watched side
 
     def asked(self, link: Link, number: int, to: str | int, serial: int | None = None) -> None:
-        """A peer watches one of ours; with ``serial`` that process of the peer's is linked to it."""
+        """Add a monitor that a peer asked for; with ``serial``, a link to that process of the peer."""
         inbox = self._kernel.find(to)
         peer = self._peers.setdefault(link, _Peer())
         if inbox is None or len(peer.theirs) >= _MOST:
@@ -208,7 +209,7 @@ class Monitors:
         return inbox, peer.linked.pop(number, None)
 
     def link_of(self, inbox: Inbox, other: Address) -> object | None:
-        """What stands for a link that the other side made with ``inbox``, or None."""
+        """Return the key in ``inbox.watchers`` of a link that the other process made, or None."""
         here = self._kernel.find(other.to) if other.node is None else None
         for key in inbox.watchers:
             if isinstance(key, Monitor):
@@ -219,7 +220,7 @@ class Monitors:
         return None
 
     def unlink(self, inbox: Inbox, other: Address) -> None:
-        """Undo a link that the other side made with ``inbox``."""
+        """Undo a link that the other process made with ``inbox``."""
         key = self.link_of(inbox, other)
         if isinstance(key, Monitor):
             self.unwatch(key)
@@ -228,11 +229,11 @@ class Monitors:
             self._send(key[0], pack_down(key[1], _UNLINKED))
 
     def dropped(self, link: Link, number: int) -> None:
-        """A peer watches no more."""
+        """Remove a monitor of a peer (DEMONITOR)."""
         self._forget_theirs(link, number)
 
     def exit(self, link: Link, number: int, reason: str) -> None:
-        """A process of the peer that is linked to one of ours has ended."""
+        """Notify a process that its link to a process of a peer has ended (EXIT)."""
         if (found := self._forget_theirs(link, number)) is not None:
             self._exited(*found, reason)
 
@@ -243,18 +244,18 @@ class Monitors:
 
     @staticmethod
     def ended(inbox: Inbox, reason: str) -> None:
-        """A process of this node has ended: tell all who watch it."""
+        """Notify all monitors and links of a process of this node that has ended."""
         watchers, inbox.watchers = inbox.watchers, {}
-        for key, told in watchers.items():
+        for key, callback in watchers.items():
             if isinstance(key, Monitor) and key._linked not in (None, inbox):
                 assert key._linked is not None
                 key._linked.watchers.pop(key, None)
-            told(reason)
+            callback(reason)
 
     # -- peers come and go
 
     def unreachable(self, link: Link) -> None:
-        """The peer is down: what is watched there counts as ended. It may still watch us."""
+        """End the monitors of processes on a peer that is down. Its own monitors stay."""
         if (peer := self._peers.get(link)) is not None:
             for number in list(peer.ours):
                 if (monitor := self._forget_ours(link, number)) is not None:
@@ -267,7 +268,7 @@ class Monitors:
                     self._exited(*found, NOCONNECTION)
 
     def forget(self, link: Link) -> None:
-        """The session with the peer ended: neither side hears of the other any more."""
+        """End all monitors between this node and a peer whose session has ended."""
         peer = self._peers.pop(link, None)
         if peer is None:
             return

@@ -1,13 +1,10 @@
-"""Telemetry: named events of a node, with numbers and what they belong to, for those who attach.
+"""Telemetry: named events of a node, each with measurements (numbers) and metadata (text or None).
 
-After Erlang's telemetry. A function is called at once, on the loop, in the order of
-attaching, with the event, its measurements (numbers) and its metadata (text, None). An async
-one is awaited by a task of the node. One that fails is logged and detached: a broken one must
-not cost every message.
+Modelled on Erlang's telemetry. An attached function is called at once, on the loop, in the order of attaching. One that
+fails is logged and detached, because otherwise it would cost every message.
 
-Rules: nobody attached costs one look-up; both mappings are one object for all who
-listen, so a function keeps them but does not change them. docs/telemetry.md explains
-each event.
+Rules: an event without a function costs one look-up. All functions get the same two mapping objects, so a
+function may keep them but must not change them. docs/telemetry.md explains each event.
 """
 
 import logging
@@ -15,11 +12,13 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from clusterkit.errors import UsageError
-from clusterkit.kernel.callbacks import Callback, Callbacks
+from clusterkit.kernel.callbacks import Callbacks, CallbackTasks
 
 logger = logging.getLogger("clusterkit.telemetry")
 
 Listener = Callable[[str, Mapping[str, float], Mapping[str, Any]], object]
+CallTimer = Callable[[str, str, float, str], object]
+"""Takes the class of the actor, the handler, the seconds that it ran, and the outcome, as `CALL_STOP` has them."""
 
 
 class Shape(NamedTuple):
@@ -41,10 +40,10 @@ LINK_UP: Final = "clusterkit.link.up"
 LINK_DOWN: Final = "clusterkit.link.down"
 
 EVENTS: Final[Mapping[str, Shape]] = {
-    CALL_START: Shape(("depth",), ("server", "method", "caller", "node")),
-    CALL_STOP: Shape(("seconds",), ("server", "method", "caller", "node", "outcome", "error")),
+    CALL_START: Shape(("depth",), ("server", "kind", "method", "handler", "caller", "node")),
+    CALL_STOP: Shape(("seconds",), ("server", "kind", "method", "handler", "caller", "node", "outcome", "error")),
     MAILBOX_FULL: Shape(("depth",), ("server", "overflow", "sender")),
-    DEAD_LETTER: Shape(("count",), ("target", "node", "reason", "executed")),
+    DEAD_LETTER: Shape(("count",), ("target", "node", "reason", "executed", "code")),
     REFUSED: Shape(("count",), ("node", "server", "reason")),
     LOOP_LAG: Shape(("seconds",), ("handler", "server", "task", "cause", "stack")),
     ACTOR_RESTART: Shape(("restarts",), ("supervisor", "child", "reason")),
@@ -55,7 +54,7 @@ EVENTS: Final[Mapping[str, Shape]] = {
 
 
 class Telemetry:
-    """Who listens to what on one node.
+    """The attached functions of one node.
 
     >>> telemetry = Telemetry()
     >>> detach = telemetry.attach("clusterkit.link.up", lambda event, took, meta: print(event, meta["peer"]))
@@ -68,46 +67,53 @@ class Telemetry:
 
     def __init__(self) -> None:
         self.calls = False
-        """Whether somebody listens to the start or the stop of calls: the one thing that each call asks."""
-        self.callbacks = Callbacks()
-        """The owner of the async functions."""
-        self._attached: dict[str, tuple[Callback, ...]] = {}
+        """Whether anybody wants to know of calls. Each call reads this attribute."""
+        self._timer: CallTimer | None = None
+        self.callbacks: Callbacks[str] = Callbacks(CallbackTasks())
 
     def __repr__(self) -> str:
-        return f"<Telemetry {', '.join(sorted(self._attached)) or 'nobody listens'}>"
+        return f"<Telemetry {', '.join(sorted(self.callbacks)) or 'without listeners'}>"
 
     def attach(self, event: str, fn: Listener) -> Callable[[], None]:
         """Call ``fn(event, measurements, metadata)`` at every such event, and return a function that detaches it.
 
         ``fn`` may be an ``async def``: its calls are awaited one after the other. Raises `UsageError` for an unknown
-        event, and for an ``fn`` that cannot be called.
+        event, and if ``fn`` is not callable.
         """
         if event not in EVENTS:
             raise UsageError(f"unknown event {event!r}; the events are {', '.join(EVENTS)}")
 
+        def detach() -> None:
+            remove()
+            self._set_calls()
+
         def failed(error: BaseException) -> None:
-            self._detach(event, callback)
+            detach()
             logger.error("%r failed at %s, and is detached from it", fn, event, exc_info=error)
 
-        callback = Callback(self.callbacks, fn, failed)
-        self._set(event, (*self._attached.get(event, ()), callback))
-        return lambda: self._detach(event, callback)
+        remove = self.callbacks.add(event, fn, failed)
+        self._set_calls()
+        return detach
+
+    @property
+    def timer(self) -> CallTimer | None:
+        """The function that gets the time of each call, for metrics: an event would cost three times as much."""
+        return self._timer
+
+    @timer.setter
+    def timer(self, timer: CallTimer) -> None:
+        self._timer = timer
+        self._set_calls()
 
     def wants(self, event: str) -> bool:
-        """Whether somebody listens: what it carries need not be put together for nobody."""
-        return event in self._attached
+        """Return whether a function is attached to an event; if not, its mappings need not be made."""
+        return event in self.callbacks
 
     def tell(self, event: str, measurements: Mapping[str, float], metadata: Mapping[str, Any]) -> None:
-        """Call all who listen to an event; one that is attached or detached meanwhile, from the next one on."""
-        for callback in self._attached.get(event, ()):
-            callback(event, measurements, metadata)
+        """Call all functions that are attached to an event."""
+        if event in self.callbacks:
+            self.callbacks.put(event, event, measurements, metadata)
+            self.callbacks.run()
 
-    def _detach(self, event: str, callback: Callback) -> None:
-        self._set(event, tuple(each for each in self._attached.get(event, ()) if each is not callback))
-
-    def _set(self, event: str, attached: tuple[Callback, ...]) -> None:
-        if attached:
-            self._attached[event] = attached
-        else:
-            self._attached.pop(event, None)
-        self.calls = CALL_START in self._attached or CALL_STOP in self._attached
+    def _set_calls(self) -> None:
+        self.calls = self._timer is not None or CALL_START in self.callbacks or CALL_STOP in self.callbacks

@@ -1,30 +1,30 @@
-"""The watchdog: a thread that sees the loop stand still, and says which handler holds it.
+"""The watchdog: a thread that notices a blocked event loop, and logs which handler blocks it.
 
-The loop ticks four times in ``limit`` seconds; the thread sleeps until a tick would be
-``limit`` late. Then it looks which task runs, at which line, and logs that at once: the
-loop may never come back. When the loop ticks again it tells ``clusterkit.loop.lag`` how
-late the tick was. One report of each for one stall.
+The loop ticks four times in ``limit`` seconds, and the thread sleeps until a tick would be ``limit`` late. Then it finds
+the running task and its line, and logs them at once, because the loop may never continue. When the loop ticks again, it
+reports the telemetry event ``clusterkit.loop.lag`` with the delay. Each stall is logged and reported once.
 
-Not every stall is a handler's fault. A thread that itself overslept was held up too:
-if the process used its processor meanwhile, something kept the interpreter's lock (the
-one that runs is to blame); if it did not, the process was stopped, or had no processor.
-A loop that a debugger stopped, or that waits for its sockets, does not stand still.
+A handler is not always to blame. If the thread itself woke late, either something kept the interpreter's lock (the
+process used its processor in that time, so the running handler is to blame), or the process was stopped or got no
+processor. A loop that a debugger has stopped, or that waits for its sockets, is not blocked.
 
-Rules: the thread shares four plain attributes with the loop and touches nothing else
-of the node; it ends with the watchdog, or with its loop; in a simulation there is none. Nodes
-on one loop with one limit share one thread and one warning.
+Rules: the thread shares four plain attributes with the loop and touches nothing else of the node. It ends with the
+watchdog or with its loop. In a simulation there is none. Nodes on one loop with the same limit share one thread and one
+warning.
 """
 
 import asyncio
 import logging
+import os
 import sys
 import threading
 import traceback
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from types import FrameType
 from typing import Any, Literal
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.kernel.debuggers import has_debugger, is_in_debugger
 from clusterkit.kernel.telemetry import LOOP_LAG, Telemetry
 from clusterkit.runtime import Daemon, is_simulated, machine_time, processor_time
@@ -35,11 +35,14 @@ Cause = Literal["blocked", "gil", "stopped"]
 Find = Callable[[asyncio.Task[Any]], tuple[str, str] | None]
 
 _TICKS = 4  # in one limit
-_SHORTEST = 0.005  # seconds between two ticks at the least: a tick takes some 20 us
-_IDLE = 0.25  # a process that uses less of the time than this did not run
-_FRAMES = 16  # the innermost
+_SHORTEST = 0.005  # the minimum of seconds between two ticks: a tick takes some 20 us
+_IDLE = 0.25  # a process that uses the processor for less than this part of the time did not run
+_FRAMES = 16  # innermost calls in a report
 _MOST_TEXT = 4096  # characters of a stack
-_LOOP_CODE = asyncio.Handle._run.__code__  # from here outwards it is the loop's own
+_LOOP_CODE = asyncio.Handle._run.__code__  # calls outside of it belong to the loop
+_OURS = str(Path(__file__).parents[1]) + os.sep
+_STANDARD = str(Path(asyncio.__file__).parents[1]) + os.sep
+_OF_CLUSTERKIT = "this is code of clusterkit, not of the program: the machine is probably busy"
 _ADVICE = {
     "blocked": "what blocks belongs in a thread: @call(thread=True) on a plain def, or `await asyncio.to_thread(...)`",
     "gil": "a thread does not help here: run it in another process, as with concurrent.futures.ProcessPoolExecutor",
@@ -48,12 +51,12 @@ _ADVICE = {
 
 @dataclass(frozen=True, slots=True)
 class _Seen:
-    """What the thread found while the tick of ``due`` did not come."""
+    """The report of the thread on the missing tick of ``due``."""
 
     due: float
     cause: Cause
-    whose: str = ""
-    """The node whose handler runs, or the first on this loop."""
+    node: str = ""
+    """The name of the node whose handler runs, or of the first node on this loop."""
     handler: str | None = None
     server: str | None = None
     task: str | None = None
@@ -61,7 +64,7 @@ class _Seen:
 
     @property
     def stack(self) -> str:
-        """The calls as in a traceback, with their lines of source."""
+        """The calls as in a traceback, with their source lines."""
         return "".join(traceback.StackSummary.from_list(self.calls).format())[-_MOST_TEXT:]
 
     def __str__(self) -> str:
@@ -71,17 +74,17 @@ class _Seen:
 
 
 class Watchdog:
-    """Watches the loop that it was started on. ``whose`` is the node's name.
+    """Watches the loop on which it was started, for the node of the name ``node``.
 
-    ``find`` is asked, from the thread, for the server and the handler of a task.
+    The thread calls ``find`` for the server and the handler of a task.
     """
 
-    def __init__(self, limit: float, whose: str, telemetry: Telemetry, find: Find) -> None:
+    def __init__(self, limit: float, node: str, telemetry: Telemetry, find: Find) -> None:
         self.stalls = 0
-        """How often something held the loop for longer than ``limit`` seconds."""
+        """How often the loop was blocked for longer than ``limit`` seconds."""
         self._limit = limit
         self._interval = max(limit / _TICKS, _SHORTEST)
-        self._whose = whose
+        self._node = node
         self._telemetry = telemetry
         self._find = find
         self._loop = asyncio.get_running_loop()
@@ -90,13 +93,13 @@ class Watchdog:
         self._used = 0.0  # processor time at the last tick
         self._daemon: Daemon | None = None
         # Shared with the thread:
-        self._due = 0.0  # machine time of the next tick; it names a stall. The loop writes it
-        self._judged = -1.0  # the due at which the thread has looked, or looks now
-        self._paused = -1.0  # the due at which it found that nothing holds the loop
-        self._seen: _Seen | None = None  # what it found
+        self._due = 0.0  # machine time of the next tick, which identifies a stall; written by the loop
+        self._judged = -1.0  # the tick that the thread has examined last, or examines now
+        self._paused = -1.0  # the tick at which the thread found that nothing blocks the loop
+        self._seen: _Seen | None = None  # the thread's last report
 
     def start(self) -> None:
-        """Begin to watch; does nothing in a simulation, where no time passes while a handler runs."""
+        """Start watching; does nothing in a simulation, where no time passes while a handler runs."""
         if is_simulated():
             return
         for loop, limit in list(_WATCHED):
@@ -108,7 +111,7 @@ class Watchdog:
 
     @property
     def _all(self) -> "tuple[Watchdog, ...]":
-        """The watchdogs of this loop with this limit; the first does the work for all."""
+        """All watchdogs of this loop with this limit. The first one works for all."""
         return _WATCHED.get((self._loop, self._limit), ())
 
     def _share(self, watchdogs: "tuple[Watchdog, ...]") -> None:
@@ -119,10 +122,10 @@ class Watchdog:
 
     def _begin(self) -> None:
         self._expect()
-        self._daemon = Daemon(f"clusterkit/{self._whose}/watchdog", self._watch)
+        self._daemon = Daemon(f"clusterkit/{self._node}/watchdog", self._watch)
 
     def close(self) -> None:
-        """End the thread, or leave it to the next node of the loop. May be called twice."""
+        """End the thread, or let the next node of the loop continue. May be called twice."""
         others = tuple(each for each in self._all if each is not self)
         if self._daemon is not None and others:
             others[0]._begin()
@@ -148,21 +151,21 @@ class Watchdog:
         if late < self._limit or self._paused == due:
             return
         if (seen := self._seen) is not None and seen.due == due:
-            logger.info("the loop of node %s goes on after %.2f s", self._whose, late)
-            self._tell(late, seen)
-        elif self._judged == due:  # the thread looks at this moment, too late
-            self._report(late, _Seen(due, "blocked", self._whose))
+            logger.info("the event loop of node %s runs again after %.2f s", self._node, late)
+            self._notify(late, seen)
+        elif self._judged == due:  # the thread is examining this stall, but the loop runs again
+            self._report(late, _Seen(due, "blocked", self._node))
         elif (
             late >= self._limit + self._interval and not has_debugger()
-        ):  # it had no chance to look: it stood still, too
-            self._report(late, _Seen(due, "stopped" if used < late * _IDLE else "gil", self._whose))
+        ):  # the thread had no chance to look, so it was blocked too
+            self._report(late, _Seen(due, "stopped" if used < late * _IDLE else "gil", self._node))
 
     def _report(self, late: float, seen: _Seen) -> None:
         self._log(late, seen)
-        self._tell(late, seen)
+        self._notify(late, seen)
 
-    def _tell(self, late: float, seen: _Seen) -> None:
-        what = {
+    def _notify(self, late: float, seen: _Seen) -> None:
+        metadata = {
             "handler": seen.handler,
             "server": seen.server,
             "task": seen.task,
@@ -171,7 +174,7 @@ class Watchdog:
         }
         for each in self._all:
             each.stalls += seen.cause != "stopped"
-            each._telemetry.tell(LOOP_LAG, {"seconds": late}, what)
+            each._telemetry.tell(LOOP_LAG, {"seconds": late}, metadata)
 
     # -- on the thread
 
@@ -184,12 +187,12 @@ class Watchdog:
             try:
                 pause = self._look(woke, overslept, idle=worked < overslept * _IDLE)
             except Exception:
-                logger.exception("the watchdog of node %s could not look", self._whose)
+                logger.exception("the watchdog of node %s failed", self._node)
                 pause = self._limit
             asked, used = machine_time(), processor_time()
 
     def _look(self, woke: float, overslept: float, *, idle: bool) -> float:
-        """Look whether the loop stands still; return how long to sleep now."""
+        """Check whether the loop is blocked; return the seconds to sleep until the next check."""
         due = self._due
         late = woke - due
         if late < self._limit:
@@ -197,55 +200,65 @@ class Watchdog:
         if due == self._judged:
             return self._limit
         if overslept > self._interval and idle:
-            return self._interval  # the whole process stood still: the loop, too, may go on any moment
+            return self._interval  # the whole process was stopped, and the loop may continue at any moment
         frame = sys._current_frames().get(self._ident)
         if not self._loop.is_running() or _waits_for_sockets(frame) or is_in_debugger(frame):
-            self._paused = due  # nothing holds the loop: look again, if it does not go on
+            self._paused = due  # nothing blocks the loop: check again if it does not continue
             return self._limit
         self._judged, self._paused = due, -1.0
         task, calls = asyncio.current_task(self._loop), _innermost(frame)
-        del frame  # it holds what the handler holds
-        whose, server, handler = self._find_in_all(task)
-        if self._due == due:  # else it has just gone on, and what was seen is another's
+        del frame  # it keeps the handler's objects alive
+        node, server, handler = self._find_in_all(task)
+        if self._due == due:  # else the loop has just continued, and this is the task after the stall
             name = task.get_name() if task is not None else None
             cause: Cause = "gil" if overslept > late / 2 else "blocked"
-            self._seen = seen = _Seen(due, cause, whose, handler, server, name, calls)
+            self._seen = seen = _Seen(due, cause, node, handler, server, name, calls)
             self._log(late, seen)
         return self._limit
 
     def _find_in_all(self, task: asyncio.Task[Any] | None) -> tuple[str, str | None, str | None]:
-        """The node, the server and the handler of a task."""
+        """Return the node, the server and the handler of a task."""
         if task is not None:
             for each in self._all:
                 if (found := each._find(task)) is not None:
-                    return each._whose, *found
-        return self._whose, None, None
+                    return each._node, *found
+        return self._node, None, None
 
-    # -- from either
+    # -- on the loop or the thread
 
     def _log(self, late: float, seen: _Seen) -> None:
         if seen.cause == "stopped":
             text = "the process of node %s stood still for %.2f s: it was stopped, or the machine had no time for it"
-            logger.warning(text, self._whose, late)
+            logger.warning(text, self._node, late)
         else:
             text = "the loop of node %s stands still for %.2f s%s: %s runs%s"
             held = ", and so do all threads (the GIL is kept)" if seen.cause == "gil" else ""
             stack = f"\n{seen.stack}".rstrip()
-            logger.warning(text, seen.whose, late, held, seen, f"{stack}\n  {_ADVICE[seen.cause]}")
+            advice = _OF_CLUSTERKIT if _is_ours(seen.calls) else _ADVICE[seen.cause]
+            logger.warning(text, seen.node, late, held, seen, f"{stack}\n  {advice}")
 
 
 _WATCHED: dict[tuple[asyncio.AbstractEventLoop, float], tuple[Watchdog, ...]] = {}
 
 
 def _waits_for_sockets(frame: FrameType | None) -> bool:
-    """Whether the loop is between two handlers: it goes on as soon as it gets the processor."""
+    """Return whether the loop is between two handlers, and continues as soon as it gets the processor."""
     return frame is not None and frame.f_globals.get("__name__") == "selectors"
 
 
-def _innermost(frame: FrameType | None) -> tuple[traceback.FrameSummary, ...]:
-    """The innermost calls, outermost of them first, without the loop's own and without values.
+def _is_ours(calls: Sequence[traceback.FrameSummary]) -> bool:
+    """Return whether clusterkit itself runs, perhaps in the standard library, and not a program that it has called."""
+    for call in reversed(calls):
+        is_standard = call.filename.startswith((_STANDARD, "<frozen")) and "site-packages" not in call.filename
+        if not is_standard:
+            return call.filename.startswith(_OURS)
+    return False
 
-    It reads no file: the loop must not get the GIL, and go on, in the midst of it.
+
+def _innermost(frame: FrameType | None) -> tuple[traceback.FrameSummary, ...]:
+    """Return the innermost calls, outermost first, without those of the loop.
+
+    Source lines are read later: reading a file would release the GIL, and the loop could continue in the meantime.
     """
     calls: list[traceback.FrameSummary] = []
     while frame is not None and frame.f_code is not _LOOP_CODE and len(calls) < _FRAMES:

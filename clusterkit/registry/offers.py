@@ -1,28 +1,30 @@
-"""Which node offers what: the pure part of the service registry.
+"""The pure part of the service registry: which node offers which service.
 
-A node announces the services that it runs as one list in its metadata; nobody else
-writes it. A `Catalogue` holds what one node sees of all others, compares each new
-view of a member with the one before, and says what follows. A `Backlog` holds what
-one reader of those events has not read yet.
+Each node announces its own services as one list in its metadata. A `Catalogue` holds the services that one node sees,
+compares each new view of a member with the one before, and returns the events. A `Backlog` holds the unread events of
+one slow reader.
 
-Rules: a service is online while its node is up and ready and the service is
-healthy. Per node (its incarnation included), module and resource the events are
-`ServiceOnline`, `ServiceOffline`, `ServiceOnline` ..., in turns and in that order; a
-`ServiceChanged` comes between an online and an offline. What another node announces
-is not trusted: what is malformed is left out, and never raises.
+Rules:
+
+- A service is online while its node is up and ready and the service is healthy.
+- The events of one service of one run of a node alternate: `ServiceOnline`, `ServiceOffline`, `ServiceOnline` ... A
+  `ServiceChanged` comes only while the service is online.
+- Announcements of other nodes are not trusted: malformed entries are left out, and never raise.
 """
 
 from collections import OrderedDict, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from types import MappingProxyType
 from typing import Any
 
 from sortedcontainers import SortedDict
 
+from clusterkit.core.dataclass import dataclass
+from clusterkit.core.event_queue import Lagged, check_bound
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError, UnsupportedPayload
-from clusterkit.gossip.members import Lagged, Member
+from clusterkit.gossip.members import Member
 from clusterkit.wire.message_types import type_of
 from clusterkit.wire.payload import decode, encode
 
@@ -33,7 +35,7 @@ _MOST_SERVICES = 512  # more do not fit into the metadata of a node
 _NOTHING: Mapping[str, Any] = MappingProxyType({})
 
 Service = tuple[str, str]
-"""Module and resource: what tells the services of one node apart."""
+"""Module and resource, which identify a service on its node."""
 Place = tuple[str, str, str]
 """The name of a node, module and resource: the order of all lists."""
 
@@ -42,8 +44,8 @@ Place = tuple[str, str, str]
 class Offer:
     """One service of one node, as this node sees it.
 
-    ``peer`` is the run of the node that offers it, ``module`` the name of the actor to call
-    there, ``resource`` what it is good for. ``healthy`` is its own word, from its health check.
+    ``peer`` is the node that offers it, ``module`` the name of the actor to call there, ``resource`` what it provides.
+    ``healthy`` is the last result of its health check.
 
     >>> offer = Offer(NodeId("gate-1", "10.0.0.5", 7022, 3), "gate", "gate", requirements=("data",))
     >>> offer.place, offer.healthy
@@ -77,7 +79,7 @@ class ServiceOnline:
 
 @dataclass(frozen=True, slots=True)
 class ServiceOffline:
-    """A service can be used no more; ``why`` says what happened to it or its node. ``offer`` is as it was last."""
+    """A service cannot be used any more; ``why`` is the reason, ``offer`` its last state."""
 
     offer: Offer
     why: str
@@ -85,7 +87,7 @@ class ServiceOffline:
 
 @dataclass(frozen=True, slots=True)
 class ServiceChanged:
-    """What a service that is online tells of itself, or requires, is another than before."""
+    """The metadata or the requirements of an online service have changed."""
 
     offer: Offer
 
@@ -95,7 +97,7 @@ ServiceEvent = ServiceOnline | ServiceOffline | ServiceChanged
 
 @dataclass(frozen=True, slots=True)
 class ServiceNode:
-    """A member that runs services: whether it is up and ready, what it offers and requires, and what it lacks.
+    """A member with services. ``online``: it is up and ready. ``unmet``: the requirements that no member offers.
 
     >>> ServiceNode(NodeId("web", "10.0.0.5", 7022, 3), True, (), ("data",), unmet=("data",)).unmet
     ('data',)
@@ -108,11 +110,11 @@ class ServiceNode:
     unmet: tuple[str, ...]
 
 
-# -- what users give
+# -- arguments of users
 
 
 def check_text(text: Any, what: str) -> str:
-    """Return a name that can be announced, or raise `ConfigError` that says what is wrong with it."""
+    """Return a name that can be announced; raises `ConfigError` for an invalid one."""
     if not isinstance(text, str):
         raise ConfigError(f"{what} must be a str, not {type(text).__name__}: {text!r}")
     if not _is_text(text):
@@ -121,19 +123,19 @@ def check_text(text: Any, what: str) -> str:
 
 
 def check_requirements(requirements: Iterable[str]) -> tuple[str, ...]:
-    """Return them without doubles, in order; raises `ConfigError`."""
+    """Return the requirements without duplicates, in order; raises `ConfigError`."""
     if isinstance(requirements, str | bytes) or not isinstance(requirements, Iterable):
         raise ConfigError(f"requirements is a list of resources, as [{requirements!r}], not {requirements!r}")
-    told = tuple(dict.fromkeys(check_text(each, "requirement") for each in requirements))
-    if len(told) > MOST_REQUIRED:
-        raise ConfigError(f"{len(told)} requirements of one service: the maximum is {MOST_REQUIRED}")
-    return told
+    checked = tuple(dict.fromkeys(check_text(each, "requirement") for each in requirements))
+    if len(checked) > MOST_REQUIRED:
+        raise ConfigError(f"{len(checked)} requirements of one service: the maximum is {MOST_REQUIRED}")
+    return checked
 
 
 def check_meta(meta: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return metadata as others will read it; raises `ConfigError`, `UnsupportedPayload`.
+    """Return metadata as other nodes will read it; raises `ConfigError`, `UnsupportedPayload`.
 
-    Messages are refused: a node that does not know their type could read nothing of this one's metadata.
+    Messages are refused, because a node that does not know their type could not read any metadata of this one.
     """
     if meta is not None and not isinstance(meta, Mapping):
         raise ConfigError(f"meta is a mapping of names to values, not {meta!r}")
@@ -157,11 +159,11 @@ def _is_text(text: str) -> bool:
     return text.isprintable() and 0 < len(text.encode()) <= MOST_NAME
 
 
-# -- what is announced
+# -- announcements
 
 
 def pack(offers: Iterable[Offer]) -> list[list[Any]]:
-    """Make the announcement of a node's services.
+    """Pack the services of a node for its metadata.
 
     >>> pack([Offer(NodeId("a", "10.0.0.5", 7022, 3), "gate-1", "gate", ("data",), {"zone": "x"})])
     [['gate-1', 'gate', ['data'], {'zone': 'x'}, True]]
@@ -172,19 +174,19 @@ def pack(offers: Iterable[Offer]) -> list[list[Any]]:
     ]
 
 
-def unpack(told: object, peer: NodeId) -> list[Offer]:
-    """Read the announcement of a node, by module and resource; what is malformed is left out."""
-    if type(told) is not list:
+def unpack(announced: object, peer: NodeId) -> list[Offer]:
+    """Read the services of a node, sorted by module and resource. Malformed entries are left out."""
+    if type(announced) is not list:
         return []
     read: dict[Service, Offer] = {}
-    for each in told[:_MOST_SERVICES]:
+    for each in announced[:_MOST_SERVICES]:
         if type(each) is list and (offer := _unpack(each, peer)) is not None:
             read.setdefault(offer.service, offer)
     return [offer for _, offer in sorted(read.items())]
 
 
-def _unpack(told: list[Any], peer: NodeId) -> Offer | None:
-    match told:  # a later version may tell more
+def _unpack(fields: list[Any], peer: NodeId) -> Offer | None:
+    match fields:  # a later version may send more of them
         case [str(module), str(resource), list(required), dict(meta), bool(healthy), *_]:
             texts = [module, resource, *required[:MOST_REQUIRED]]
             if all(isinstance(each, str) and _is_text(each) for each in texts) and _has_names(meta):
@@ -197,16 +199,16 @@ def _has_names(meta: dict[Any, Any]) -> bool:
 
 
 def offers_of(member: Member) -> list[Offer]:
-    """Read what a member announces, whether it is online or not."""
+    """Return the services that a member announces, whether it is online or not."""
     return unpack(member.meta.get(META_KEY), member.node)
 
 
 def required_by(offers: Iterable[Offer]) -> tuple[str, ...]:
-    """All that some services require, sorted."""
+    """Return the requirements of some services, sorted."""
     return tuple(sorted({resource for offer in offers for resource in offer.requirements}))
 
 
-# -- what is seen
+# -- the services that are online
 
 
 class Catalogue:
@@ -217,16 +219,19 @@ class Catalogue:
         self._resources: dict[str, SortedDict[Place, Offer]] = {}
 
     def look(self, name: str, member: Member | None, gone: str = "") -> list[ServiceEvent]:
-        """Look at a member again, and tell what is new; ``gone`` says why there is none. O(its services).
+        """Compare a member with its last view, and return the events. O(its services).
 
-        First all that is offline now, then the rest, each by module and resource.
+        ``gone`` is the reason if there is no such member any more. The events are sorted by module and resource, those
+        of offline services first.
         """
         before = self._nodes.get(name, {})
-        told = {} if member is None else {offer.service: offer for offer in offers_of(member)}
+        announced = {} if member is None else {offer.service: offer for offer in offers_of(member)}
         usable = member is not None and member.available
-        after = {service: offer for service, offer in told.items() if usable and offer.healthy}
+        after = {service: offer for service, offer in announced.items() if usable and offer.healthy}
         ended = (offer for service, offer in before.items() if not _goes_on(offer, after.get(service)))
-        over = [ServiceOffline(offer, _why(offer, member, gone, told=offer.service in told)) for offer in ended]
+        over = [
+            ServiceOffline(offer, _why(offer, member, gone, announced=offer.service in announced)) for offer in ended
+        ]
         events = [*over, *_begun(before, after)]
         for event in events:
             self._note(event)
@@ -247,23 +252,23 @@ class Catalogue:
             del self._resources[offer.resource]
 
     def offers(self, resource: str | None = None) -> list[Offer]:
-        """Those of one resource, or all, by node, module and resource."""
+        """Return the services of one resource, or all, sorted by node, module and resource."""
         if resource is None:
             return [offer for services in self._nodes.values() for offer in services.values()]
         return list(self._resources.get(resource, {}).values())
 
     def of_any(self, resources: Collection[str]) -> list[Offer]:
-        """Those of some resources, by node, module and resource."""
+        """Return the services of some resources, sorted by node, module and resource."""
         found = [offer for resource in set(resources) for offer in self._resources.get(resource, {}).values()]
         return sorted(found, key=lambda offer: offer.place)
 
     def lacking(self, resources: Iterable[str]) -> tuple[str, ...]:
-        """Those of some resources that nobody offers, in their order."""
+        """Return those of ``resources`` that no member offers, in their order."""
         return tuple(resource for resource in resources if resource not in self._resources)
 
 
 def _goes_on(before: Offer | None, after: Offer | None) -> bool:
-    """Whether it is the same service of the same run."""
+    """Return whether both are from the same run of the node."""
     return before is not None and after is not None and before.peer == after.peer
 
 
@@ -276,8 +281,8 @@ def _begun(before: dict[Service, Offer], after: dict[Service, Offer]) -> Iterato
             yield ServiceChanged(offer)
 
 
-def _why(offer: Offer, member: Member | None, gone: str, *, told: bool) -> str:
-    """Why a service that was online is not."""
+def _why(offer: Offer, member: Member | None, gone: str, *, announced: bool) -> str:
+    """Return why a service is not online any more."""
     if member is None:
         return gone
     if member.node.incarnation != offer.peer.incarnation:
@@ -288,68 +293,68 @@ def _why(offer: Offer, member: Member | None, gone: str, *, told: bool) -> str:
         return member.verdict
     if not member.ready:
         return "not ready"
-    return "not healthy" if told else "deregistered"
+    return "not healthy" if announced else "deregistered"
 
 
-# -- what a reader has not read yet
+# -- the unread events of a slow reader
 
 
 class _Behind:
-    """What a reader was told of one node, and is otherwise by now."""
+    """The differences between the services of one node and what the reader knows of them."""
 
     def __init__(self) -> None:
         self.over: OrderedDict[Place, str] = OrderedDict()
-        """What the reader believes online and is not, or in an earlier run of the node; and why."""
+        """Services that the reader believes online and that have ended, also in an earlier run of the node; and why."""
         self.now: OrderedDict[Place, Offer] = OrderedDict()
-        """What is online, and new to the reader or another than it was told."""
+        """Services that are online, and that the reader does not know, or knows in an earlier state."""
 
-    def fold(self, event: ServiceEvent, told: Offer | None) -> None:
-        """Take an event of a service of which the reader was last ``told`` that."""
+    def merge(self, event: ServiceEvent, known: Offer | None) -> None:
+        """Add an event of a service; ``known`` is the service as the reader knows it."""
         offer, place = event.offer, event.offer.place
         self.now.pop(place, None)
         if isinstance(event, ServiceOffline):
-            if told is not None:
+            if known is not None:
                 self.over.setdefault(place, event.why)
             return
-        if told is not None and told.peer == offer.peer:
+        if known is not None and known.peer == offer.peer:
             self.over.pop(place, None)
-        if offer != told:
+        if offer != known:
             self.now[place] = offer
 
 
 class Backlog:
-    """The events that wait for one reader, who may be slow; begins with what is online now.
+    """The unread events of one reader, beginning with a `ServiceOnline` for each service that is online now.
 
-    Past ``most`` events the reader is told by a `Lagged` how many are put together, and then, node by
-    node, what is another than it was told last. So it holds ``most`` events and twice the services at the
-    most, and what is read alternates as what happened does: an earlier run of a node is over before a later one begins.
+    Past ``most`` events they are merged: the reader gets a `Lagged` with their number, and then, node by node, one event
+    for each service that differs from what it knows. So a backlog holds at most ``most`` events and two for each service,
+    and online and offline still alternate: an earlier run of a node is over before a later one begins.
     """
 
     def __init__(self, present: Iterable[Offer], most: int) -> None:
-        self._told: dict[Place, Offer] = {}
+        self._known: dict[Place, Offer] = {}  # the services as the reader knows them
         self._behind: OrderedDict[str, _Behind] = OrderedDict()
         self._waiting: deque[ServiceEvent] = deque()  # of nodes that are not in the above
-        self._most = most
+        self._most = check_bound(most)
         self._missed = 0
         for offer in present:
-            self._fold(ServiceOnline(offer))
+            self._merge(ServiceOnline(offer))
 
     def put(self, event: ServiceEvent) -> None:
-        """Take an event."""
+        """Add an event."""
         if event.offer.peer.name in self._behind:
-            self._fold(event)
+            self._merge(event)
         elif len(self._waiting) < self._most:
             self._waiting.append(event)
         else:
             self._missed += len(self._waiting) + 1
             for each in (*self._waiting, event):
-                self._fold(each)
+                self._merge(each)
             self._waiting.clear()
 
-    def _fold(self, event: ServiceEvent) -> None:
+    def _merge(self, event: ServiceEvent) -> None:
         name = event.offer.peer.name
         behind = self._behind.setdefault(name, _Behind())
-        behind.fold(event, self._told.get(event.offer.place))
+        behind.merge(event, self._known.get(event.offer.place))
         self._drop_if_even(name)
 
     def _drop_if_even(self, name: str) -> None:
@@ -357,7 +362,7 @@ class Backlog:
             del self._behind[name]
 
     def take(self) -> ServiceEvent | Lagged | None:
-        """What the reader is told next; None when it has read all."""
+        """Remove and return the next event; None when the reader has read all."""
         if self._missed:
             missed, self._missed = self._missed, 0
             return Lagged(missed)
@@ -367,9 +372,9 @@ class Backlog:
             return None
         event = self._waiting.popleft()
         if isinstance(event, ServiceOffline):
-            del self._told[event.offer.place]
+            del self._known[event.offer.place]
         else:
-            self._told[event.offer.place] = event.offer
+            self._known[event.offer.place] = event.offer
         return event
 
     def _catch_up(self) -> ServiceEvent:
@@ -377,10 +382,10 @@ class Backlog:
         event: ServiceEvent
         if behind.over:
             place, why = behind.over.popitem(last=False)
-            event = ServiceOffline(self._told.pop(place), why)
+            event = ServiceOffline(self._known.pop(place), why)
         else:
             place, offer = behind.now.popitem(last=False)
-            event = ServiceChanged(offer) if place in self._told else ServiceOnline(offer)
-            self._told[place] = offer
+            event = ServiceChanged(offer) if place in self._known else ServiceOnline(offer)
+            self._known[place] = offer
         self._drop_if_even(name)
         return event

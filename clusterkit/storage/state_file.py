@@ -1,66 +1,60 @@
-"""The state directory: what a node must not forget when its process ends.
+"""The state directory: keeps a node's identity and its ring between restarts.
 
-One sqlite file holds the node's name, the last boot that it used (the *incarnation*
-of `clusterkit.core.identity`), and the ring as it last saw it. A node that starts with
-it draws a higher boot whatever its clock says, and finds its cluster without seeds.
+One sqlite file holds the node's name, the last boot that it used (the *incarnation* of `clusterkit.core.identity`), and
+the ring as the node last saw it. With this file a restarted node draws a higher boot whatever its clock says, and finds
+its cluster without seeds.
 
-Rules. A boot is on the disk before it is given out. A save replaces the one before it
-as a whole: after a crash, at any moment, the one or the other is there. Each row bears a
-digest of all that it says, so what is read is what was written. Whatever is not a good
-file of this node is a `StateError` that says why, and stays as it is: a fresh start
-happens only where there was no file.
+Rules:
 
-The lock is sqlite's own, on the file, taken when it is opened and kept until it is
-closed: it ends with its process, and children of the process do not inherit it. In a
-forked child the file counts as closed. Who holds it is written beside it, for people. On
-POSIX a process that opens and closes ``clusterkit.sqlite`` by other means, to copy it,
-loses the lock: copy from another process, with the node stopped.
+- A boot is on disk before it is returned.
+- A save replaces the earlier one as a whole: after a crash at any moment, one of the two is there.
+- Each row has a digest of its content, so damage is found.
+- Any file that is not a valid state file of this node raises a `StateError` that says why, and is not changed. A node
+  starts without state only if there was no file.
 
-Everything here blocks, for a millisecond or as long as the disk takes to sync; any
-thread may call, one at a time. `close` writes nothing: what was saved is safe already.
+The lock is sqlite's own, held from `StateFile.open` to `StateFile.close`. It ends with its process, and children do not
+inherit it: in a forked child the file counts as closed. ``clusterkit.pid`` names the process that holds it, for people.
+On POSIX a process that opens and closes ``clusterkit.sqlite`` in another way, for example to copy it, loses the lock:
+copy it from another process, with the node stopped.
+
+All functions block, for a millisecond or as long as the disk takes to sync. Any thread may call them, one at a time.
 """
 
-import ctypes
 import hashlib
 import os
 import platform
 import sqlite3
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
 import msgpack
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import check_name, draw_incarnation
 from clusterkit.errors import StateError, UsageError
-from clusterkit.runtime import give_up_in_children, no_fork
+from clusterkit.forks import give_up_in_children, no_fork
+from clusterkit.storage.sqlite import connect, find_fault, never_close, sync_directory
 
 FORMAT = 1
-_APPLICATION = 0x636B6974  # "ckit", in the header of the file: whose it is
+_APPLICATION = 0x636B6974  # "ckit", which the file's header names as its application
 _FILE, _HOLDER, _BEGUN = "clusterkit.sqlite", "clusterkit.pid", "clusterkit.begun"
-_PATIENCE = 0.5  # seconds to wait for the lock: another's try, or its end, is over by then
-_LOCKED = {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}
-_UNUSABLE = {  # what the machine refuses; all else that sqlite says is about the file's content
-    sqlite3.SQLITE_CANTOPEN,
-    sqlite3.SQLITE_FULL,
-    sqlite3.SQLITE_IOERR,
-    sqlite3.SQLITE_NOMEM,
-    sqlite3.SQLITE_PERM,
-    sqlite3.SQLITE_READONLY,
-}
 _READ = "SELECT name, boot, ring, ring_boot, state, digest FROM node"
 _WRITE = "INSERT OR REPLACE INTO node VALUES (1, ?, ?, ?, ?, ?, ?)"
 _SCHEMA = (
     "CREATE TABLE node (one INTEGER PRIMARY KEY, name TEXT NOT NULL, boot TEXT NOT NULL,"
     " ring TEXT, ring_boot TEXT, state BLOB, digest BLOB NOT NULL)"
 )
+_OPENED = (  # an addition, which earlier releases do not read
+    "CREATE TABLE IF NOT EXISTS opened (file TEXT PRIMARY KEY, times INTEGER NOT NULL, digest BLOB NOT NULL)"
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Saved:
-    """What a save wrote: the ring, the boot of this node in it, and its packed state."""
+    """The saved ring: its ID, the boot of this node in it, and its packed state."""
 
     ring_id: str
     boot: int
@@ -68,12 +62,13 @@ class Saved:
 
 
 class StateFile:
-    """The state directory of one node, open and locked. Made by `open`; usable in ``with``."""
+    """The open and locked state directory of one node. Create it with `open`, and use it in ``with``."""
 
     def __init__(self, directory: Path, name: str, db: sqlite3.Connection) -> None:
         self.directory = directory
         self.name = name
         self._db = db
+        self._busy = threading.Lock()  # a save that was given up may still run when the file is closed
         self._closed = False
         self._boot = 0
         self._saved: Saved | None = None
@@ -81,11 +76,10 @@ class StateFile:
 
     @classmethod
     def open(cls, directory: str | os.PathLike[str], name: str) -> Self:
-        """Open and lock ``directory``; it is made (mode 0700) if only its parent is there.
+        """Open and lock ``directory``; create it (mode 0700) if only its parent exists.
 
-        Raises `StateError` when it is no directory or cannot be written, when another
-        process holds it, and when the file in it is damaged, another node's, in another
-        format, or no state file.
+        Raises `StateError` if it is not a directory or cannot be written, if another process holds it, and if the file
+        in it is damaged, another node's, in another format, or not a state file.
         """
         check_name(name)
         if not os.fspath(directory):
@@ -93,7 +87,7 @@ class StateFile:
         where = Path(directory).absolute()
         with _explained(where):
             fresh = _prepare(where)
-            file = cls(where, name, _connect(where / _FILE))
+            file = cls(where, name, connect(where / _FILE))
         try:
             with _explained(where):
                 file._lock()
@@ -105,42 +99,60 @@ class StateFile:
             raise
         return file
 
-    # -- what is known
+    # -- reading
 
     @property
     def boot(self) -> int:
-        """The last boot that was drawn here; 0 when there was none."""
+        """The last boot that was drawn, 0 if there was none."""
         return self._boot
 
     @property
     def saved(self) -> Saved | None:
-        """What the last `save` wrote, in this run or an earlier one; None after `clear`. Costs no I/O."""
+        """The values of the last `save`, in this run or an earlier one; None after `clear`. Costs no I/O."""
         return self._saved
 
-    # -- what is written
+    # -- writing
 
     def begin(self, wall_ms: int, chance: int, after: int = 0) -> int:
-        """Draw the next boot, greater than all before it and than ``after``; on disk when this returns.
+        """Draw the next boot, greater than all earlier ones and than ``after``. It is on disk when this returns.
 
-        ``wall_ms`` and ``chance`` are those of `clusterkit.core.identity.draw_incarnation`.
+        For ``wall_ms`` and ``chance`` see `clusterkit.core.identity.draw_incarnation`.
         """
         boot = draw_incarnation(wall_ms, chance, max(self._boot, after))
         self._write(boot, self._saved)
         return boot
 
     def save(self, ring_id: str, boot: int, state: bytes) -> None:
-        """Replace what was saved; on disk when this returns. The same again costs no I/O."""
+        """Replace the saved ring. It is on disk when this returns. Saving the same again costs no I/O."""
         saved = Saved(ring_id, boot, bytes(state))
         if saved != self._saved or self._closed:
             self._write(self._boot, saved)
 
     def clear(self) -> None:
-        """Forget the ring, not the boot: the node left it, or was removed."""
+        """Remove the saved ring, but keep the boot: the node left the ring, or was removed."""
         if self._saved is not None or self._closed:
             self._write(self._boot, None)
 
+    def is_latest(self, file: str, opened: int) -> bool:
+        """Save how often another file of this directory was opened; return False if it was opened as often before.
+
+        Then it is an older copy of that file, and nothing is saved.
+        """
+        self._check_open()
+        with _explained(self.directory), self._busy:
+            self._check_open()
+            self._db.execute(_OPENED)
+            for known, digest in self._db.execute("SELECT times, digest FROM opened WHERE file = ?", [file]).fetchall():
+                if digest != _digest([file, known]):
+                    raise _damaged(self.directory, "its content does not match its digest")
+                if opened <= known:
+                    return False
+            row = [file, opened]
+            self._db.execute("INSERT OR REPLACE INTO opened VALUES (?, ?, ?)", [*row, _digest(row)])
+        return True
+
     def close(self) -> None:
-        """Release the lock; writes nothing. May be called twice."""
+        """Release the lock. Writes nothing, because `save` did. May be called twice."""
         if self._closed:
             return
         with suppress(OSError):
@@ -149,15 +161,16 @@ class StateFile:
             self._release()
 
     def _release(self) -> None:
-        self._closed = True
-        self._db.close()
+        with self._busy:
+            self._closed = True
+            self._db.close()
 
     def give_up(self) -> None:
-        """Count as closed, in a forked child, and never close: sqlite would remove the journal that its parent needs."""
+        """Become closed in a forked child, without closing sqlite."""
         if self._closed:
             return
         self._closed = True
-        ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._db))
+        never_close(self._db)
 
     def __enter__(self) -> Self:
         return self
@@ -168,23 +181,27 @@ class StateFile:
     # -- the file
 
     def _write(self, boot: int, saved: Saved | None) -> None:
-        if self._closed:
-            raise UsageError(f"the state directory {self.directory} was closed")
+        self._check_open()
         row = [self.name, str(boot), *((saved.ring_id, str(saved.boot), saved.state) if saved else (None, None, None))]
-        with _explained(self.directory):
+        with _explained(self.directory), self._busy:
+            self._check_open()
             self._db.execute(_WRITE, [*row, _digest(row)])  # one statement is one transaction
         self._boot, self._saved = boot, saved
 
+    def _check_open(self) -> None:
+        if self._closed:
+            raise UsageError(f"the state directory {self.directory} was closed")
+
     def _lock(self) -> None:
-        """Take the lock for good, and begin; a journal that a crash left behind is rolled back here."""
-        self._db.execute("PRAGMA synchronous = EXTRA")  # the directory too, so that a commit stays one
+        """Take the lock until the file is closed; this rolls back the journal that a crash left behind."""
+        self._db.execute("PRAGMA synchronous = EXTRA")  # syncs the directory too, or a commit may be lost
         self._db.execute("PRAGMA fullfsync = ON")
         self._db.execute("BEGIN EXCLUSIVE")
         self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
 
     def _load(self, *, fresh: bool) -> None:
         file = self.directory / _FILE
-        empty = file.stat().st_size <= 1  # sqlite takes one byte for none, and has a first page in mind by now
+        empty = file.stat().st_size <= 1  # sqlite takes a file of one byte for an empty one
         if empty and not fresh:
             raise _damaged(self.directory, "it is empty")
         if empty:
@@ -196,7 +213,7 @@ class StateFile:
         self._read()
 
     def _sign(self) -> None:
-        """Write who holds the directory, and once to the file: what cannot be written shows now."""
+        """Write which process holds the directory, and write to the file once, so that a read-only one fails now."""
         holder = self.directory / _HOLDER
         holder.write_text(f"{os.getpid()} {platform.node()}\n")
         try:
@@ -231,15 +248,15 @@ class StateFile:
 
 
 def _prepare(directory: Path) -> bool:
-    """Make what is missing; tell whether no first start has ended yet."""
+    """Create missing files, and return whether no first start was completed yet."""
     if not directory.is_dir():
         _make(directory)
     file, begun = directory / _FILE, directory / _BEGUN
     if not file.exists():
         if not begun.exists() and file.with_name(f"{_FILE}-journal").exists():
             raise StateError(f"{file} is gone, and its journal is there: put the file back, or remove the journal too")
-        begun.touch(0o600)  # an empty file beside it is a first start that was cut short
-        _sync(directory)
+        begun.touch(0o600)  # with this mark an empty file means that the first start was interrupted
+        sync_directory(directory)
         with suppress(FileExistsError):
             os.close(os.open(file, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600))
     return begun.exists()
@@ -251,53 +268,38 @@ def _make(directory: Path) -> None:
     try:
         directory.mkdir(mode=0o700, exist_ok=True)  # another process may make it at this moment
     except FileExistsError:
-        raise StateError(f"{directory} is no directory: a state directory is needed") from None
-    _sync(directory.parent)
-
-
-def _sync(directory: Path) -> None:
-    """Make new names in a directory last; sqlite does this for its own."""
-    if os.name != "posix":
-        return
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def _connect(file: Path) -> sqlite3.Connection:
-    return sqlite3.connect(file, timeout=_PATIENCE, isolation_level=None, check_same_thread=False)
+        raise StateError(f"{directory} is not a directory") from None
+    sync_directory(directory.parent)
 
 
 def _digest(row: Any) -> bytes:
     return hashlib.sha256(msgpack.packb([FORMAT, *row])).digest()
 
 
-# -- what went wrong
+# -- errors
 
 
 @contextmanager
 def _explained(directory: Path) -> Iterator[None]:
-    """Turn what sqlite and the system raise into one `StateError` that names the directory; hold up forks."""
+    """Raise errors of sqlite and of the system as `StateError` with the directory's name, and delay forks."""
     try:
         with no_fork:
             yield
     except sqlite3.Error as error:
-        raise _judged(directory, error) from error
+        raise _from_sqlite(directory, error) from error
     except OSError as error:
         raise _unusable(directory, f"{error.filename or directory}: {error.strerror or error}") from error
     except ValueError as error:
         raise _unusable(directory, str(error)) from error
 
 
-def _judged(directory: Path, error: sqlite3.Error) -> StateError:
-    code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # the rest of it is detail
-    if code in _LOCKED:
-        return StateError(f"the state directory {directory} is in use by {_holder(directory)}")
-    if code in _UNUSABLE:
-        return _unusable(directory, str(error))
-    return _damaged(directory, str(error))
+def _from_sqlite(directory: Path, error: sqlite3.Error) -> StateError:
+    match find_fault(error):
+        case "in use":
+            return StateError(f"the state directory {directory} is in use by {_holder(directory)}")
+        case "damaged":
+            return _damaged(directory, str(error))
+    return _unusable(directory, str(error))
 
 
 def _holder(directory: Path) -> str:

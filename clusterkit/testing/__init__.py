@@ -1,13 +1,16 @@
-"""Simulated time, simulated networks, real processes: how a cluster is tested.
+"""Tools to test a cluster: simulated time and networks, real processes, fault injection.
 
-Three kinds of cluster have one shape, ``async with SomeCluster(3, app=...)``:
-`SimCluster` (virtual time, one process, every fault, one seed one run), `LocalCluster`
-(real TCP, one process) and `ProcessCluster` (real processes, kill -9). One actor alone is
-`isolated`; a hundred core machines and more are a `MessageNet`; real packets are dropped
-between `Namespaces`. Names are handed on lazily, so that none costs what it does not need.
+There are three kinds of cluster, all used as ``async with SomeCluster(3, app=...)``:
 
-Where to read on: `clusterkit.testing.loop`, then `clusterkit.testing.path`,
-`clusterkit.testing.stream`, `clusterkit.testing.network`, `clusterkit.testing.sim_cluster`.
+- `SimCluster`: virtual time, one process, every kind of fault; one seed always gives the same run
+- `LocalCluster`: real TCP, one process
+- `ProcessCluster`: real processes, which can be killed
+
+`isolated` runs a single actor. `MessageNet` runs a hundred and more machines without I/O. `Namespaces` drop real packets.
+Each name is imported at first use.
+
+To read the code, begin with `clusterkit.testing.loop`, then `clusterkit.testing.path`, `clusterkit.testing.stream`,
+`clusterkit.testing.network` and `clusterkit.testing.sim_cluster`.
 """
 
 from typing import TYPE_CHECKING, Any
@@ -29,6 +32,7 @@ if TYPE_CHECKING:
     from clusterkit.testing.message_net import Delivery as Delivery
     from clusterkit.testing.message_net import Door as Door
     from clusterkit.testing.message_net import Host as Host
+    from clusterkit.testing.message_net import MessageHost as MessageHost
     from clusterkit.testing.message_net import MessageNet as MessageNet
     from clusterkit.testing.namespaces import Namespaces as Namespaces
     from clusterkit.testing.namespaces import why_unavailable as why_unavailable
@@ -37,6 +41,7 @@ if TYPE_CHECKING:
     from clusterkit.testing.process_cluster import ProcessCluster as ProcessCluster
     from clusterkit.testing.processes import Child as Child
     from clusterkit.testing.processes import ChildError as ChildError
+    from clusterkit.testing.processes import ChildProcess as ChildProcess
     from clusterkit.testing.processes import Processes as Processes
     from clusterkit.testing.proxy import ChaosProxy as ChaosProxy
     from clusterkit.testing.proxy import Plan as Plan
@@ -55,12 +60,12 @@ _HOMES = {
     "linearizability": ("Register", "linearizable"),
     "local_cluster": ("LocalCluster",),
     "loop": ("Deadlock", "Livelock", "OutOfTime", "SimulationLoop", "running_simulation", "simulate"),
-    "message_net": ("Delivery", "Door", "Host", "MessageNet"),
+    "message_net": ("Delivery", "Door", "Host", "MessageHost", "MessageNet"),
     "namespaces": ("Namespaces", "why_unavailable"),
     "network": ("World",),
     "path": ("Conditions",),
     "process_cluster": ("ProcessCluster",),
-    "processes": ("Child", "ChildError", "Processes"),
+    "processes": ("Child", "ChildError", "ChildProcess", "Processes"),
     "proxy": ("ChaosProxy", "Plan"),
     "sim_cluster": ("Crashed", "NotSettled", "SimCluster"),
     "workloads": ("check_broadcast", "check_counter", "check_echo", "check_unique_ids"),

@@ -1,12 +1,10 @@
-"""What runs in a child process of `clusterkit.testing.processes`.
+"""The main program of the child processes of `clusterkit.testing.processes`.
 
-``python -m clusterkit.testing.child module:function argument`` imports the function,
-calls it with the argument (JSON) and runs the coroutine that it returns. What it wants
-its parent to know it says with `report`: one line on stdout, written at once and whole,
-so it survives the kill -9 that follows it.
+``python -m clusterkit.testing.child module:function argument`` imports the function, calls it with the argument (JSON)
+and runs the returned coroutine. The function sends facts to its parent with `report`: each is one line on stdout, written
+at once, so it survives a kill -9 right after it.
 
-Rules. A child whose parent is gone ends at once: its stdin is a pipe that the parent
-holds, and its end is the sign.
+A child ends when its parent does: its stdin is a pipe that the parent holds open.
 """
 
 import asyncio
@@ -20,29 +18,29 @@ from typing import Any
 from clusterkit.node import Node
 
 REPORT = "@clusterkit "
-ORPHANED = 86  # the exit status of a child whose parent is gone
+ORPHANED = 86  # the exit status of a child whose parent has ended
 
 
 def report(**facts: Any) -> None:
-    """Tell the parent ``facts``, which JSON must be able to carry."""
+    """Send facts to the parent; they must be valid JSON."""
     os.write(sys.stdout.fileno(), f"{REPORT}{json.dumps(facts)}\n".encode())
 
 
 def find(target: str) -> Callable[[Any], Coroutine[Any, Any, object]]:
-    """Import ``module:function``."""
+    """Import and return ``module:function``."""
     module, _, function = target.partition(":")
     found: Callable[[Any], Coroutine[Any, Any, object]] = getattr(importlib.import_module(module), function)
     return found
 
 
 async def run(target: str, argument: Any) -> None:
-    """Await the function, and end when the parent does."""
+    """Run the function. End the process when the parent ends."""
     asyncio.get_running_loop().add_reader(sys.stdin.fileno(), _end_with_the_parent)
     await find(target)(argument)
 
 
 async def member(argument: dict[str, Any]) -> None:
-    """Run one node of a `ProcessCluster`: start its app, join, report, and stay until a signal comes."""
+    """Run one node of a `ProcessCluster`: start its app, join, report, and wait for a signal."""
     async with Node(argument["address"]) as node:
         if argument["app"] is not None:
             await find(argument["app"])(node)

@@ -1,8 +1,7 @@
-"""What a simulated program finds around it: seeded chance, a virtual clock, a list of hosts.
+"""The environment of a simulated program: seeded randomness, a virtual clock, a table of hosts.
 
-It answers for `clusterkit.runtime` on a `SimulationLoop`, so the product's code runs
-unchanged. Every stream of chance has a name (the machine's and the asker's), so that
-one more draw in one place does not shift the others.
+`clusterkit.runtime` uses it on a `SimulationLoop`, so the product's code runs unchanged. Every random stream has a name,
+made of the machine and the caller, so one more draw in one place does not change the others.
 """
 
 import asyncio
@@ -15,47 +14,47 @@ from typing import TypeVar
 from clusterkit.testing.machine import here
 
 T = TypeVar("T")
-_START = 1_767_225_600.0  # 2026-01-01 UTC: what wall clocks show when a simulation starts
+_START = 1_767_225_600.0  # 2026-01-01 UTC, the wall-clock time at the start of a simulation
 
 
 class SimulatedEnvironment:
-    """A `clusterkit.runtime.Environment` that the seed alone decides."""
+    """A `clusterkit.runtime.Environment` that depends only on the seed."""
 
     def __init__(self, seed: int, clock: Callable[[], float]) -> None:
         self._seed = seed
         self._clock = clock
         self._streams: dict[str, random.Random] = {}
         self.hosts: dict[str, list[str]] = {"localhost": ["127.0.0.1"]}
-        """The addresses of each host name; other names do not resolve."""
+        """The addresses of each known host name."""
 
     def wall_time(self) -> float:
-        """Unix time in seconds, as the machine that asks believes it."""
+        """Return Unix time in seconds, by the clock of the calling machine."""
         machine = here()
         return _START + self._clock() + (machine.skew if machine else 0.0)
 
     def entropy(self, size: int) -> bytes:
-        """Bytes from the machine's own seeded stream."""
+        """Return bytes from the machine's own seeded stream."""
         return self.rng("entropy").randbytes(size)
 
     def rng(self, name: str) -> random.Random:
-        """The one generator of this name on this machine: asked for again, it goes on."""
+        """Return the generator of this name on this machine, the same one at each call."""
         machine = here()
         stream = f"{self._seed}:{machine.name}:{name}" if machine else f"{self._seed}:{name}"
         if stream not in self._streams:
-            self._streams[stream] = random.Random(stream)  # noqa: S311 - a simulation's chance
+            self._streams[stream] = random.Random(stream)  # noqa: S311 - a simulation must repeat
         return self._streams[stream]
 
     async def resolve(self, host: str, port: int) -> list[tuple[str, int]]:
-        """Literal addresses and the names in ``hosts``; raises `OSError` for others."""
+        """Resolve literal addresses and the names in ``hosts``; raises `OSError` for others."""
         await asyncio.sleep(0)
         if host in self.hosts:
             return [(address, port) for address in self.hosts[host]]
         try:
             return [(str(ipaddress.ip_address(host)), port)]
         except ValueError:
-            raise socket.gaierror(socket.EAI_NONAME, f"the simulation has no host {host!r}") from None
+            raise socket.gaierror(socket.EAI_NONAME, f"unknown host {host!r} in the simulation") from None
 
     async def in_thread(self, work: Callable[[], T]) -> T:
-        """Run ``work`` inline: it takes no virtual time."""
+        """Run ``work`` in the event loop, without virtual time passing."""
         await asyncio.sleep(0)
         return work()

@@ -1,17 +1,16 @@
-"""What clients asked of a cluster, and what they were told: the evidence of a workload.
+"""Records the operations of clients and their outcomes, as the evidence of a workload.
 
-A `History` records operations as they are made. How one ended follows the product's
-own promise: an error whose ``executed`` is ``"no"`` had no effect, any other error may
-have had one. So a checker that finds a lost or doubled effect convicts the promise.
+A `History` derives each outcome from what the product promises: an error with ``executed`` "no" had no effect, any other
+error may have had one. So a checker that finds a lost or doubled effect has found a broken promise.
 """
 
 import itertools
 from collections.abc import Awaitable, Iterator
-from dataclasses import dataclass
 from typing import Any, Literal, TypeVar
 
 from clusterkit import runtime
-from clusterkit.errors import CallError
+from clusterkit.core.dataclass import dataclass
+from clusterkit.errors import CallError, NoQuorum
 
 T = TypeVar("T")
 Outcome = Literal["ok", "failed", "unknown"]
@@ -37,17 +36,17 @@ class Operation:
 
     @property
     def ok(self) -> bool:
-        """It was acknowledged."""
+        """Whether it was acknowledged."""
         return self.outcome == "ok"
 
     @property
     def failed(self) -> bool:
-        """It is promised to have had no effect."""
+        """Whether it is certain to have had no effect."""
         return self.outcome == "failed"
 
     @property
     def unknown(self) -> bool:
-        """It may have had its effect, may have it later, or never."""
+        """Whether it may have taken effect, now or later, or never."""
         return self.outcome == "unknown"
 
 
@@ -60,9 +59,9 @@ class History:
         self._numbers = itertools.count()
 
     async def record(self, client: str, name: str, argument: Any, work: Awaitable[T]) -> T | None:
-        """Await ``work``, note how it ended, and return its result; None for an error, which is not raised.
+        """Await ``work``, record its outcome, and return its result, or None after an error.
 
-        Cancelled, it is noted as unknown.
+        Errors are not raised. A cancelled operation is recorded as unknown.
         """
         number, called = next(self._numbers), runtime.now()
         self._pending[number] = Operation(client, name, argument, called, outcome="unknown", error="pending")
@@ -72,7 +71,7 @@ class History:
             result = await work
             outcome, error = "ok", ""
         except Exception as caught:  # noqa: BLE001 - every error is evidence
-            outcome = "failed" if isinstance(caught, CallError) and caught.executed == "no" else "unknown"
+            outcome = "failed" if isinstance(caught, CallError | NoQuorum) and caught.executed == "no" else "unknown"
             error = f"{type(caught).__name__}: {caught}"
         finally:
             del self._pending[number]
@@ -80,15 +79,15 @@ class History:
         return result
 
     def add(self, operation: Operation) -> None:
-        """Append an operation that was observed elsewhere."""
+        """Append an operation that was not recorded here."""
         self._operations.append(operation)
 
     def named(self, *names: str) -> list[Operation]:
-        """The operations of these names."""
+        """Return the operations with these names."""
         return [each for each in self if each.name in names]
 
     def __iter__(self) -> Iterator[Operation]:
-        """All operations; those that have not ended are unknown."""
+        """Yield all operations. Those that have not ended are unknown."""
         yield from self._operations
         yield from self._pending.values()
 

@@ -1,13 +1,13 @@
-"""`isolated`: one actor alone, called as another node would call it.
+"""`isolated`: tests a single actor, called as another node would call it.
 
 ::
 
     async with isolated(Account("ada", 10)) as ref:
         assert await ref.call(Account.withdraw, 4) == 6
 
-No cluster, no socket, no port. Payloads are packed and unpacked on their way to the
-actor and back (`clusterkit.testing.remote_payloads`), so what could not cross the wire
-fails here already. It works on a real loop and in a simulation.
+It needs no cluster, socket or port. Payloads are packed and unpacked on their way to the actor and back
+(`clusterkit.testing.remote_payloads`), so a value that cannot be sent to another node fails here too. Works on a real
+loop and in a simulation.
 """
 
 import contextlib
@@ -28,9 +28,9 @@ _COOKIE = "the cookie of an isolated actor"
 
 @contextlib.asynccontextmanager
 async def isolated(actor: A, *, name: str | None = None, config: Config | None = None) -> AsyncIterator[Ref[A]]:
-    """Start ``actor`` on a node of its own that no other can reach; stop it at the end.
+    """Start an actor on a new node without a network, and stop both at the end.
 
-    Raises what its ``init`` raises. To the actor ``self.node`` is a node in no ring.
+    Raises the errors of its ``init``. The actor's ``self.node`` is in no ring.
     """
     async with Node(_ADDRESS, cookie=_COOKIE, config=config, network=_Nowhere()) as node:
         look_remote(node)
@@ -38,17 +38,17 @@ async def isolated(actor: A, *, name: str | None = None, config: Config | None =
 
 
 class _Nowhere:
-    """A `clusterkit.transport.base.Network` on which there is nobody else."""
+    """A `clusterkit.transport.base.Network` without other nodes."""
 
     async def connect(self, host: str, port: int) -> Stream:
-        raise ConnectionRefusedError(f"an isolated actor reaches nobody, nor {host}:{port}")
+        raise ConnectionRefusedError(f"an isolated actor has no network: it cannot reach {host}:{port}")
 
     async def listen(self, host: str, port: int, accepted: Callable[[Stream], None]) -> Listener:  # noqa: ARG002
         return _Deaf(port)
 
 
 class _Deaf:
-    """A `clusterkit.transport.base.Listener` to which nobody comes."""
+    """A `clusterkit.transport.base.Listener` that never accepts a connection."""
 
     pauses = 0
 
@@ -56,4 +56,4 @@ class _Deaf:
         self.port = port
 
     async def aclose(self) -> None:
-        """Nothing was bound."""
+        """Do nothing: no port was bound."""

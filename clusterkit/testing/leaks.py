@@ -1,8 +1,7 @@
-"""The leak check: what a test left behind on its loop.
+"""The leak check: finds tasks, timers and streams that a test left on its loop.
 
-A test owns what it starts: when it is over, no task runs, no timer ticks, no stream
-is open. The check gives what is ending a few turns of the loop to end, then names
-each thing that is left and the line where it waits.
+The check first runs a few turns of the loop, for things that are about to end. Then it reports each thing that is left,
+and the line where it waits.
 """
 
 import asyncio
@@ -12,21 +11,21 @@ from typing import Any
 
 from clusterkit.errors import ClusterError
 
-_TURNS = 20  # a cancelled task, its transport and the transport's callback: a handful of turns
+_TURNS = 20  # enough for a cancelled task, its transport and the transport's callback
 
 
 class LeakError(ClusterError, AssertionError):
-    """Something outlived the test that started it; the text names it."""
+    """A test left something running; the text lists it."""
 
 
 def check_leaks(runner: asyncio.Runner) -> None:
-    """Raise `LeakError` when the runner's loop has anything left on it; takes no virtual time."""
+    """Raise `LeakError` if anything is left on the runner's loop. Takes no virtual time."""
     if left := find_leaks(runner):
         raise LeakError("left behind:\n" + "\n".join(f"  {what}" for what in left))
 
 
 def find_leaks(runner: asyncio.Runner) -> list[str]:
-    """Name all that is left on the runner's loop, after a few turns for what is ending."""
+    """Return a description of everything left on the runner's loop, after a few turns."""
     loop = runner.get_loop()
     for _ in range(_TURNS):
         if not _left(loop):
@@ -52,18 +51,18 @@ def _descriptors(loop: asyncio.AbstractEventLoop) -> list[str]:
         return []
     wake_up = loop._ssock.fileno()  # type: ignore[attr-defined]  # noqa: SLF001  # pyright: ignore[reportAttributeAccessIssue]
     watched = [f"descriptor {key.fd}: {key.fileobj!r}" for key in selector.get_map().values() if key.fd != wake_up]
-    # A transport that neither reads nor writes just now is in no selector.
+    # A transport that neither reads nor writes at the moment is in no selector.
     transports = sorted(getattr(loop, "_transports", {}).items())
     return watched + [f"transport {transport!r}" for _, transport in transports if not transport.is_closing()]
 
 
 def waiting_tasks(loop: asyncio.AbstractEventLoop) -> list[str]:
-    """Name each unfinished task of ``loop`` and the line where it waits, in the order of their names."""
+    """Return the name of each unfinished task and the line where it waits, sorted."""
     return sorted(f"{task.get_name()} at {_where(task.get_coro())}" for task in asyncio.all_tasks(loop))
 
 
 def _where(work: Any) -> str:
-    """The innermost line of a suspended coroutine that is not asyncio's own."""
+    """Return the innermost line of a suspended coroutine that is not part of asyncio."""
     place = f"the start of {getattr(work, '__qualname__', work)}"
     while isinstance(work, CoroutineType) and work.cr_frame is not None:
         code = work.cr_frame.f_code

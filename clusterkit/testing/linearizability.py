@@ -1,37 +1,39 @@
-"""Linearizability: whether one copy, doing one operation at a time, could have answered the same.
+"""Checks linearizability: whether a single copy, doing one operation at a time, could have given the same answers.
 
-Each operation takes effect at one point between its call and its return. A history is
-linearizable when such points exist that explain every answer. The search tries them in
-the order of time and remembers which sets of operations, with which state, led nowhere.
+Each operation takes effect at one moment between its call and its return. A history is linearizable if such moments exist
+that explain every answer. The search tries them in order of time, and remembers the sets of operations and states that
+led nowhere.
 
-Rules. An operation whose outcome is unknown may take effect at any time after its
-call, or never; one that failed has no effect. Keys are independent: a history is
-linearizable when the history of each key is (Herlihy and Wing's locality), so the
-caller's model speaks of one key. The cost is exponential in the number of operations
-that overlap: some hundred operations of ten clients per key are checked in a second.
+Rules:
+
+- An operation with an unknown outcome may take effect at any time after its call, or never. A failed one has no effect.
+- Keys are independent: a history is linearizable if the history of each key is (Herlihy and Wing's locality). So a model
+  describes one key.
+- The cost is exponential in the number of overlapping operations. Some hundred operations of ten clients per key take a
+  second.
 
 References: Wing and Gong (1993); Lowe, "Testing for linearizability" (2017).
 """
 
 from collections.abc import Hashable, Iterable
-from dataclasses import dataclass
 from typing import Protocol
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.testing.history import Operation
 
 IMPOSSIBLE = object()
-"""What `Model.step` returns for an answer that the state does not allow."""
+"""`Model.step` returns this for an answer that the state does not allow."""
 
 
 class Model(Protocol):
-    """What one key does, one operation at a time."""
+    """The behaviour of one key, one operation at a time."""
 
     @property
     def initial(self) -> Hashable:
         """The state before the first operation."""
 
     def step(self, state: Hashable, operation: Operation) -> Hashable:
-        """The state after ``operation``, or `IMPOSSIBLE`; an unknown operation's result is not to be looked at."""
+        """Return the state after ``operation``, or `IMPOSSIBLE`. Ignore the result of an unknown operation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +50,7 @@ class Register:
     initial: Hashable = None
 
     def step(self, state: Hashable, operation: Operation) -> Hashable:
-        """Apply ``operation``; raises `ValueError` for a name that a register does not know."""
+        """Apply an operation; raises `ValueError` for an unknown name."""
         match operation.name:
             case "read":
                 return state if operation.result == state or operation.unknown else IMPOSSIBLE
@@ -63,7 +65,7 @@ class Register:
 
 
 class _Event:
-    """A call or a return in the list of those that are not explained yet."""
+    """A call or a return, in the linked list of those that are not explained yet."""
 
     __slots__ = ("after", "before", "bit", "operation", "returned")
 
@@ -83,7 +85,7 @@ class _Event:
 
 
 def linearizable(history: Iterable[Operation], model: Model) -> bool:
-    """Tell whether the history of one key can be explained by ``model``.
+    """Return whether ``model`` can explain the history of one key.
 
     >>> write = Operation("a", "write", 1, called=0.0, returned=1.0)
     >>> stale = Operation("b", "read", None, called=2.0, returned=3.0, result=0)
@@ -100,7 +102,7 @@ def linearizable(history: Iterable[Operation], model: Model) -> bool:
 
 
 def _link(operations: list[Operation]) -> _Event:
-    """Chain all calls and returns by time, behind a head; returns of unknown operations never come."""
+    """Link all calls and returns by time, and return the head of the list. Unknown operations have no return."""
     timed: list[tuple[float, int, _Event]] = []
     for number, operation in enumerate(operations):
         returned = _Event(None, 1 << number)
@@ -132,7 +134,7 @@ def _search(head: _Event, awaited: int, model: Model) -> bool:
                 event = head.after
                 continue
             event = event.after
-        if event is head or event.operation is None:  # all that could come before this return was tried
+        if event is head or event.operation is None:  # every call before this return was tried
             if not taken:
                 return False
             event, state = taken.pop()

@@ -1,12 +1,12 @@
-"""`LocalCluster`: real nodes on real sockets of loopback, in this process and on this loop.
+"""`LocalCluster`: nodes with real sockets on loopback, in this process and on this loop.
 
 ::
 
     async with LocalCluster(3, app=start_actors) as cluster:        # nodes a, b and c, in one ring
         await cluster["a"].ref(Counter, "counter", on="c").call(Counter.add, 1)
 
-For what the simulation cannot show: the kernel's sockets, real time, uvloop. Ports are the
-system's choice. A node cannot be killed here (`ProcessCluster` does that); it can stop.
+Use it for what a simulation cannot test: real sockets, real time, uvloop. The system chooses the ports. Nodes can be
+stopped, but not killed; `ProcessCluster` does that.
 """
 
 import asyncio
@@ -22,11 +22,11 @@ from clusterkit.testing.sim_cluster import App, NotSettled, names
 from clusterkit.testing.views import disagreement
 
 COOKIE = "the cookie of a local cluster"
-_LOOK = 0.01  # seconds between two looks at a cluster that settles
+_POLL = 0.01  # seconds between two checks in `settle`
 
 
 class LocalCluster:
-    """``nodes`` nodes in one ring, each known to each; ``app`` is awaited for each before it joins."""
+    """A ring of nodes that all know each other. ``app(node)`` is awaited for each node before it joins."""
 
     def __init__(
         self,
@@ -44,20 +44,20 @@ class LocalCluster:
         self._ports: dict[str, int] = {}
 
     def __getitem__(self, name: str) -> Node:
-        """The node of that name; raises `UsageError` for one that does not run."""
+        """Return a running node by name; raises `UsageError` if it is not running."""
         if name not in self._nodes:
-            raise UsageError(f"no node {name!r} runs: {', '.join(self._nodes) or 'none does'}")
+            raise UsageError(f"node {name!r} is not running; running are: {', '.join(self._nodes) or 'none'}")
         return self._nodes[name]
 
     @property
     def running(self) -> list[Node]:
-        """All nodes that run."""
+        """All running nodes."""
         return list(self._nodes.values())
 
     async def start(self, name: str) -> Node:
-        """Start a node that does not run, on the port that it had before; it joins through all that do."""
+        """Start a node, on its former port if it had one. It joins through all running nodes."""
         if name in self._nodes:
-            raise UsageError(f"node {name} runs already")
+            raise UsageError(f"node {name} is running already")
         seeds = [node.id.address for node in self.running]
         address = f"{name}@127.0.0.1:{self._ports.get(name, 0)}"
         node = await Node(address, cookie=COOKIE, config=self._config).__aenter__()
@@ -79,17 +79,17 @@ class LocalCluster:
         await node.aclose(drain=drain)
 
     async def restart(self, name: str) -> Node:
-        """Stop a node and start it again, under another incarnation."""
+        """Stop a node and start it again, with a new incarnation."""
         await self.stop(name)
         return await self.start(name)
 
     async def settle(self, timeout: float = 10.0) -> None:
-        """Wait until all nodes see one ring; raises `NotSettled`, which says how they differ."""
+        """Wait until all nodes see the same ring; raises `NotSettled`, which lists the differences."""
         deadline = now() + timeout
         while (why := disagreement(self.running)) is not None:
             if now() >= deadline:
                 raise NotSettled(f"no agreement after {timeout:g} s: {why}")
-            await asyncio.sleep(_LOOK)
+            await asyncio.sleep(_POLL)
 
     async def __aenter__(self) -> Self:
         try:

@@ -1,19 +1,18 @@
 """An event loop on virtual time, decided by a seed.
 
-Nothing waits: when no callback is ready, the clock jumps to the next deadline. So an
-hour of heartbeats runs in the time its callbacks take, and one seed runs the same way
-twice. The order is asyncio's own: ready callbacks first in, first out. Only where
-asyncio leaves the order open, between timers of equal deadlines, the seed decides.
+Nothing waits: when no callback is ready, the clock jumps to the next deadline. So an hour of heartbeats takes only as long
+as its callbacks, and the same seed gives the same run. The order is that of asyncio: ready callbacks run first in, first
+out. Where asyncio leaves the order open, between timers with equal deadlines, the seed decides.
 
-Rules. No descriptor, no thread, no signal: what would need one raises `UsageError`
-and names the seam in `clusterkit.runtime` (an executor's real milliseconds are an
-eternity here: all timeouts would fire first). What would hang elsewhere is an error
-here: `Deadlock` when nothing is left to happen while somebody waits, `Livelock` when
-callbacks go on and no time passes, `OutOfTime` when ``limit`` is passed.
+Rules:
 
-``_ready``, ``_run_once`` and ``_timer_handle_cancelled`` are private to asyncio: this
-file alone touches them, and tests/unit/testing/test_loop.py holds them to asyncio's
-documented order.
+- There are no descriptors, threads or signals. Methods that need them raise `UsageError` and name the replacement in
+  `clusterkit.runtime`: during the real milliseconds of an executor, all virtual timeouts would fire.
+- A program that would hang gets an error: `Deadlock` if tasks wait and nothing is scheduled, `Livelock` if callbacks run
+  forever and no time passes, `OutOfTime` after ``limit`` seconds.
+
+``_ready``, ``_run_once`` and ``_timer_handle_cancelled`` are private to asyncio. Only this file uses them, and
+tests/unit/testing/test_loop.py checks that they keep asyncio's documented order.
 """
 
 import asyncio
@@ -37,16 +36,16 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 HOUR = 3600.0
-_MOST_TURNS = 500_000  # in one instant; a second of real time, more or less
-_FEW_TIMERS = 100  # below this many, cancelled timers are not worth a sweep
+_MAX_TURNS = 500_000  # without time passing; about a second of real time
+_FEW_TIMERS = 100  # with fewer timers, cancelled ones are not removed early
 
 
 class Deadlock(ClusterError, RuntimeError):
-    """Tasks wait and nothing is scheduled that could wake them; the text lists them."""
+    """Tasks wait, and nothing is scheduled that could wake them; the text lists them."""
 
 
 class Livelock(ClusterError, RuntimeError):
-    """Callbacks follow on callbacks and no time passes; the text names the next ones."""
+    """Callbacks schedule callbacks, and no time passes; the text lists the next ones."""
 
 
 class OutOfTime(ClusterError, RuntimeError):
@@ -76,14 +75,14 @@ class SimulationLoop(asyncio.BaseEventLoop):
         self.trace = Trace(self.time)
         self.environment = SimulatedEnvironment(seed, self.time)
         self.open: dict[object, str] = {}
-        """What the network has open, each with its name: streams and listeners."""
+        """The open streams and listeners of the network, with their names."""
         self.wire = Context()
-        """The context of what the network carries: it belongs to no machine and no test."""
+        """The context of data on the network, which belongs to no machine and no test."""
         self._timers: list[tuple[float, float, int, asyncio.TimerHandle]] = []
         self._number = itertools.count()
         self._chance = random.Random(f"{seed}:timers").random  # noqa: S311 - a simulation's chance
         self._halted: dict[Machine, None] = {}
-        self._turns = 0  # since the clock moved
+        self._turns = 0  # since the clock last moved
 
     def __repr__(self) -> str:
         return f"<SimulationLoop seed={self.seed} time={self._now:.6f}>"
@@ -97,7 +96,7 @@ class SimulationLoop(asyncio.BaseEventLoop):
     def call_at(
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.TimerHandle:
-        """Call back at a point of virtual time; equal points in an order that the seed decides."""
+        """Schedule a callback at a virtual time. The seed decides the order at equal times."""
         if self.is_closed():
             raise RuntimeError("the simulation's loop is closed")
         timer = asyncio.TimerHandle(when, callback, args, self, context)
@@ -106,7 +105,7 @@ class SimulationLoop(asyncio.BaseEventLoop):
         return timer
 
     def timers(self) -> Iterator[asyncio.TimerHandle]:
-        """The timers that a test must end, in no order: not those of the wire."""
+        """Return the timers that a test must end, in no order. Those of the network do not count."""
         return (timer for *_, timer in self._timers if context_of(timer) is not self.wire)
 
     def _run_once(self) -> None:
@@ -122,7 +121,7 @@ class SimulationLoop(asyncio.BaseEventLoop):
             handle = ready.popleft()
             if not (handle._cancelled or (self._halted and self._hold(handle))):  # noqa: SLF001
                 handle._run()  # noqa: SLF001
-        handle = None  # type: ignore[assignment]  # the last one's exception must not keep it alive
+        handle = None  # type: ignore[assignment]  # an exception must not keep the last handle alive
 
     def _jump(self) -> None:
         if not self._timers:
@@ -134,10 +133,10 @@ class SimulationLoop(asyncio.BaseEventLoop):
 
     def _count_turn(self) -> None:
         self._turns += 1
-        if self._turns > _MOST_TURNS:
+        if self._turns > _MAX_TURNS:
             self._turns = 0
             following = ", ".join(map(repr, itertools.islice(self._ready, 5)))
-            raise Livelock(f"{_MOST_TURNS} turns at {self._now:.6f} s of virtual time; next: {following}")
+            raise Livelock(f"{_MAX_TURNS} turns at {self._now:.6f} s of virtual time; next: {following}")
 
     def _pop_timer(self) -> asyncio.TimerHandle:
         timer = heapq.heappop(self._timers)[-1]
@@ -161,19 +160,19 @@ class SimulationLoop(asyncio.BaseEventLoop):
     # -- machines ---------------------------------------------------------------
 
     def halt(self, machine: Machine) -> None:
-        """Hold back all that belongs to ``machine`` from now on."""
+        """Hold back all callbacks of a machine from now on."""
         machine.halted = True
         self._halted[machine] = None
 
     def resume(self, machine: Machine) -> None:
-        """Let ``machine`` go on: what was held runs now, late, in its old order."""
+        """Let a machine continue: its held callbacks run now, late, in their order."""
         machine.halted = False
         self._halted.pop(machine, None)
         self._ready.extend(machine.held)
         machine.held.clear()
 
     def wind_up(self) -> None:
-        """The simulation is over: let halted machines go on, and cleaning up take an hour more."""
+        """End the simulation: resume halted machines, and allow one more hour for cleaning up."""
         self.limit = self._now + HOUR
         for machine in list(self._halted):
             self.resume(machine)
@@ -185,25 +184,25 @@ class SimulationLoop(asyncio.BaseEventLoop):
         machine.held.append(handle)
         return True
 
-    # -- what a BaseEventLoop must have -----------------------------------------
+    # -- required by BaseEventLoop ----------------------------------------------
 
     def close(self) -> None:
-        """Drop all timers, then close as every loop does."""
+        """Drop all timers and close the loop."""
         self._timers.clear()
         for machine in self._halted:
             machine.held.clear()
         super().close()
 
     def _write_to_self(self) -> None:
-        """Nothing to wake: this loop never sleeps."""
+        """Do nothing: this loop never sleeps."""
 
     def _process_events(self, event_list: list[Any]) -> None:
-        """Nothing comes from outside."""
+        """Do nothing: there are no external events."""
 
 
 def _outside(method: str, instead: str) -> Callable[..., NoReturn]:
     def refuse(*_args: object, **_kwargs: object) -> NoReturn:
-        raise UsageError(f"loop.{method}() reaches outside the simulation: use {instead}")
+        raise UsageError(f"loop.{method}() is not available in a simulation: use {instead}")
 
     return refuse
 
@@ -223,7 +222,7 @@ for _instead, _methods in _INSTEAD.items():
 
 
 def running_simulation() -> SimulationLoop:
-    """The simulation that the caller runs in; raises `UsageError` on any other loop."""
+    """Return the simulation of the caller; raises `UsageError` on any other loop."""
     loop = asyncio.get_running_loop()
     if isinstance(loop, SimulationLoop):
         return loop
@@ -234,10 +233,10 @@ def running_simulation() -> SimulationLoop:
 
 
 def simulate(main: Callable[..., Coroutine[Any, Any, T]], *args: Any, seed: int = 0, limit: float = HOUR) -> T:
-    """Run ``main(*args)`` in a simulation of its own, and return its result.
+    """Run ``main(*args)`` in a new simulation, and return its result.
 
-    A run that fails carries a note with its seed. Raises `LeakError` for tasks,
-    timers or streams that ``main`` left behind, `Deadlock` and `OutOfTime`.
+    An error gets a note with the seed. Raises `LeakError` if ``main`` leaves tasks, timers or streams behind, `Deadlock`,
+    `Livelock` and `OutOfTime`.
 
     >>> async def main():
     ...     await asyncio.sleep(3599)

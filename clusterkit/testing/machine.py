@@ -1,13 +1,11 @@
-"""Simulated machines: which callbacks of the one loop belong to which node.
+"""Simulated machines: which callbacks of the shared loop belong to which node.
 
-All nodes of a simulated cluster share a loop. The tasks of each run in a context
-that names its machine, and asyncio keeps with every handle the context it was made
-in; so the loop can tell whose a handle is, and hold it back while the machine
-stands still. The machine's clock stands beside it, for it may be wrong.
+All nodes of a simulated cluster share a loop. The tasks of each run in a context that names its machine. asyncio keeps
+the context with every handle, so the loop knows the machine of each callback and can hold it back while that machine is
+halted. A machine also has its own wall clock, which may be wrong.
 
-Rules. A machine is one life of a node: after a crash it never runs again, and a
-restart is another machine of the same name. The monotonic clock goes on while a
-machine is paused, as it does for a process that was stopped.
+A machine is one life of a node: after a crash it never runs again, and a restart makes a new machine of the same name.
+The monotonic clock continues while a machine is paused, as for a stopped process.
 """
 
 import asyncio
@@ -21,7 +19,7 @@ _HERE: "ContextVar[Machine | None]" = ContextVar("clusterkit.testing.machine", d
 
 
 class Machine:
-    """One life of one node: its name, its wall clock's error, and whether it runs.
+    """One life of a node: its name, the error of its wall clock, and whether it is halted.
 
     Invariant: ``held`` is empty unless ``halted``.
     """
@@ -29,7 +27,7 @@ class Machine:
     def __init__(self, name: str, skew: float = 0.0) -> None:
         self.name = name
         self.skew = skew
-        """Seconds that its wall clock is ahead of the true one."""
+        """Seconds by which its wall clock is ahead."""
         self.halted = False
         self.held: deque[asyncio.Handle] = deque()
 
@@ -37,7 +35,7 @@ class Machine:
         return f"<Machine {self.name}{' halted' if self.halted else ''}>"
 
     def context(self) -> Context:
-        """Copy the current context, and make it this machine's."""
+        """Return a copy of the current context that belongs to this machine."""
         context = copy_context()
         context.run(_HERE.set, self)
         return context
@@ -47,21 +45,21 @@ class Machine:
         return asyncio.get_running_loop().create_task(work, name=name, context=self.context())
 
     async def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Await ``work`` on this machine; cancelled with the caller."""
+        """Await ``work`` on this machine. It is cancelled with the caller."""
         return await self.spawn(work)
 
 
 def here() -> Machine | None:
-    """The machine that the running code belongs to; None for the test itself."""
+    """Return the machine of the running code; None for the test itself."""
     return _HERE.get()
 
 
 def machine_of(handle: asyncio.Handle) -> Machine | None:
-    """The machine whose code made ``handle``."""
+    """Return the machine whose code created a handle."""
     return context_of(handle).get(_HERE)
 
 
 def context_of(handle: asyncio.Handle) -> Context:
-    """The context that ``handle`` will run in; asyncio has it public since 3.12."""
+    """Return the context of a handle. asyncio has a public method for it since Python 3.12."""
     context: Context = handle._context  # type: ignore[attr-defined]  # noqa: SLF001  # pyright: ignore[reportAttributeAccessIssue]
     return context

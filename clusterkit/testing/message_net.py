@@ -1,9 +1,9 @@
-"""A message-level network: a hundred core machines and more, without links, sockets or a loop.
+"""A network of messages for a hundred machines and more, without links, sockets or an event loop.
 
-What a cluster of that size decides is decided by its core machines; a simulated link for
-each of the thousands of pairs would cost minutes and show nothing new. So here whole
-messages travel between `Host` objects, each a thin coat around a machine; virtual time is
-a heap of deliveries, and the seed decides how long each takes::
+In a cluster of that size, the machines without I/O (`clusterkit.gossip.membership`) decide what happens. Simulating a
+link for each of the thousands of pairs would take minutes and show nothing new. So whole messages travel between
+`MessageHost` objects, each a thin wrapper of one machine. Virtual time is a heap of deliveries, and the seed decides
+how long each takes::
 
     net = MessageNet(seed=7, delivery=Delivery(breaks=0.01))
     for name in names:
@@ -13,13 +13,14 @@ a heap of deliveries, and the seed decides how long each takes::
     net.heal()
     net.run(60.0)
 
-Rules. A pair of hosts has a *contact* while one of them wants it and both can reach each
-other: opened at both ends, messages in order each way, lost at both with all that is on
-its way. It is tried again for ever, as links are: at once when it stood for a second, then
-with back-off; who dials is told of each dial that came to nothing. Its end is told as down when no new
-contact follows within ``patience``. With ``loss`` single messages vanish unseen, as those
-do that a full outbox has no room for. A host that is paused keeps its contacts for ``silence``
-seconds, reads nothing, and hears all of it when it goes on.
+Rules:
+
+- Two hosts have a *contact* if one of them wants it and both can reach each other. It opens at both ends, keeps the order
+  of messages in each direction, and is lost at both ends, with all messages on their way.
+- A lost contact is redialled indefinitely: at once if it had lasted a second, else with back-off. The dialling host learns
+  of each failed dial. If there is no new contact within ``patience``, the peer is reported down.
+- With ``loss``, single messages vanish unnoticed, as if an outbox were full.
+- A paused host keeps its contacts for ``silence`` seconds. It gets all waiting messages when it resumes.
 """
 
 import heapq
@@ -27,20 +28,20 @@ import itertools
 import random
 from collections import Counter
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from typing import Generic, Protocol, TypeVar
 
 from clusterkit.core.backoff import Backoff
+from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import UsageError
 
 M = TypeVar("M")
 M_contra = TypeVar("M_contra", contravariant=True)
 Pair = tuple[str, str]
 REFUSED = "refused"
-"""Why a dial came to nothing: no host of that name runs."""
+"""Why a dial failed: no host of this name is running."""
 UNANSWERED = "no answer"
-"""Why a dial came to nothing: the way is cut, or the host is paused."""
-_STOOD = 1.0  # seconds
+"""Why a dial failed: the path is cut, or the host is paused."""
+_STABLE = 1.0  # seconds after which a lost contact is redialled at once
 _FIRST_REDIAL = 0.1  # seconds
 
 
@@ -53,144 +54,147 @@ class Delivery:
     """
 
     latency: float = 0.001
-    """The least that a message takes."""
+    """The minimum time of a message."""
     jitter: float = 0.01
-    """The most that chance adds."""
+    """The maximum random addition to it."""
     loss: float = 0.0
-    """The chance that a message vanishes, and nobody is told."""
+    """The chance that a message is lost without notice."""
     breaks: float = 0.0
-    """The chance that a contact is lost with the message and all that is on its way."""
+    """The chance that a message breaks its contact. All messages on their way are then lost."""
     redial: float = 1.0
-    """The most that passes until a contact is tried again."""
+    """The maximum time until a contact is redialled."""
     patience: float = 3.0
-    """How long there is no contact until a host is told that the other is down."""
+    """The time without a contact after which a peer is reported down."""
     silence: float = 15.0
-    """How long a contact is kept whose other end is paused, or which nothing passes."""
+    """The time after which a contact with a paused or unreachable host is lost."""
 
 
-class Host(Protocol[M_contra]):
-    """One machine in its coat: it is told what happens, and acts through the `Door` that it was made with."""
+class MessageHost(Protocol[M_contra]):
+    """A wrapper of one machine. The network calls these methods; the host acts through its `Door`."""
 
     def opened(self, peer: str, now: float) -> None:
-        """There is a contact with ``peer``; it is told the same."""
+        """Handle a new contact; the peer's `opened` is called too."""
 
     def heard(self, peer: str, message: M_contra, now: float) -> None:
-        """A message came."""
+        """Handle a message."""
 
     def lost(self, peer: str, now: float) -> None:
-        """The contact with ``peer`` broke."""
+        """Handle a lost contact."""
 
     def down(self, peer: str, now: float) -> None:
-        """There was no contact with ``peer`` for too long."""
+        """Handle a peer that had no contact for too long."""
 
     def parted(self, peer: str, now: float) -> None:
-        """The peer said goodbye, and the contact ended."""
+        """Handle a peer that left: its contact has ended."""
 
     def refuses(self, caller: str) -> str:
-        """Say why a dial of ``caller`` is not taken; nothing when it is."""
+        """Return why a dial of ``caller`` is refused, or an empty str to accept it."""
         ...
 
     def unreached(self, peer: str, why: str, now: float) -> None:
-        """A dial came to nothing: `REFUSED`, `UNANSWERED`, or what the peer said."""
+        """Handle a failed dial; ``why`` is `REFUSED`, `UNANSWERED`, or the peer's answer."""
 
     def tick(self, now: float) -> None:
-        """The moment that was asked for with `Door.wake` has come."""
+        """Handle the time that was set with `Door.wake`."""
+
+
+Host = MessageHost  # its name in earlier releases
 
 
 class _Life(Generic[M]):
-    """From a host's start to its end."""
+    """One life of a host, from its start to its end."""
 
-    host: Host[M]
+    host: MessageHost[M]
 
     def __init__(self, door: "Door[M]") -> None:
         self.door = door
         self.wants: dict[str, Backoff] = {}
-        self.open: dict[str, int] = {}  # the contacts, each with its number
-        self.since: dict[str, float] = {}  # when they opened
+        self.open: dict[str, int] = {}  # the number of each contact
+        self.since: dict[str, float] = {}  # when each contact opened
         self.alarm: float | None = None
-        self.unread: list[Callable[[], None]] | None = None  # what it does not hear while it is paused
+        self.unread: list[Callable[[], None]] | None = None  # events that wait while it is paused; None while it runs
 
 
 class Door(Generic[M]):
-    """What one host can do. After its host crashed it does nothing."""
+    """The actions of one host. They have no effect after it has crashed."""
 
     def __init__(self, net: "MessageNet[M]", name: str) -> None:
         self._net = net
         self.name = name
 
     def send(self, peer: str, message: M) -> None:
-        """Send to ``peer`` if there is a contact; otherwise the message is discarded."""
+        """Send a message. Without a contact it is discarded."""
         self._net.send(self, peer, message)
 
     def meet(self, peer: str) -> None:
-        """Want a contact with ``peer`` from now on."""
+        """Open a contact, and keep redialling it."""
         self._net.want(self, peer)
 
     def forget(self, peer: str) -> None:
-        """Want it no more, and end it."""
+        """End a contact, and stop redialling it."""
         self._net.unwant(self, peer)
 
     def part(self, peer: str) -> None:
-        """Say goodbye behind what was sent before, and want no contact any more."""
+        """End a contact after the messages sent so far, and stop redialling it."""
         self._net.part(self, peer)
 
     def hurry(self, peer: str) -> None:
-        """Dial now, if there is no contact but one is wanted."""
+        """Redial a wanted contact at once."""
         self._net.hurry(self, peer)
 
     def wake(self, at: float) -> None:
-        """Be ticked at that moment; the last one asked for counts."""
+        """Call `MessageHost.tick` at a time. Only the last call counts."""
         self._net.wake(self, at)
 
 
 class MessageNet(Generic[M]):
-    """All hosts and what is between them, on virtual time from 0."""
+    """All hosts and their contacts, on virtual time from 0."""
 
     def __init__(self, seed: int = 0, delivery: Delivery | None = None) -> None:
         self.now = 0.0
         self.delivery = delivery or Delivery()
         self.counts: Counter[str] = Counter()
-        """What happened so far: delivered, lost, broken, opened."""
+        """Counters: delivered, discarded, lost, broken, opened."""
         self._chance = random.Random(f"{seed}:messages")  # noqa: S311 - a simulation's chance
         self._lives: dict[str, _Life[M]] = {}
         self._cuts: dict[Pair, None] = {}
         self._losses: dict[Pair, float] = {}
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._numbers = itertools.count(1)
-        self._last: dict[tuple[Pair, int], float] = {}  # when the last message of a contact arrives
-        self._trying: dict[Pair, int] = {}  # each with the number of the next try
-        self._apart: dict[Pair, float] = {}  # since when a wanted pair has no contact
+        self._last: dict[tuple[Pair, int], float] = {}  # arrival time of the last message of each contact
+        self._trying: dict[Pair, int] = {}  # the number of the next dial of each pair
+        self._apart: dict[Pair, float] = {}  # since when each wanted pair has no contact
 
     # -- hosts --------------------------------------------------------------------------
 
-    def start(self, name: str, make: Callable[[Door[M]], Host[M]]) -> Host[M]:
-        """Start a host: ``make`` is given its door. Raises `UsageError` for a name that runs."""
+    def start(self, name: str, make: Callable[[Door[M]], MessageHost[M]]) -> MessageHost[M]:
+        """Start and return the host that ``make(door)`` returns; raises `UsageError` if the name is running."""
         if name in self._lives:
-            raise UsageError(f"host {name} runs already")
+            raise UsageError(f"host {name} is running already")
         door = Door(self, name)
         life = self._lives[name] = _Life(door)
         life.host = make(door)
         return life.host
 
     def crash(self, name: str) -> None:
-        """End a host; the others find out."""
+        """End a host without notice."""
         for peer in self._end(name).open:
             self._lose(peer, name)
 
     def leave(self, name: str) -> None:
-        """End a host that says goodbye: who has a contact hears it, behind what it sent before."""
+        """End a host after a goodbye, which reaches its contacts after its last messages."""
         for peer, number in self._end(name).open.items():
             self._farewell(name, peer, number)
 
     def pause(self, name: str) -> None:
-        """Let a host stand still: it hears nothing and is not ticked."""
+        """Pause a host: it gets no messages and no ticks."""
         life = self._life(name)
         if life.unread is None:
             unread = life.unread = []
             self._after(self.delivery.silence, lambda: self._silent(name, life, unread))
 
     def resume(self, name: str, *, late_tick_first: bool = False) -> None:
-        """Let it go on: it hears all that waited, and is ticked late, last or first."""
+        """Resume a host: it gets all waiting events, and its late tick after or before them."""
         life = self._life(name)
         unread, life.unread = life.unread or [], None
         if late_tick_first and life.alarm is not None and life.alarm <= self.now:
@@ -200,7 +204,7 @@ class MessageNet(Generic[M]):
             act()
 
     def is_paused(self, name: str) -> bool:
-        """Whether a host stands still."""
+        """Return whether a host is paused."""
         return self._life(name).unread is not None
 
     def _silent(self, name: str, life: _Life[M], unread: list[Callable[[], None]]) -> None:
@@ -210,21 +214,21 @@ class MessageNet(Generic[M]):
 
     @property
     def running(self) -> list[str]:
-        """The names of all that run."""
+        """The names of all running hosts."""
         return list(self._lives)
 
-    def host(self, name: str) -> Host[M]:
-        """The host of that name."""
+    def host(self, name: str) -> MessageHost[M]:
+        """Return a running host."""
         return self._life(name).host
 
     def _of(self, door: Door[M]) -> _Life[M] | None:
-        """The life that a door belongs to, if it has not ended."""
+        """Return the life that a door belongs to, or None if it has ended."""
         life = self._lives.get(door.name)
         return life if life is not None and life.door is door else None
 
     def _life(self, name: str) -> _Life[M]:
         if name not in self._lives:
-            raise UsageError(f"no host {name!r} runs")
+            raise UsageError(f"host {name!r} is not running")
         return self._lives[name]
 
     def _end(self, name: str) -> _Life[M]:
@@ -236,27 +240,27 @@ class MessageNet(Generic[M]):
     # -- faults -------------------------------------------------------------------------
 
     def cut(self, src: str, dst: str) -> None:
-        """Let nothing pass from ``src`` to ``dst``: their contact is lost with the next message, or after ``patience``."""
+        """Block all messages from ``src`` to ``dst``. Their contact is lost with the next one, or after ``patience``."""
         self._cuts[src, dst] = None
         self._after(self.delivery.patience, lambda: self._cut_contact(src, dst))
 
     def partition(self, *sides: Iterable[str]) -> None:
-        """Cut both ways between all sides."""
+        """Cut all paths between the sides, in both directions."""
         for one, other in itertools.permutations([list(side) for side in sides], 2):
             for pair in itertools.product(one, other):
                 self.cut(*pair)
 
     def lose(self, src: str, dst: str, chance: float) -> None:
-        """Let messages from ``src`` to ``dst`` vanish with that chance, and nobody is told.
+        """Lose messages from ``src`` to ``dst`` with a chance, without notice.
 
-        With 1 the two cannot dial each other, and their contact is lost after ``silence``.
+        With 1 they cannot dial each other, and their contact is lost after ``silence``.
         """
         self._losses[src, dst] = chance
         if chance >= 1:
             self._after(self.delivery.silence, lambda: self._mute(src, dst))
 
     def heal(self) -> None:
-        """Undo all cuts and losses between pairs."""
+        """Undo `cut`, `partition` and `lose`."""
         self._cuts.clear()
         self._losses.clear()
 
@@ -271,7 +275,7 @@ class MessageNet(Generic[M]):
     # -- time ---------------------------------------------------------------------------
 
     def run(self, seconds: float) -> None:
-        """Let time pass."""
+        """Run for some seconds of virtual time."""
         end = self.now + seconds
         while self._events and self._events[0][0] <= end:
             self.now, _, act = heapq.heappop(self._events)
@@ -279,16 +283,16 @@ class MessageNet(Generic[M]):
         self.now = end
 
     def at(self, delay: float, act: Callable[[], None]) -> None:
-        """Do something after so many seconds."""
+        """Call a function after some seconds."""
         self._after(delay, act)
 
     def _after(self, delay: float, act: Callable[[], None]) -> None:
         heapq.heappush(self._events, (self.now + delay, next(self._numbers), act))
 
-    # -- what doors do --------------------------------------------------------------------
+    # -- actions of doors -----------------------------------------------------------------
 
     def send(self, door: Door[M], peer: str, message: M) -> None:
-        """Put a message on its way; see `Door.send`."""
+        """Send a message; see `Door.send`."""
         name, life = door.name, self._of(door)
         if life is None or (number := life.open.get(peer)) is None:
             self.counts["discarded"] += 1
@@ -300,7 +304,7 @@ class MessageNet(Generic[M]):
             self._travel((name, peer), number, lambda life: life.host.heard(name, message, self.now))
 
     def want(self, door: Door[M], peer: str) -> None:
-        """Keep a contact; see `Door.meet`."""
+        """Open a contact; see `Door.meet`."""
         life = self._of(door)
         if life is not None and peer != door.name and peer not in life.wants:
             life.wants[peer] = Backoff(_FIRST_REDIAL, self.delivery.redial, self._chance)
@@ -317,7 +321,7 @@ class MessageNet(Generic[M]):
             self._lose(peer, door.name)
 
     def part(self, door: Door[M], peer: str) -> None:
-        """Say goodbye; see `Door.part`."""
+        """End a contact in order; see `Door.part`."""
         if (life := self._of(door)) is None:
             return
         life.wants.pop(peer, None)
@@ -325,13 +329,13 @@ class MessageNet(Generic[M]):
             self._farewell(door.name, peer, number)
 
     def hurry(self, door: Door[M], peer: str) -> None:
-        """Dial now; see `Door.hurry`."""
+        """Redial; see `Door.hurry`."""
         if (door.name, peer) in self._trying:
             del self._trying[door.name, peer]
             self._try(door.name, peer, 0.0)
 
     def wake(self, door: Door[M], at: float) -> None:
-        """Tick a host; see `Door.wake`."""
+        """Set the next tick; see `Door.wake`."""
         if (life := self._of(door)) is None:
             return
         life.alarm = at
@@ -341,10 +345,10 @@ class MessageNet(Generic[M]):
                 life.alarm = None
                 life.host.tick(self.now)
 
-        self._after(max(0.0, at - self.now), lambda: self._tell(life, ring))
+        self._after(max(0.0, at - self.now), lambda: self._notify(life, ring))
 
-    def _tell(self, life: _Life[M], act: Callable[[], None]) -> None:
-        """Let a host hear something, now or when it goes on."""
+    def _notify(self, life: _Life[M], act: Callable[[], None]) -> None:
+        """Call an event handler of a host, now or when it resumes."""
         if life.unread is None:
             act()
         else:
@@ -353,7 +357,7 @@ class MessageNet(Generic[M]):
     # -- contacts -------------------------------------------------------------------------
 
     def _travel(self, pair: Pair, number: int, act: Callable[[_Life[M]], None]) -> None:
-        """Deliver behind what the contact carries already, unless it is lost meanwhile."""
+        """Deliver after the messages that are on their way already, unless the contact is lost before."""
         due = self.now + self.delivery.latency + self.delivery.jitter * self._chance.random()
         due = self._last[pair, number] = max(due, self._last.get((pair, number), 0.0))
 
@@ -366,7 +370,7 @@ class MessageNet(Generic[M]):
                 self._break(src, dst)
             else:
                 self.counts["delivered"] += 1
-                self._tell(life, lambda: act(life))
+                self._notify(life, lambda: act(life))
 
         self._after(due - self.now, arrive)
 
@@ -386,15 +390,15 @@ class MessageNet(Generic[M]):
         self._lose(other, one)
 
     def _lose(self, name: str, peer: str) -> None:
-        """One end has lost its contact, if it had one: it is told, dials, and in the end is told that the peer is down."""
+        """Let one end lose its contact: its `lost` is called, and it redials. After ``patience`` the peer is reported down."""
         life = self._lives.get(name)
         if life is None or life.open.pop(peer, None) is None:
             return
         self._miss(name, peer)
         if peer in life.wants:
-            stood = self.now - life.since[peer] >= _STOOD
+            stood = self.now - life.since[peer] >= _STABLE
             self._try(name, peer, 0.0 if stood else life.wants[peer].next())
-        self._after(0.0, lambda: self._tell(life, lambda: life.host.lost(peer, self.now)))
+        self._after(0.0, lambda: self._notify(life, lambda: life.host.lost(peer, self.now)))
 
     def _miss(self, name: str, peer: str) -> None:
         if (name, peer) not in self._apart:
@@ -402,7 +406,7 @@ class MessageNet(Generic[M]):
             self._after(self.delivery.patience, lambda: self._give_up(name, peer))
 
     def _try(self, name: str, peer: str, delay: float) -> None:
-        """Open a contact after a while, and what a handshake takes; who wants it tries for ever."""
+        """Dial after a delay and the time of a handshake. A wanted contact is redialled indefinitely."""
         if (name, peer) not in self._trying:
             number = self._trying[name, peer] = next(self._numbers)
             self._miss(name, peer)
@@ -425,7 +429,7 @@ class MessageNet(Generic[M]):
             self._open(name, peer)
 
     def _obstacle(self, name: str, peer: str) -> str:
-        """Why a dial comes to nothing."""
+        """Return why a dial fails, or an empty str."""
         ways = (name, peer), (peer, name)
         if any(way in self._cuts or self._losses.get(way, 0.0) >= 1 for way in ways):
             return UNANSWERED
@@ -449,4 +453,4 @@ class MessageNet(Generic[M]):
     def _give_up(self, name: str, peer: str) -> None:
         since, life = self._apart.get((name, peer)), self._lives.get(name)
         if since is not None and life is not None and self.now >= since + self.delivery.patience:
-            self._tell(life, lambda: life.host.down(peer, self.now))
+            self._notify(life, lambda: life.host.down(peer, self.now))

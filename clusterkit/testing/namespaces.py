@@ -1,16 +1,15 @@
-"""Hosts of one's own: network namespaces on a switch, cut one way or both.
+"""Linux network namespaces, connected by a switch, whose packets can be dropped in one direction or both.
 
-For what neither a simulation nor a proxy shows: the kernel's own TCP with packets that
-do not arrive. Linux, as root, with ``ip`` and ``iptables``::
+Use them for what neither a simulation nor a proxy can test: the kernel's own TCP when packets are lost. They need Linux,
+root, ``ip`` and ``iptables``::
 
     async with Namespaces("abc") as hosts, Processes() as processes:
         await processes.start("a", "myapp:main", hosts.address("a"), within=hosts.within("a"))
-        await hosts.cut("a", "b")           # packets from a to b are dropped where they arrive
+        await hosts.cut("a", "b")           # drop packets from a to b
         await hosts.heal()
 
-Rules. Everything is inside: the switch is a namespace too, so no address, interface or
-rule of the machine itself changes, and nothing outside can be reached. Names carry the
-pid of their owner: what a killed run left is swept away by the next.
+The switch is a namespace too, so no address, interface or rule of the machine itself changes, and nothing outside can be
+reached. Names contain the pid of their owner; the next run removes those of a killed one.
 """
 
 import asyncio
@@ -28,16 +27,16 @@ from clusterkit.errors import ClusterError
 
 _PREFIX = "clusterkit"
 _NETWORK = "10.77.0"
-_DEADLINE = 10.0  # seconds that one command may take
+_DEADLINE = 10.0  # seconds for one command
 _MOUNTED = Path("/run/netns")
 
 
 class NamespaceError(ClusterError, OSError):
-    """A command on a namespace failed; the text has the command and what it said."""
+    """A command for a namespace failed; the text has the command and its output."""
 
 
 def why_unavailable() -> str | None:
-    """Say why this machine has no namespaces for us, or None when it has."""
+    """Return why namespaces cannot be used on this machine, or None."""
     if os.geteuid() != 0:
         return "network namespaces need root"
     if missing := [tool for tool in ("ip", "iptables") if shutil.which(tool) is None]:
@@ -46,7 +45,7 @@ def why_unavailable() -> str | None:
 
 
 def _refusal() -> str | None:
-    """Try the least that is needed, and undo it."""
+    """Create a namespace, run iptables in it, and remove it."""
     name = f"{_PREFIX}-{os.getpid()}-try"
     trial = (("ip", "netns", "add", name), ("ip", "netns", "exec", name, "iptables", "-S", "INPUT"))
     try:
@@ -61,7 +60,7 @@ def _refusal() -> str | None:
 
 
 class Namespaces:
-    """One network namespace for each name, all on one switch. Enter it with ``async with``."""
+    """A network namespace for each name, all on one switch. Use it with ``async with``."""
 
     def __init__(self, names: Iterable[str]) -> None:
         self.names = list(names)
@@ -69,15 +68,15 @@ class Namespaces:
         self._switch = f"{self._tag}-switch"
 
     def address(self, name: str) -> str:
-        """The host's address, which exists inside the namespaces alone."""
+        """Return the address of a host, which exists only in the namespaces."""
         return f"{_NETWORK}.{self.names.index(name) + 1}"
 
     def within(self, name: str) -> tuple[str, ...]:
-        """The command that runs another on this host."""
+        """Return the command prefix that runs a command on this host."""
         return "ip", "netns", "exec", self._space(name)
 
     def _station(self, name: str) -> str:
-        """The host's address on the switch."""
+        """Return the MAC address of a host."""
         return f"02:00:00:00:00:{self.names.index(name) + 1:02x}"
 
     def _space(self, name: str) -> str:
@@ -86,16 +85,16 @@ class Namespaces:
     # -- faults ---------------------------------------------------------------------
 
     async def cut(self, src: str, dst: str) -> None:
-        """Drop what ``src`` sends to ``dst``; the other direction stays as it is."""
+        """Drop all packets from ``src`` to ``dst``, but none of the other direction."""
         await _run(*self.within(dst), "iptables", "-I", "INPUT", "-s", self.address(src), "-j", "DROP")
 
     async def partition(self, one: str, other: str) -> None:
-        """Cut both ways."""
+        """Cut both directions."""
         await self.cut(one, other)
         await self.cut(other, one)
 
     async def reset(self, src: str, dst: str) -> None:
-        """Answer what ``src`` sends to ``dst`` with a TCP reset, until `heal`."""
+        """Answer packets from ``src`` to ``dst`` with a TCP reset, until `heal`."""
         rule = ("-p", "tcp", "-s", self.address(src), "-j", "REJECT", "--reject-with", "tcp-reset")
         await _run(*self.within(dst), "iptables", "-I", "INPUT", *rule)
 
@@ -104,7 +103,7 @@ class Namespaces:
         for name in self.names:
             await _run(*self.within(name), "iptables", "-F", "INPUT")
 
-    # -- the block ------------------------------------------------------------------
+    # -- set up and clean up --------------------------------------------------------
 
     async def __aenter__(self) -> Self:
         await _sweep_dead()
@@ -130,7 +129,7 @@ class Namespaces:
         await self._introduce()
 
     async def _introduce(self) -> None:
-        """Tell each host where the others are: the kernel has one table of what hosts learn, too short for 32 of them."""
+        """Enter all MAC addresses on each host: the kernel's shared table of learned ones is too small for 32 hosts."""
         known = [
             f"neigh add {self.address(name)} lladdr {self._station(name)} dev eth0 nud permanent" for name in self.names
         ]
@@ -146,14 +145,14 @@ class Namespaces:
         await self._end()
 
     async def _end(self) -> None:
-        """Delete all; what is inside a namespace goes with it."""
+        """Delete all namespaces with their contents."""
         for space in (*map(self._space, self.names), self._switch):
             with contextlib.suppress(NamespaceError):
                 await _run("ip", "netns", "del", space)
 
 
 def left_behind() -> list[str]:
-    """The namespaces that this process made and that are still there."""
+    """Return the remaining namespaces of this process."""
     return [each for each in _existing() if _owner(each) == os.getpid()]
 
 
@@ -182,8 +181,8 @@ def _runs(pid: int) -> bool:
 
 
 async def _sweep_dead() -> None:
-    """Delete the namespaces of owners that run no more."""
+    """Delete the namespaces of processes that have ended."""
     for space in _existing():
         if (owner := _owner(space)) is not None and not _runs(owner):
-            with contextlib.suppress(NamespaceError):  # another run sweeps too
+            with contextlib.suppress(NamespaceError):  # another run may delete it at the same time
                 await _run("ip", "netns", "del", space)

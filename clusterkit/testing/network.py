@@ -1,18 +1,20 @@
-"""A network in memory, with the faults of a real one, on a simulation's loop.
+"""A network in memory, with the faults of a real one, on the loop of a simulation.
 
-A `World` is the whole network; each node has its own door to it, a `HostNetwork`,
-which keeps the laws of `clusterkit.transport.base`. Faults are the world's::
+A `World` is the whole network. Each node uses it through its own `HostNetwork`, which behaves as
+`clusterkit.transport.base` requires. Faults are methods of the world::
 
     world = World()
     a, b = world.network("a"), world.network("b")
-    world.partition("a", "b")       # both ways; packets stall, and go again after heal()
-    world.cut("a", "b")             # from a to b alone
-    world.crash("b")                # silence: the power is out; reset=True: the process died
+    world.partition("a", "b")       # in both directions; packets are delayed until heal()
+    world.cut("a", "b")             # only from a to b
+    world.crash("b")                # silent, like a power failure; reset=True: the process was killed
 
-Rules. Each node has a host of its own, 10.0.x.y, that its name resolves to; loopback
-is one machine that all share. Where nobody listens a connect is refused; where nobody
-is, or the way is cut, it hangs until its caller gives up or the way is healed. The
-seed decides latency, loss and fragments; each path draws from a stream of its own.
+Rules:
+
+- Each node has its own host, 10.0.x.y, and its name resolves to it. Loopback is one machine that all nodes share.
+- A connect is refused if nothing listens there. If no host has the address, or the path is cut, it hangs until the caller
+  gives up or the path is healed.
+- The seed decides latency, loss and fragmentation. Each path has its own random stream.
 """
 
 import asyncio
@@ -34,9 +36,9 @@ _ANY = ("", "0.0.0.0", "::")  # noqa: S104 - what a simulated node may listen on
 
 
 class World:
-    """All nodes, the paths between them and the connections they have open.
+    """All nodes, the paths between them, and their open connections.
 
-    Must be made inside a simulation; raises `UsageError` elsewhere.
+    Raises `UsageError` outside a simulation.
     """
 
     def __init__(self, conditions: Conditions | None = None) -> None:
@@ -56,7 +58,7 @@ class World:
     # -- nodes and connections ----------------------------------------------------
 
     def network(self, name: str) -> "HostNetwork":
-        """The network as the node ``name`` sees it: one object until the node crashes, then another."""
+        """Return the network of a node. After a crash, the node gets a new one."""
         if name not in self._hosts:
             number = len(self._hosts) + 1
             self._hosts[name] = f"10.0.{number // 256}.{number % 256}"
@@ -67,21 +69,21 @@ class World:
 
     @property
     def quiet(self) -> bool:
-        """No connect is under way, no byte unsent, in flight or unread; what a cut or a halted node holds up is not counted."""
+        """Whether no connection is being opened, and no byte is unsent, in flight or unread. Those held up by a fault do not count."""
         dialling = any(not (who.stands_still or to.blocked or fro.blocked) for who, to, fro in self._dials.values())
         return not (dialling or any(stream.busy for stream in self._streams))
 
     def path(self, src: str, dst: str) -> Path:
-        """The way from ``src`` to ``dst``."""
+        """Return the path from ``src`` to ``dst``."""
         if (src, dst) not in self._paths:
             path = self._paths[src, dst] = Path(self._loop, src, dst, self._conditions)
             path.blocked = self._blocked(src, dst)
         return self._paths[src, dst]
 
     def shape(self, conditions: Conditions, src: str | None = None, dst: str | None = None) -> None:
-        """Set the conditions of the way from ``src`` to ``dst``; None stands for every node known so far.
+        """Set the conditions of the path from ``src`` to ``dst``; None means every node known so far.
 
-        A window holds for connections made later.
+        A new ``window`` affects only later connections.
         """
         if src is None and dst is None:
             self._conditions = conditions
@@ -92,16 +94,15 @@ class World:
     # -- faults -------------------------------------------------------------------
 
     def cut(self, src: str, dst: str) -> None:
-        """Let nothing pass from ``src`` to ``dst``; the other direction stays as it is."""
+        """Block the path from ``src`` to ``dst``, but not the other direction."""
         self._trace("cut", src, dst)
         self._cuts[src, dst] = None
         self._refresh(src, dst)
 
     def partition(self, *sides: str | Iterable[str], reset: bool = False) -> None:
-        """Cut both ways between all ``sides``; one side alone is cut off from all others.
+        """Cut all paths between the sides, in both directions. A single side is cut off from all other nodes.
 
-        Packets stall as they do in TCP. With ``reset``, the connections between
-        the sides are lost at once, at both ends.
+        Packets are delayed, as in TCP. With ``reset``, the connections between the sides are lost at once, at both ends.
         """
         groups = [[side] if isinstance(side, str) else list(side) for side in sides]
         if len(groups) == 1:
@@ -113,7 +114,7 @@ class World:
                     self.reset(src, dst)
 
     def heal(self, *names: str) -> None:
-        """Undo all cuts, or those that touch one of ``names``; what had stalled goes again."""
+        """Undo all cuts, or those of the given nodes. Delayed packets are sent again."""
         self._trace("heal", *names)
         for src, dst in list(self._cuts):
             if not names or src in names or dst in names:
@@ -121,9 +122,9 @@ class World:
                 self._refresh(src, dst)
 
     def reset(self, one: str, other: str, *, seen_by: str | None = None) -> None:
-        """Lose every connection between two nodes, with all that is in flight; both ends see it.
+        """Reset every connection between two nodes; data in flight are lost.
 
-        With ``seen_by`` one of them sees it, and the other sends into nothing until it is told so.
+        With ``seen_by`` only that node notices at once. The other one notices when it sends.
         """
         self._trace("reset", one, other, *([seen_by] if seen_by else []))
         for stream in self._between(one, other):
@@ -131,21 +132,20 @@ class World:
                 stream.lose(f"the connection of {one} and {other} was reset")
 
     def forget(self, one: str, other: str) -> None:
-        """Make every connection between two nodes half open for ever: nothing arrives, no end sees it.
+        """Make every connection between two nodes dead without notice, as a restarted middlebox does.
 
-        So does a middlebox that was restarted. New connections are not touched.
+        New connections work.
         """
         self._trace("forget", one, other)
         for stream in self._between(one, other):
             stream.lose_touch()
 
     def crash(self, name: str, *, reset: bool = False) -> None:
-        """End all that ``name`` has on the network.
+        """End all connections and listeners of a node.
 
-        Silent, as when its power fails: peers are told nothing, and connects hang until
-        `revive`. With ``reset``, as when its process is killed: peers see resets, and
-        connects are refused. What runs there is not stopped (`SimulationLoop.halt` does that),
-        but its network is dead for good; `network` makes another for the node's next life.
+        By default this is silent, like a power failure: peers notice nothing, and connects hang until `revive`. With
+        ``reset`` it is like a killed process: peers see resets, and connects are refused. The node's code is not stopped
+        (`SimulationLoop.halt` does that), but its network stays dead. `network` returns a new one for its next life.
         """
         self._trace("crash", name, "reset" if reset else "silence")
         if (network := self._networks.pop(name, None)) is not None:
@@ -161,7 +161,7 @@ class World:
         self._refresh_all(name)
 
     def revive(self, name: str) -> None:
-        """The node's host answers again: connects are refused, or taken by a new listener."""
+        """Let the node's host answer again: connects are refused, or reach a new listener."""
         self._trace("revive", name)
         self._dark.pop(name, None)
         self._refresh_all(name)
@@ -190,7 +190,7 @@ class World:
     def bind(
         self, network: "HostNetwork", host: str, port: int, accepted: Callable[[Stream], None]
     ) -> "MemoryListener":
-        """Give ``network`` the address; raises `OSError` when it is taken or another node's."""
+        """Listen on an address; raises `OSError` if it is in use or belongs to another node."""
         host = network.host if host in _ANY else host
         if self._owner(host, network) not in (network.name, None):
             raise OSError(errno.EADDRNOTAVAIL, f"{host} is not an address of {network.name}")
@@ -203,14 +203,14 @@ class World:
         return listener
 
     def unbind(self, listener: "MemoryListener") -> None:
-        """Take the listener's address back."""
+        """Release the address of a listener."""
         self._listeners.pop(listener.address, None)
         self._loop.open.pop(listener, None)
 
     async def dial(self, network: "HostNetwork", address: Address) -> MemoryStream:
-        """Open a connection; hangs while the way is cut; raises `ConnectionRefusedError`."""
+        """Open a connection; raises `ConnectionRefusedError`. Hangs while the path is cut."""
         while (there := self._who_has(address, network)) is None:
-            await self._loop.create_future()  # nobody has this address: nobody answers
+            await self._loop.create_future()  # no host has this address, so there is no answer
         number, to, fro = next(self._numbers), self.path(network.name, there), self.path(there, network.name)
         self._dials[number] = network, to, fro
         try:
@@ -230,13 +230,13 @@ class World:
         self, number: int, network: "HostNetwork", address: Address, listener: "MemoryListener | None"
     ) -> MemoryStream:
         if listener is None:
-            raise ConnectionRefusedError(errno.ECONNREFUSED, f"nobody listens on {address[0]}:{address[1]}")
+            raise ConnectionRefusedError(errno.ECONNREFUSED, f"nothing listens on {address[0]}:{address[1]}")
         here, there = network.name, listener.network.name
         to, fro = self.path(here, there), self.path(there, here)
         outgoing, incoming = Pipe(f"{here}>{there}#{number}", to, fro), Pipe(f"{there}>{here}#{number}", fro, to)
         near = self._track(MemoryStream(address[0], outgoing, incoming, network.machine, self._untrack))
         far = MemoryStream(network.host, incoming, outgoing, listener.network.machine, self._untrack)
-        self._streams[far] = None  # faults find it from now on; it is the listener's to close when it arrives
+        self._streams[far] = None  # faults affect it from now on; the listener must close it once it has arrived
         near.join(far)
         far.join(near)
         self._trace("open", outgoing.label)
@@ -270,19 +270,19 @@ class HostNetwork:
         self._world = world
         self.name = name
         self.host = host
-        """The address that is this node's own."""
+        """The address of this node."""
         self.machine = here()
-        """Where this node runs; while it is halted, nothing leaves it."""
+        """The machine of this node. While it is halted, the node sends nothing."""
         self.dead = False
-        """The node has crashed: this network does nothing any more."""
+        """Whether the node has crashed. Then this network does nothing."""
 
     @property
     def stands_still(self) -> bool:
-        """Nothing happens here: the node has crashed, or its machine is halted."""
+        """Whether the node has crashed or its machine is halted."""
         return self.dead or (self.machine is not None and self.machine.halted)
 
     async def connect(self, host: str, port: int) -> Stream:
-        """Connect to the address of ``host`` that answers first; raises `OSError`."""
+        """Connect to the first address of ``host`` that answers; raises `OSError`."""
         self.check_alive()
         addresses = interleaved(await running_simulation().environment.resolve(host, port))
         if not addresses:
@@ -291,7 +291,7 @@ class HostNetwork:
         return stream
 
     async def listen(self, host: str, port: int, accepted: Callable[[Stream], None]) -> Listener:
-        """Bind ``host:port``, or a free port for 0; raises `OSError`."""
+        """Listen on ``host:port``, or on a free port for 0; raises `OSError`."""
         self.check_alive()
         address = host
         if host not in _ANY:
@@ -299,7 +299,7 @@ class HostNetwork:
         return self._world.bind(self, address, port, accepted)
 
     def check_alive(self) -> None:
-        """Raise `OSError` when the node has crashed."""
+        """Raise `OSError` if the node has crashed."""
         if self.dead:
             raise OSError(errno.ENETDOWN, f"{self.name} has crashed")
 
@@ -307,7 +307,7 @@ class HostNetwork:
 class MemoryListener:
     """A bound address: a `clusterkit.transport.base.Listener`."""
 
-    pauses = 0  # nothing runs out in memory
+    pauses = 0  # a network in memory has no limits to wait for
 
     def __init__(
         self, world: World, network: HostNetwork, address: Address, accepted: Callable[[Stream], None]
@@ -317,7 +317,7 @@ class MemoryListener:
         self.address = address
         self._accepted = accepted
         self._open = True
-        # `accepted` is the node's own code: it waits while its machine is halted.
+        # `accepted` is code of the node, so it waits while the node's machine is halted.
         self._context = contextvars.copy_context()
 
     def __repr__(self) -> str:
@@ -329,7 +329,7 @@ class MemoryListener:
         return self.address[1]
 
     def take(self, stream: MemoryStream) -> None:
-        """A connection is complete: hand it over, or reset it when this listener is closed."""
+        """Pass on a complete connection, or reset it if this listener is closed."""
         if self._open:
             asyncio.get_running_loop().call_soon(self._hand_over, stream, context=self._context)
         else:
@@ -348,6 +348,6 @@ class MemoryListener:
         self._world.unbind(self)
 
     async def aclose(self) -> None:
-        """Stop accepting. Streams that were accepted live on."""
+        """Stop accepting. Accepted streams stay open."""
         self.close()
         await asyncio.sleep(0)

@@ -1,41 +1,40 @@
-"""One direction between two nodes: how long bytes travel, and whether they pass at all.
+"""The path from one node to another: how long bytes travel, and whether they arrive.
 
-TCP hides loss from its users as delay: what is lost goes again. So a lossy path is a
-slower one, and a cut path delivers nothing until it is healed, then everything that
-was sent meanwhile. Nothing here knows of connections.
+TCP hides packet loss from its users as delay, because lost packets are sent again. So a lossy path is only slower, and a
+cut path delivers nothing until it is healed, then everything. Paths know nothing of connections.
 """
 
 import random
 from collections.abc import Callable
-from dataclasses import dataclass
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.testing.loop import SimulationLoop
 
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """How a path treats what travels on it; durations in seconds, chances from 0 to 1.
+    """The conditions of a path. Durations are in seconds, chances from 0 to 1.
 
     >>> Conditions(latency=0.02, jitter=0.01)
     Conditions(latency=0.02, jitter=0.01, loss=0.0, retransmission=0.2, fragmentation=0.05, window=262144)
     """
 
     latency: float = 0.001
-    """The least that a segment takes, one way."""
+    """The minimum time of a segment."""
     jitter: float = 0.001
-    """The most that chance adds to it."""
+    """The maximum random addition to it."""
     loss: float = 0.0
-    """The chance that a segment is lost, and comes after a retransmission (or after two, or three)."""
+    """The chance that a segment is lost and arrives after a retransmission. This may happen several times in a row."""
     retransmission: float = 0.2
-    """How long TCP waits before it sends again; after a heal, the most that it takes to notice."""
+    """The time until TCP sends a segment again. After a heal, the maximum time until it does."""
     fragmentation: float = 0.05
     """The chance that a segment arrives in two parts."""
     window: int = 256 * 1024
-    """Bytes that a connection takes from its sender before the receiver has read any."""
+    """Bytes that a connection accepts before the receiver has read any."""
 
 
 class Path:
-    """From one node to another. ``blocked`` while it is cut, or while either end is dark."""
+    """The path from one node to another. It is ``blocked`` while it is cut or either end has no power."""
 
     def __init__(self, loop: SimulationLoop, src: str, dst: str, conditions: Conditions) -> None:
         self.loop = loop
@@ -47,11 +46,11 @@ class Path:
         self._waiting: list[Callable[[], object]] = []
 
     def chance(self) -> float:
-        """Draw from 0 to 1."""
+        """Return a random number from 0 to 1."""
         return self._chance.random()
 
     def delay(self) -> float:
-        """Draw how long the next segment travels."""
+        """Return a random travel time for the next segment."""
         conditions = self.conditions
         delay = conditions.latency + conditions.jitter * self.chance()
         while conditions.loss and self.chance() < conditions.loss:
@@ -59,11 +58,11 @@ class Path:
         return delay
 
     def after(self, delay: float, arrive: Callable[[], object]) -> None:
-        """Call ``arrive`` when ``delay`` has passed, cut or not, and though a machine stands still."""
+        """Call ``arrive`` after a delay, even if the path is cut or a machine is halted."""
         self.loop.call_at(self.loop.time() + delay, arrive, context=self.loop.wire)
 
     def again(self, arrive: Callable[[], object]) -> None:
-        """Call ``arrive`` once the path is open and a retransmission has passed."""
+        """Call ``arrive`` after a retransmission, as soon as the path is open."""
         if self.blocked:
             self._waiting.append(lambda: self.again(arrive))
         else:
@@ -77,7 +76,7 @@ class Path:
             act()
 
     async def travel(self) -> None:
-        """Wait as long as something takes that is sent until it arrives."""
+        """Wait for the time in which a segment arrives."""
         arrived = self.loop.create_future()
 
         def arrive() -> None:
@@ -90,7 +89,7 @@ class Path:
         await arrived
 
     def block(self, blocked: bool) -> None:
-        """Cut the path or open it; what waited for it goes on."""
+        """Cut or open the path. Opening it continues all that waited for it."""
         self.blocked = blocked
         if not blocked:
             waiting, self._waiting = self._waiting, []

@@ -1,4 +1,4 @@
-"""`ProcessCluster`: each node a real process, to be killed, stopped and started again.
+"""`ProcessCluster`: every node is a real process, which can be killed, stopped and restarted.
 
 ::
 
@@ -7,14 +7,14 @@
             cluster["b"].kill()                         # kill -9
             await cluster.restart("b")
 
-``app`` names an ``async def app(node: Node)`` in an importable module; it is awaited in
-each process before its node joins. What the processes print is kept, and added to an
-error that leaves the block. See `clusterkit.testing.processes` for the rules.
+``app`` names an ``async def app(node: Node)`` in an importable module. Each process awaits it before its node joins. The
+output of the processes is kept, and added to an error that leaves the block. See `clusterkit.testing.processes`.
 """
 
 import asyncio
 import contextlib
 import os
+import socket
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 from types import TracebackType
@@ -23,16 +23,20 @@ from typing import Any, Self
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
 from clusterkit.node import Node
-from clusterkit.testing.processes import Child, Processes
+from clusterkit.testing import ports
+from clusterkit.testing.processes import ChildProcess, Processes
 from clusterkit.testing.sim_cluster import names
 
 _COOKIE_SIZE = 32
-_MEETING = 10.0  # seconds in which an observer must have heard of every node
-_LOOK = 0.01
+_MEETING = 30.0  # seconds in which an observer must know every node
+_POLL = 0.01
 
 
 class ProcessCluster:
-    """``nodes`` processes in one ring, each on a port that the system chose and that it keeps."""
+    """A ring of processes. The system chooses the port of each, which it keeps after a restart.
+
+    On Linux no other program gets the port of a killed node before it is restarted.
+    """
 
     def __init__(
         self,
@@ -41,39 +45,44 @@ class ProcessCluster:
         app: str | None = None,
         ring: str = "processes",
         logs: Path | None = None,
+        fork: bool = True,
     ) -> None:
         self.names = names(nodes)
         self.cookie = os.urandom(_COOKIE_SIZE).hex()
-        """The cluster's own, drawn anew: clusters of two test runs never meet."""
-        self.processes = Processes(logs=logs, environment={"CLUSTERKIT_COOKIE": self.cookie})
+        """A new random cookie, so clusters of two test runs never connect."""
+        self.processes = Processes(logs=logs, environment={"CLUSTERKIT_COOKIE": self.cookie}, fork=fork)
         self._app = app
         self._ring = ring
         self._addresses: dict[str, str] = {}
+        self._held: dict[str, socket.socket] = {}
 
-    def __getitem__(self, name: str) -> Child:
-        """The process of that node: ``kill``, ``stop``, ``go_on``, ``reports``."""
+    def __getitem__(self, name: str) -> ChildProcess:
+        """Return the process of a node, with ``kill``, ``stop``, ``go_on`` and ``reports``."""
         return self.processes[name]
 
     def address(self, name: str) -> str:
-        """Where the node listens: ``host:port``."""
+        """Return the address of a node as ``host:port``."""
         return self._addresses[name]
 
-    async def start(self, name: str, *, timeout: float = 20.0) -> Child:
-        """Start a node that does not run, and wait until it is in the ring."""
+    async def start(self, name: str, *, timeout: float = 60.0) -> ChildProcess:
+        """Start a node, and wait until it is in the ring."""
         child = await self.processes.start(name, "clusterkit.testing.child:member", self._member(name))
         node = NodeId.parse((await child.reported("node", timeout=timeout))["node"])
         self._addresses[name] = node.address
         return child
 
-    async def restart(self, name: str, *, timeout: float = 20.0) -> Child:
-        """Kill a node if it runs, and start it again on its port: another incarnation."""
+    async def restart(self, name: str, *, timeout: float = 60.0) -> ChildProcess:
+        """Kill a node if it is running, and start it again on its port, with a new incarnation."""
         self[name].kill()
         await self[name].ended(timeout=timeout)
         return await self.start(name, timeout=timeout)
 
     def _member(self, name: str) -> dict[str, Any]:
+        if ports.AVAILABLE and name not in self._held:
+            self._held[name] = ports.hold_port()
+        port = self._held[name].getsockname()[1] if name in self._held else 0
         return {
-            "address": f"{name}@{self._addresses.get(name, '127.0.0.1:0')}",
+            "address": f"{name}@{self._addresses.get(name, f'127.0.0.1:{port}')}",
             "app": self._app,
             "ring": self._ring,
             "seeds": [address for other, address in self._addresses.items() if other != name],
@@ -81,12 +90,12 @@ class ProcessCluster:
 
     @contextlib.asynccontextmanager
     async def observer(self, name: str = "observer", config: Config | None = None) -> AsyncIterator[Node]:
-        """A member of the ring in this process, to call the others from; it knows them all."""
+        """Start a member of the ring in this process, to call the other nodes from. It knows all of them."""
         async with Node(f"{name}@127.0.0.1:0", cookie=self.cookie, config=config) as node:
             await node.ring.join(self._ring, list(self._addresses.values()))
             async with asyncio.timeout(_MEETING):
-                while not all(each in node.ring for each in self._addresses):  # noqa: ASYNC110 - nothing tells it
-                    await asyncio.sleep(_LOOK)
+                while not all(each in node.ring for each in self._addresses):  # noqa: ASYNC110 - there is no event for it
+                    await asyncio.sleep(_POLL)
             yield node
 
     async def __aenter__(self) -> Self:
@@ -95,11 +104,15 @@ class ProcessCluster:
             for name in self.names:
                 await self.start(name)
         except BaseException as error:
-            await self.processes.__aexit__(type(error), error, error.__traceback__)
+            await self.__aexit__(type(error), error, error.__traceback__)
             raise
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self.processes.__aexit__(kind, error, trace)
+        try:
+            await self.processes.__aexit__(kind, error, trace)
+        finally:
+            for held in self._held.values():
+                held.close()

@@ -1,7 +1,7 @@
-"""Real child processes for tests: started, stopped, killed, started again, never left behind.
+"""Child processes for tests, which can be started, stopped, killed and restarted, and are never left behind.
 
-A child runs an async function of an importable module and reports facts, such as the
-port that the system gave it; see `clusterkit.testing.child`::
+A child runs an async function of an importable module and reports facts, for example its port; see
+`clusterkit.testing.child`::
 
     async with Processes() as processes:
         child = await processes.start("a", "tests.apps:serve", {"host": "127.0.0.1"})
@@ -9,9 +9,11 @@ port that the system gave it; see `clusterkit.testing.child`::
         child.kill()                                    # SIGKILL; stop() and go_on() are SIGSTOP and SIGCONT
         child = await processes.restart("a")
 
-Rules. Every wait is bounded, and says what the child printed when the bound is passed.
-What each life of each child prints is kept in a file of its own, and the ends of all
-files are added to an error that leaves the block. Leaving it kills all that still runs.
+Every wait has a timeout, and its error shows the output of the child. The output of each life of a child is kept in its own
+file, and the ends of all files are added to an error that leaves the block. Leaving the block kills all running children.
+
+On Linux, children are forked from a process that has imported clusterkit (`clusterkit.testing.fork_server`), which takes
+a tenth of the processor time of a new interpreter. ``Processes(fork=False)`` starts a new interpreter for each child.
 """
 
 import asyncio
@@ -24,10 +26,11 @@ import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Protocol, Self
 
 from clusterkit import runtime
 from clusterkit.errors import ClusterError, UsageError
+from clusterkit.testing import fork_server
 from clusterkit.testing.child import REPORT
 
 _TAIL = 2000  # characters of a child's log that an error shows
@@ -35,20 +38,33 @@ _LINE_LIMIT = 1 << 20
 
 
 class ChildError(ClusterError, RuntimeError):
-    """A child did not do what it was waited for; the text has the end of its log."""
+    """A child did not report or end in time; the text has the end of its log."""
 
 
-class Child:
+class _Process(Protocol):
+    """What is used of an `asyncio.subprocess.Process`."""
+
+    @property
+    def stdout(self) -> asyncio.StreamReader | None: ...
+    @property
+    def pid(self) -> int: ...
+    @property
+    def returncode(self) -> int | None: ...
+    def send_signal(self, signal: int) -> None: ...
+    async def wait(self) -> int: ...
+
+
+class ChildProcess:
     """One life of one child process."""
 
-    def __init__(self, name: str, process: asyncio.subprocess.Process, log: Path) -> None:
+    def __init__(self, name: str, process: _Process, log: Path) -> None:
         self.name = name
         self.log = log
-        """All that it printed, on stdout and stderr."""
+        """The file with its output, of stdout and stderr."""
         self.reports: list[dict[str, Any]] = []
-        """What it reported, in order."""
+        """Its reports, in order."""
         self._process = process
-        self._news = asyncio.Condition()
+        self._changed = asyncio.Condition()
         self._finished = False
 
     def __repr__(self) -> str:
@@ -61,13 +77,13 @@ class Child:
 
     @property
     def status(self) -> int | None:
-        """The exit status, negative for a signal; None while it runs."""
+        """The exit status, negative for a signal; None while it is running."""
         return self._process.returncode
 
     # -- signals --------------------------------------------------------------------
 
     def kill(self) -> None:
-        """End it with SIGKILL: nothing of it runs any more."""
+        """Kill it, with SIGKILL."""
         self._signal(signal.SIGKILL)
 
     def terminate(self) -> None:
@@ -75,11 +91,11 @@ class Child:
         self._signal(signal.SIGTERM)
 
     def stop(self) -> None:
-        """Let it stand still, with SIGSTOP: its sockets stay open, and nothing answers."""
+        """Pause it, with SIGSTOP: its sockets stay open, but it does not answer."""
         self._signal(signal.SIGSTOP)
 
     def go_on(self) -> None:
-        """Let it run again, with SIGCONT."""
+        """Resume it, with SIGCONT."""
         self._signal(signal.SIGCONT)
 
     def _signal(self, which: signal.Signals) -> None:
@@ -88,20 +104,20 @@ class Child:
 
     # -- waiting --------------------------------------------------------------------
 
-    async def reported(self, key: str, *, timeout: float = 10.0) -> dict[str, Any]:
-        """The first report that has ``key``; raises `ChildError` when none comes in time, or can come."""
+    async def reported(self, key: str, *, timeout: float = 30.0) -> dict[str, Any]:
+        """Return the first report with ``key``; raises `ChildError` if none comes in time or the child ends."""
         await self._until(lambda: self._finished or self._first(key) is not None, f"a report of {key!r}", timeout)
         if (found := self._first(key)) is not None:
             return found
         raise ChildError(f"{self} ended without a report of {key!r}\n{self.tail()}")
 
-    async def ended(self, *, timeout: float = 10.0) -> int:
-        """The exit status, once all that it printed is read; raises `ChildError` when it runs on."""
+    async def ended(self, *, timeout: float = 30.0) -> int:
+        """Wait for the end of the child, and return its exit status; raises `ChildError` after ``timeout`` seconds."""
         await self._until(lambda: self._finished, "its end", timeout)
         return await self._process.wait()
 
     def tail(self) -> str:
-        """The end of its log."""
+        """Return the end of its log."""
         text = self.log.read_text(errors="replace") if self.log.exists() else ""
         return f"--- {self.log.name} ---\n{text[-_TAIL:].strip() or '(nothing)'}"
 
@@ -110,79 +126,161 @@ class Child:
 
     async def _until(self, condition: Callable[[], bool], what: str, timeout: float) -> None:
         try:
-            async with asyncio.timeout(timeout), self._news:
-                await self._news.wait_for(condition)
+            async with asyncio.timeout(timeout), self._changed:
+                await self._changed.wait_for(condition)
         except TimeoutError:
             raise ChildError(f"{self}: waited {timeout:g} s for {what}\n{self.tail()}") from None
 
     async def follow(self) -> None:
-        """Read what it prints until it ends; the owner's task."""
+        """Read its output until it ends. `Processes` runs this as a task."""
         assert self._process.stdout is not None
         with self.log.open("wb", buffering=0) as log:
             async for line in self._process.stdout:
                 log.write(line)
                 if line.startswith(REPORT.encode()):
                     self.reports.append(json.loads(line[len(REPORT) :]))
-                    await self._tell()
+                    await self._notify()
         await self._process.wait()
         self._finished = True
-        await self._tell()
+        await self._notify()
 
-    async def _tell(self) -> None:
-        async with self._news:
-            self._news.notify_all()
+    async def _notify(self) -> None:
+        async with self._changed:
+            self._changed.notify_all()
+
+
+class _ForkedProcess:
+    """A child of the fork server: with a pipe as stdin that stays open, and with stdout and stderr in one pipe."""
+
+    def __init__(self, status: int, stdin: int) -> None:
+        self.stdout = asyncio.StreamReader(_LINE_LIMIT)
+        self.pid = 0
+        self._status = status
+        self._stdin = stdin
+        self._code: int | None = None
+
+    @classmethod
+    async def start(cls, arguments: Sequence[str], environment: Mapping[str, str]) -> Self:
+        """Start ``python ARGUMENTS``, and wait for its pid."""
+        stdin, parents_end = os.pipe()
+        output, stdout = os.pipe()
+        try:
+            status = fork_server.request(arguments, environment=environment, streams=(stdin, stdout, stdout))
+        except BaseException:
+            os.close(parents_end)
+            os.close(output)
+            raise
+        finally:
+            os.close(stdin)
+            os.close(stdout)
+        self = cls(status, parents_end)
+        try:
+            await asyncio.get_running_loop().connect_read_pipe(
+                lambda: asyncio.StreamReaderProtocol(self.stdout), os.fdopen(output, "rb", buffering=0)
+            )
+            await self._readable()
+            self.pid = self._read()
+        except BaseException:
+            os.close(parents_end)  # so it ends
+            os.close(status)
+            raise
+        return self
+
+    @property
+    def returncode(self) -> int | None:
+        """The exit status, negative for a signal; None while it is running."""
+        if self._code is None and fork_server.has_number(self._status):
+            self._code = os.waitstatus_to_exitcode(self._read())
+            os.close(self._status)
+            os.close(self._stdin)
+        return self._code
+
+    def send_signal(self, signal: int) -> None:
+        """Send a signal, unless it has ended."""
+        if self.returncode is None:
+            os.kill(self.pid, signal)
+
+    async def wait(self) -> int:
+        """Wait for its end, in one task at a time."""
+        while (code := self.returncode) is None:
+            await self._readable()
+        return code
+
+    async def _readable(self) -> None:
+        loop, ready = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_reader(self._status, ready.set)
+        try:
+            await ready.wait()
+        finally:
+            loop.remove_reader(self._status)
+
+    def _read(self) -> int:
+        if (number := fork_server.read_number(self._status)) is None:
+            raise ChildError("the process that forks children has ended; try `Processes(fork=False)`")
+        return number
+
+
+Child = ChildProcess  # its name in earlier releases
 
 
 class Processes:
-    """The owner of a set of named children."""
+    """Owns a set of named child processes."""
 
-    def __init__(self, *, logs: Path | None = None, environment: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, *, logs: Path | None = None, environment: Mapping[str, str] | None = None, fork: bool = True
+    ) -> None:
         self._directory = logs
+        self._fork = fork and fork_server.AVAILABLE
         self._environment = dict(environment or {})
         self._temporary: tempfile.TemporaryDirectory[str] | None = None
         self._commands: dict[str, tuple[str, Any, Sequence[str]]] = {}
-        self._lives: dict[str, list[Child]] = {}
+        self._lives: dict[str, list[ChildProcess]] = {}
         self._tasks: runtime.Tasks | None = None
 
-    def __getitem__(self, name: str) -> Child:
-        """The child's latest life."""
+    def __getitem__(self, name: str) -> ChildProcess:
+        """Return the latest life of a child."""
         return self._lives[name][-1]
 
-    def lives(self, name: str) -> list[Child]:
-        """All lives of a child, first to last: their logs and reports stay readable."""
+    def lives(self, name: str) -> list[ChildProcess]:
+        """Return all lives of a child, the first one first. Their logs and reports stay readable."""
         return list(self._lives[name])
 
-    async def start(self, name: str, target: str, argument: Any = None, *, within: Sequence[str] = ()) -> Child:
-        """Start ``module:function`` with an argument that JSON can carry; returns without waiting for a report.
+    async def start(self, name: str, target: str, argument: Any = None, *, within: Sequence[str] = ()) -> ChildProcess:
+        """Start ``module:function`` with a JSON argument, without waiting for a report.
 
-        ``within`` is a command that runs the child's, such as ``("ip", "netns", "exec", "x")``.
+        ``within`` is a command prefix, for example ``("ip", "netns", "exec", "x")``.
         """
         if self._tasks is None or self._directory is None:
-            raise UsageError("processes start inside `async with` alone")
+            raise UsageError("start processes inside the `async with` block")
         lives = self._lives.setdefault(name, [])
         if lives and lives[-1].status is None:
             raise UsageError(f"child {name!r} is running: kill it, or use another name")
         self._commands[name] = target, argument, within
         process = await self._spawn(target, argument, within)
-        child = Child(name, process, self._directory / f"{name}-{len(lives) + 1}.log")
+        child = ChildProcess(name, process, self._directory / f"{name}-{len(lives) + 1}.log")
         lives.append(child)
         self._tasks.spawn(child.follow(), f"follow {child.log.name}")
         return child
 
-    async def restart(self, name: str, *, timeout: float = 10.0) -> Child:
-        """Kill the child if it runs, wait for its end, and start the same again."""
+    async def restart(self, name: str, *, timeout: float = 30.0) -> ChildProcess:
+        """Kill a child if it is running, wait for its end, and start it again with the same arguments."""
         self[name].kill()
         await self[name].ended(timeout=timeout)
         target, argument, within = self._commands[name]
         return await self.start(name, target, argument, within=within)
 
-    async def _spawn(self, target: str, argument: Any, within: Sequence[str]) -> asyncio.subprocess.Process:
+    async def _spawn(self, target: str, argument: Any, within: Sequence[str]) -> _Process:
+        arguments = ("-m", "clusterkit.testing.child", target, json.dumps(argument))
+        path = os.pathsep.join(filter(None, sys.path))
+        environment = {**os.environ, "PYTHONPATH": path, **self._environment}
+        if self._fork and not within:
+            return await _ForkedProcess.start(arguments, environment)
         return await asyncio.create_subprocess_exec(
-            *(*within, sys.executable, "-m", "clusterkit.testing.child", target, json.dumps(argument)),
+            *(*within, sys.executable, *arguments),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
-            env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path)), **self._environment},
+            env=environment,
             limit=_LINE_LIMIT,
         )
 

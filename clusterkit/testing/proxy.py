@@ -1,13 +1,11 @@
-"""A TCP proxy that mistreats what passes through it, as a seed decides.
+"""A TCP proxy that injects faults, decided by a seed.
 
-It stands between two real processes on real sockets, and does to bytes what networks
-and middleboxes do: delays them, stalls, hands them on one by one, flips bits, resets
-the connection in the middle of a record.
+Put it between two real processes. It treats bytes like a bad network or middlebox: it delays them, stalls, forwards them one
+by one, flips bits, and resets connections in the middle of a record.
 
-Rules. Faults fall on byte offsets, not on chunks or moments: the same bytes through
-the same connection meet the same faults, however the kernel cuts them up. Each
-direction of each connection draws from a stream of its own. A reset is a real one
-(SO_LINGER 0), seen at both ends.
+Faults depend on byte offsets, not on chunks or times. So the same bytes on the same connection meet the same faults,
+however the kernel splits them. Each direction of each connection has its own random stream. A reset is a real one
+(SO_LINGER 0), visible at both ends.
 """
 
 import asyncio
@@ -16,11 +14,11 @@ import random
 import socket
 import struct
 from collections.abc import Iterator
-from dataclasses import dataclass
 from types import TracebackType
 from typing import Self
 
 from clusterkit import runtime
+from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import UsageError
 
 Span = tuple[float, float]
@@ -30,7 +28,7 @@ _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What befalls each direction of a connection. A span is drawn from evenly; None never happens.
+    """The faults of each direction of a connection. Each fault happens at a random point of its span; None: never.
 
     >>> Plan(reset_after=(1_000, 50_000), single_bytes=(0, 100))
     Plan(reset_after=(1000, 50000), stall_after=None, stall=1.0, single_bytes=(0, 100), flip_every=None, delay=(0.0, 0.0))
@@ -39,19 +37,19 @@ class Plan:
     reset_after: Span | None = None
     """Bytes until the connection is reset."""
     stall_after: Span | None = None
-    """Bytes until nothing passes, again and again."""
+    """Bytes between two stalls."""
     stall: float = 1.0
-    """Seconds that a stall lasts."""
+    """Seconds of a stall."""
     single_bytes: Span | None = None
-    """Bytes from the start that are handed on one at a time."""
+    """Bytes at the start that are forwarded one at a time."""
     flip_every: Span | None = None
-    """Bytes from one flipped bit to the next."""
+    """Bytes between two flipped bits."""
     delay: Span = (0.0, 0.0)
-    """Seconds that each chunk is held back."""
+    """Seconds by which each chunk is delayed."""
 
 
 class ChaosProxy:
-    """Listens on ``proxy.port`` of loopback and passes on to the target, by its plan.
+    """Listens on ``proxy.port`` of loopback, and forwards to the target with the faults of its plan.
 
     ::
 
@@ -62,9 +60,9 @@ class ChaosProxy:
     def __init__(self, target_host: str, target_port: int, *, seed: int = 0, plan: Plan | None = None) -> None:
         self.target = target_host, target_port
         self.plan = plan or Plan()
-        """May be changed at any time: it holds for connections that come later."""
+        """May be changed at any time, and applies to new connections."""
         self.resets = 0
-        """Connections that a plan or `reset` has reset so far."""
+        """The number of connections reset so far."""
         self._seed = seed
         self._connections = 0
         self._open: dict[_Passage, None] = {}
@@ -78,16 +76,16 @@ class ChaosProxy:
     def port(self) -> int:
         """The port to dial instead of the target's."""
         if self._server is None:
-            raise UsageError("the proxy listens inside `async with` alone")
+            raise UsageError("the proxy has a port only inside the `async with` block")
         return int(self._server.sockets[0].getsockname()[1])
 
     def reset(self) -> None:
-        """Reset every connection that is open now."""
+        """Reset every open connection."""
         for passage in list(self._open):
             passage.reset()
 
     def stall(self) -> None:
-        """Let nothing pass until `go_on`; connections stay open, as when packets are lost."""
+        """Forward nothing until `go_on`. Connections stay open, as when packets are lost."""
         self._passing.clear()
 
     def go_on(self) -> None:
@@ -96,13 +94,13 @@ class ChaosProxy:
         self._passing.set()
 
     def refuse(self) -> None:
-        """Reset what is open and what comes, until `go_on`."""
+        """Reset all open and new connections, until `go_on`."""
         self._accepting = False
         self.reset()
 
     async def __aenter__(self) -> Self:
         self._tasks = runtime.Tasks("chaos proxy")
-        self._server = await asyncio.start_server(self._came, "127.0.0.1", 0)
+        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
         return self
 
     async def __aexit__(
@@ -114,7 +112,7 @@ class ChaosProxy:
         await self._tasks.aclose()
         self._server = None
 
-    def _came(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         assert self._tasks is not None
         self._connections += 1
         self._tasks.spawn(self._serve(self._connections, reader, writer), f"connection {self._connections}")
@@ -128,13 +126,13 @@ class ChaosProxy:
                 return
             there, to_target = await asyncio.open_connection(*self.target)
             passage.writers.append(to_target)
-            fates = [_Fate(self.plan, random.Random(f"{self._seed}:{number}:{way}")) for way in ("out", "back")]  # noqa: S311
+            faults = [_Faults(self.plan, random.Random(f"{self._seed}:{number}:{way}")) for way in ("out", "back")]  # noqa: S311
             async with asyncio.TaskGroup() as both:
-                both.create_task(passage.carry(reader, to_target, fates[0]))
-                both.create_task(passage.carry(there, writer, fates[1]))
+                both.create_task(passage.carry(reader, to_target, faults[0]))
+                both.create_task(passage.carry(there, writer, faults[1]))
             await passage.finish()
         except (OSError, ExceptionGroup):
-            passage.reset()  # one end is lost: so is the other
+            passage.reset()  # one end is lost, so reset the other
         finally:
             del self._open[passage]
             passage.abort()
@@ -144,8 +142,8 @@ class ChaosProxy:
         await self._passing.wait()
 
 
-class _Fate:
-    """What befalls one direction of one connection, byte by byte."""
+class _Faults:
+    """The faults of one direction of one connection."""
 
     def __init__(self, plan: Plan, chance: random.Random) -> None:
         self._plan = plan
@@ -160,7 +158,7 @@ class _Fate:
         return never if span is None else self._chance.uniform(*span)
 
     def parts(self, data: bytes) -> Iterator[tuple[float, bytes, bool]]:
-        """Cut ``data`` where something happens: seconds to wait, bytes to hand on, and whether a reset follows."""
+        """Split data at its faults: yield seconds to wait, bytes to forward, and whether a reset follows."""
         data = self._flipped(data)
         while data:
             size, wait = len(data), self._chance.uniform(*self._plan.delay)
@@ -186,16 +184,16 @@ class _Fate:
 
 
 class _Passage:
-    """One connection on its way through the proxy: a socket on each side."""
+    """One connection through the proxy, with a socket on each side."""
 
     def __init__(self, proxy: ChaosProxy, writer: asyncio.StreamWriter) -> None:
         self._proxy = proxy
         self.writers = [writer]
 
-    async def carry(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, fate: _Fate) -> None:
-        """Hand on what comes until the end of the stream; raises `ConnectionResetError` when fate says so."""
+    async def carry(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, faults: _Faults) -> None:
+        """Forward data until the end of the stream; raises `ConnectionResetError` at a planned reset."""
         while data := await reader.read(_CHUNK):
-            for wait, part, lost in fate.parts(data):
+            for wait, part, lost in faults.parts(data):
                 await asyncio.sleep(wait)
                 await self._proxy.may_pass()
                 writer.write(part)
@@ -206,7 +204,7 @@ class _Passage:
             writer.write_eof()
 
     def reset(self) -> None:
-        """Drop both sides with a reset."""
+        """Reset both sides."""
         self._proxy.resets += 1
         for writer in self.writers:
             peer = writer.get_extra_info("socket")
@@ -215,13 +213,13 @@ class _Passage:
             writer.transport.abort()
 
     async def finish(self) -> None:
-        """Close both sides when what was written has left."""
+        """Close both sides after all data are sent."""
         for writer in self.writers:
             writer.close()
         for writer in self.writers:
             await writer.wait_closed()
 
     def abort(self) -> None:
-        """Release both sides at once."""
+        """Close both sides at once."""
         for writer in self.writers:
             writer.transport.abort()

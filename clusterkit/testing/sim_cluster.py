@@ -11,11 +11,13 @@
             await sim.settle()
             assert await sim["a"].ref(Counter, "counter", on="c").call(Counter.total) == 10
 
-Rules. Each node runs on a `Machine` of its own: it can stand still, die, and have a wrong
-clock. What a test calls on ``sim["a"]`` runs as the test's own, except for what leaves
-on the network; `SimCluster.run` runs a coroutine as the node's. A node that crashed does
-nothing until the cluster is left; then what it left is cleaned up, unseen by the others.
-A node packs what it sends to its own actors too, so where an actor runs changes no payload.
+Rules:
+
+- Each node runs on its own `Machine`, which can be paused, can crash, and can have a wrong clock.
+- Calls of a test on ``sim["a"]`` run as code of the test; only their network traffic belongs to the node. `SimCluster.run`
+  runs a coroutine as code of the node.
+- A crashed node does nothing until the cluster is left. Then its remains are cleaned up, unnoticed by the other nodes.
+- A node also packs messages to its own actors, so the place of an actor changes no payload.
 """
 
 import asyncio
@@ -39,20 +41,20 @@ T = TypeVar("T")
 App = Callable[[Node], Awaitable[object]]
 PORT = 7022
 COOKIE = "the cookie of a simulated cluster"
-_LOOK = 0.05  # seconds between two looks at a cluster that settles: more than an acknowledgement waits
-_BURIAL = 60.0  # seconds that what a dead node left may take to end
+_POLL = 0.05  # seconds between two checks in `settle`: longer than an acknowledgement is delayed
+_CLEAN_UP = 60.0  # seconds in which the tasks of a node must end
 
 
 class NotSettled(ClusterError, TimeoutError):
-    """The cluster did not come to rest in time; the text says what still differs or moves."""
+    """The cluster did not settle in time; the text lists what still differs or moves."""
 
 
 class Crashed(ClusterError, RuntimeError):
-    """The node crashed before what was awaited on it had ended."""
+    """The node crashed before the awaited work had ended."""
 
 
 def names(nodes: int | Iterable[str]) -> list[str]:
-    """Name the nodes of a cluster: ``3`` stands for a, b and c.
+    """Return the names of the nodes of a cluster: ``3`` stands for a, b and c.
 
     >>> names(3), names(["foo", "bar"])
     (['a', 'b', 'c'], ['foo', 'bar'])
@@ -63,7 +65,7 @@ def names(nodes: int | Iterable[str]) -> list[str]:
 
 
 class _Life:
-    """One life of one node: its machine, its network, and the task that holds it open."""
+    """One life of a node: its machine, its network, and the task that keeps it open."""
 
     def __init__(self, name: str, network: HostNetwork, machine: Machine) -> None:
         self.name = name
@@ -79,17 +81,17 @@ class _Life:
         return self.task
 
     async def first_of(self, *ends: asyncio.Future[Any]) -> None:
-        """Wait until one of ``ends`` has ended; raises `Crashed` when this life ends before."""
+        """Wait until one of ``ends`` is done; raises `Crashed` if the node crashes first."""
         await asyncio.wait([*ends, self.crashed], return_when=asyncio.FIRST_COMPLETED)
         if self.crashed.done() and not any(end.done() for end in ends):
             raise Crashed(f"node {self.name} crashed")
 
 
 class SimCluster:
-    """``nodes`` nodes in one ring; must be made in a simulation, else `UsageError`.
+    """A ring of simulated nodes. Raises `UsageError` outside a simulation.
 
-    Entered, it is at rest: every node knows every other. ``app`` is awaited for each
-    node when it starts, before it joins: it starts the node's actors. ``conditions`` are those of the network, ``config`` that of every node.
+    Inside the block, all nodes know each other. ``app(node)`` is awaited for each node before it joins, and starts its
+    actors. ``conditions`` are those of the network, ``config`` is for every node.
     """
 
     def __init__(
@@ -103,7 +105,7 @@ class SimCluster:
     ) -> None:
         self.loop = running_simulation()
         self.world = World(conditions)
-        """The network, for faults that have no shorter name here."""
+        """The network, with more kinds of faults."""
         self.names = names(nodes)
         self._app = app
         self._ring = ring
@@ -113,63 +115,63 @@ class SimCluster:
 
     @property
     def trace(self) -> Trace:
-        """What happened so far."""
+        """The events so far."""
         return self.loop.trace
 
     def __getitem__(self, name: str) -> Node:
-        """The node of that name; raises `UsageError` for one that does not run."""
+        """Return a running node by name; raises `UsageError` if it is not running."""
         node = self._life(name).node
         if node is None:
             raise UsageError(f"node {name} is starting")
         return node
 
     def address(self, name: str) -> str:
-        """Where a node listens when it runs: a seed for `Node.ring`."""
+        """Return the address of a node, running or not, as a seed for ``node.ring.join``."""
         return f"{self.world.network(name).host}:{PORT}"
 
     @property
     def running(self) -> list[Node]:
-        """All nodes that have not crashed or stopped, those that stand still included."""
+        """All nodes that have not crashed or stopped, including paused ones."""
         return [life.node for life in self._lives.values() if life.node is not None]
 
     def _life(self, name: str) -> _Life:
         if name not in self._lives:
-            raise UsageError(f"no node {name!r} runs: {', '.join(self._lives) or 'none does'}")
+            raise UsageError(f"node {name!r} is not running; running are: {', '.join(self._lives) or 'none'}")
         return self._lives[name]
 
     # -- faults of the network ------------------------------------------------------
 
     def partition(self, *sides: str | Iterable[str], reset: bool = False) -> None:
-        """Cut both ways between the sides; see `World.partition`."""
+        """Cut all paths between the sides, in both directions; see `World.partition`."""
         self.world.partition(*sides, reset=reset)
 
     def cut(self, src: str, dst: str) -> None:
-        """Let nothing pass from one node to another."""
+        """Block the path from one node to another, but not the other direction."""
         self.world.cut(src, dst)
 
     def heal(self, *nodes: str) -> None:
-        """Undo all cuts, or those that touch one of ``nodes``."""
+        """Undo all cuts, or those of the given nodes."""
         self.world.heal(*nodes)
 
     # -- faults of nodes --------------------------------------------------------------
 
     def pause(self, name: str) -> None:
-        """Let a node stand still: its loop runs nothing, its sockets stay open."""
+        """Pause a node: its code does not run, and its sockets stay open."""
         self.trace.add("pause", name)
         self.loop.halt(self._life(name).machine)
 
     def resume(self, name: str) -> None:
-        """Let a paused node go on, late."""
+        """Resume a paused node."""
         self.trace.add("resume", name)
         self.loop.resume(self._life(name).machine)
 
     def skew(self, name: str, seconds: float) -> None:
-        """Set how far a node's wall clock is ahead."""
+        """Set by how many seconds the wall clock of a node is ahead."""
         self.trace.add("skew", name, seconds)
         self._life(name).machine.skew = seconds
 
     def crash(self, name: str, *, reset: bool = False) -> None:
-        """End a node between two callbacks: silently, or with resets as a killed process does."""
+        """Crash a node between two callbacks: silently, like a power failure, or with resets, like a killed process."""
         life = self._lives.pop(name, None) or self._life(name)
         self.loop.halt(life.machine)
         self.world.crash(name, reset=reset)
@@ -179,13 +181,13 @@ class SimCluster:
     # -- lives ------------------------------------------------------------------------
 
     async def start(self, name: str, *, seeds: Iterable[str] | None = None, skew: float = 0.0) -> Node:
-        """Start a node that does not run; it joins through ``seeds``, and dials on if none answers in time.
+        """Start a node. If no seed answers in time, it keeps dialling. Raises `Crashed` if it crashes before it is ready.
 
-        Raises `Crashed` when it crashes over that. ``seeds`` are names of nodes, running or not: all that run, unless told. ``skew``: how
-        many seconds its wall clock is ahead.
+        ``seeds`` are names of nodes, running or not; the default is all running ones. Its wall clock is ahead by ``skew``
+        seconds.
         """
         if name in self._lives:
-            raise UsageError(f"node {name} runs already")
+            raise UsageError(f"node {name} is running already")
         self.world.revive(name)
         addresses = [self.address(seed) for seed in (self._lives if seeds is None else seeds)]
         life = self._lives[name] = _Life(name, self.world.network(name), Machine(name, skew))
@@ -221,35 +223,35 @@ class SimCluster:
         await life.task
 
     async def restart(self, name: str) -> Node:
-        """Start a node again under another incarnation; one that runs is killed first."""
+        """Start a node again, with a new incarnation. If it is running, it is killed first."""
         if name in self._lives:
             self.crash(name, reset=True)
         return await self.start(name)
 
     async def run(self, name: str, work: Coroutine[Any, Any, T]) -> T:
-        """Await ``work`` as part of a node: it stands still and dies with it. Raises `Crashed`."""
+        """Await ``work`` as code of a node, which pauses and crashes with it. Raises `Crashed`."""
         life = self._life(name)
         task = life.machine.spawn(work)
         try:
             await life.first_of(task)
         except BaseException:
-            task.cancel()  # dead or paused, it ends when its machine goes on
+            task.cancel()  # on a dead or paused machine it ends once that resumes
             raise
         return await task
 
-    # -- rest -------------------------------------------------------------------------
+    # -- settling ---------------------------------------------------------------------
 
     async def settle(self, timeout: float = 60.0) -> None:
-        """Wait until every message has arrived, no mailbox is filled, and all that can talk see one ring.
+        """Wait until all messages have arrived, all mailboxes are empty, and nodes that can talk see the same ring.
 
-        Paused nodes, and what is on its way to a node that is out of reach, do not
-        count. Raises `NotSettled` after ``timeout`` seconds of virtual time.
+        Paused nodes, and messages to unreachable nodes, do not count. Raises `NotSettled` after ``timeout`` seconds of
+        virtual time.
         """
         deadline, calm = now() + timeout, 0
         while calm < 2:
             if now() >= deadline:
-                raise NotSettled(f"not at rest after {timeout:g} s: {self._unrest()}")
-            await asyncio.sleep(_LOOK)
+                raise NotSettled(f"not settled after {timeout:g} s: {self._unrest()}")
+            await asyncio.sleep(_POLL)
             calm = 0 if self._unrest() else calm + 1
 
     def _unrest(self) -> str | None:
@@ -258,16 +260,16 @@ class SimCluster:
             if waiting := [peer for peer in unacknowledged(node) if self._can_hear(name, peer)]:
                 return f"messages of {name} are on their way to {', '.join(waiting)}"
             if filled := filled_mailboxes(node):
-                return f"letters wait on {node.id.name} for {', '.join(filled)}"
+                return f"on {node.id.name} messages are queued for {', '.join(filled)}"
         return next((why for island in self._islands() if (why := disagreement(island))), None)
 
     def _islands(self) -> list[list[Node]]:
-        """The running nodes, grouped by who can talk with whom, both ways."""
+        """Return the running nodes in groups that can talk to each other."""
         left = [node for node in self.running if not self._life(node.id.name).machine.halted]
         islands: list[list[Node]] = []
         while left:
             island = [left.pop(0)]
-            for member in island:  # grows while it is walked
+            for member in island:  # the list grows during the loop
                 near = [node for node in left if self._connected(member.id.name, node.id.name)]
                 island += near
                 left = [node for node in left if node not in near]
@@ -281,7 +283,7 @@ class SimCluster:
     def _connected(self, one: str, other: str) -> bool:
         return not (self.world.path(one, other).blocked or self.world.path(other, one).blocked)
 
-    # -- the block ----------------------------------------------------------------------
+    # -- the async with block -----------------------------------------------------------
 
     async def __aenter__(self) -> Self:
         try:
@@ -309,9 +311,7 @@ class SimCluster:
         failed = await _ended(living)
         for life in self._dead:
             self.loop.resume(life.machine)
-            if (
-                life.task is not None and not life.leaving.is_set()
-            ):  # who was stopping when it crashed goes on with that
+            if life.task is not None and not life.leaving.is_set():  # a node that was stopping continues to stop
                 life.task.cancel()
         await _ended(self._dead)
         if gently and failed:
@@ -319,9 +319,9 @@ class SimCluster:
 
 
 async def _ended(lives: list[_Life]) -> list[BaseException]:
-    """Wait until the lives have ended; return what they raised."""
+    """Wait for the end of some lives, and return their errors."""
     tasks = [life.task for life in lives if life.task is not None]
     if not tasks:
         return []
-    done, _ = await asyncio.wait(tasks, timeout=_BURIAL)
+    done, _ = await asyncio.wait(tasks, timeout=_CLEAN_UP)
     return [error for task in tasks if task in done and not task.cancelled() and (error := task.exception())]

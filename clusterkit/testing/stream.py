@@ -1,14 +1,11 @@
-"""Connections in memory that keep the laws of `clusterkit.transport.base`.
+"""Connections in memory, which behave as `clusterkit.transport.base` requires.
 
-A connection is two pipes, one each way. A pipe takes bytes as far as its window
-allows; the rest stays with the sender, unsent. What it took arrives in order, whole
-or in parts, when the path lets it, and waits until the receiver reads it.
+A connection has two pipes, one for each direction. A pipe accepts bytes up to its window; the rest stays unsent with the
+sender. Accepted bytes arrive in order, whole or in parts, when the path allows it, and wait until the receiver reads them.
 
-Rules. A reset overtakes bytes in flight and drops what was not read, as hostile as
-TCP may be. It is sent once: a path that is cut loses it, and the other end stays
-half open until it writes to an end that is gone. The end of the stream is data, and
-goes again like data. What had arrived at an end that is closed here can still be read
-there, as from asyncio's streams.
+Rules. A reset overtakes bytes in flight and drops unread ones, as the worst TCP does. It is sent only once: on a cut path it
+is lost, and the other end stays half open until it sends to an end that is gone. The end of a stream is sent like data, and
+sent again like data. If this end is closed, bytes that had arrived can still be read, as from asyncio's streams.
 """
 
 import asyncio
@@ -20,7 +17,7 @@ from collections.abc import Callable
 from clusterkit.testing.machine import Machine
 from clusterkit.testing.path import Path
 
-HIGH_WATER = 64 * 1024  # bytes unsent above which `drain` waits, as asyncio's transports do
+HIGH_WATER = 64 * 1024  # unsent bytes above which `drain` waits, as in asyncio
 LOW_WATER = 16 * 1024
 
 
@@ -31,8 +28,7 @@ def _nothing() -> None:
 class Pipe:
     """One direction of a connection.
 
-    Invariant: each item in flight has one arrival to come, so arrivals in any order
-    deliver items in the order sent.
+    Each item in flight has one arrival event. Each event delivers the oldest item, so items arrive in order.
     """
 
     def __init__(self, label: str, path: Path, back: Path) -> None:
@@ -41,44 +37,44 @@ class Pipe:
         self.unsent = bytearray()
         self.unread = bytearray()
         self.ended = False
-        """The end of the stream has arrived."""
+        """Whether the end of the stream has arrived."""
         self.on_arrival: Callable[[], object] = _nothing
         self.on_room: Callable[[], object] = _nothing
         self.on_refusal: Callable[[], object] = _nothing
-        """Called when data arrive at an end that is closed."""
+        """Called when data arrive at a closed end."""
         self.receiving = True
         self.severed = False
-        """Nothing that is sent arrives any more, and nobody knows."""
+        """Whether all data are lost without notice."""
         self._back = back
         self._window = path.conditions.window
-        self._taken = 0  # bytes in flight, unread, or read without the sender knowing it yet
+        self._taken = 0  # bytes in flight, unread, or read but not yet acknowledged
         self._flying: deque[bytearray | Callable[[], object]] = deque()
         self._launched = self._due = -1.0
         self._closing = False
 
     @property
     def busy(self) -> bool:
-        """Something is on its way or waits to be read."""
+        """Whether data are on their way or wait to be read."""
         return bool(self.unsent or self._flying or self.unread) and self.receiving and not self.severed
 
     # -- the sender's end ---------------------------------------------------------
 
     def send(self, data: bytes) -> None:
-        """Take ``data`` behind all that was sent before."""
+        """Send data, after all earlier data."""
         self.unsent += data
         self._take()
 
     def close(self) -> None:
-        """Send the end of the stream behind all that was sent before."""
+        """Send the end of the stream, after all data."""
         self._closing = True
         self._take()
 
     def discard(self) -> None:
-        """Forget what is unsent."""
+        """Drop unsent data."""
         self.unsent.clear()
 
     def launch(self, item: bytearray | Callable[[], object], behind: float = 0.0) -> None:
-        """Put an item on the way, bytes or what is done when it arrives, ``behind`` seconds later than it would."""
+        """Send an item: bytes, or a function to call on arrival. It arrives ``behind`` seconds later than usual."""
         now = self.path.loop.time()
         self._launched = now
         self._due = max(self._due, now + self.path.delay()) + behind
@@ -97,7 +93,7 @@ class Pipe:
 
     def _launch_data(self, data: bytearray) -> None:
         if self._launched == self.path.loop.time() and self._flying and isinstance(self._flying[-1], bytearray):
-            self._flying[-1] += data  # written in one turn, sent in one segment
+            self._flying[-1] += data  # data written in one turn are sent in one segment
         elif len(data) > 1 and self.path.chance() < self.path.conditions.fragmentation:
             middle = 1 + int(self.path.chance() * (len(data) - 1))
             self.launch(data[:middle])
@@ -105,10 +101,10 @@ class Pipe:
         else:
             self.launch(data)
 
-    # -- the way and the receiver's end -------------------------------------------
+    # -- the receiver's end -------------------------------------------------------
 
     def read(self, size: int) -> bytes:
-        """Take up to ``size`` bytes that have arrived, and make room for as many."""
+        """Return up to ``size`` arrived bytes, and free their space in the window."""
         data = bytes(self.unread[:size])
         del self.unread[:size]
         if self.receiving:
@@ -116,7 +112,7 @@ class Pipe:
         return data
 
     def stop_receiving(self) -> None:
-        """The receiver is gone: what arrives from now on is refused."""
+        """Refuse all data from now on: the receiver is gone."""
         self.receiving = False
 
     def _free(self, size: int) -> None:
@@ -180,43 +176,43 @@ class MemoryStream:
 
     @property
     def ends(self) -> tuple[str, str]:
-        """The node that holds this end, and the node at the other."""
+        """The node of this end, and the node of the other end."""
         return self._out.path.src, self._out.path.dst
 
     @property
     def halted(self) -> bool:
-        """The machine that holds this end stands still."""
+        """Whether the machine of this end is halted."""
         return self._machine is not None and self._machine.halted
 
     @property
     def unsent(self) -> int:
-        """Bytes that the window did not admit yet."""
+        """Bytes that did not fit into the window yet."""
         return len(self._out.unsent)
 
     @property
     def busy(self) -> bool:
-        """Bytes from here are unsent, in flight or unread, and nothing holds them up."""
+        """Whether bytes from here are unsent, in flight or unread, without a fault that delays them."""
         held_up = self._out.path.blocked or self._in.path.blocked or self.halted
         held_up = held_up or (self._peer is not None and self._peer.halted)
         return self._out.busy and not held_up
 
     @property
     def names(self) -> frozenset[str] | None:
-        """Nothing to check: there are no certificates in memory."""
+        """None: there are no certificates in memory."""
         return None
 
     async def established(self) -> None:
-        """Bytes flow from the start."""
+        """Return at once: there is no TLS handshake."""
 
     async def proven(self) -> None:
-        """The window bounds what is read ahead."""
+        """Do nothing: the window limits unread data."""
 
     def join(self, peer: "MemoryStream") -> None:
-        """Name the other end: where resets go."""
+        """Set the other end, which gets the resets."""
         self._peer = peer
 
     async def read(self, size: int) -> bytes:
-        """Up to ``size`` bytes; ``b""`` at the end of the stream; raises `ConnectionResetError`."""
+        """Return up to ``size`` bytes, or ``b""`` at the end of the stream; raises `ConnectionResetError`."""
         while not self._in.unread:
             if self._fault:
                 raise ConnectionResetError(errno.ECONNRESET, self._fault)
@@ -226,8 +222,8 @@ class MemoryStream:
         return self._in.read(size)
 
     def write(self, data: bytes) -> None:
-        """Take bytes for sending; once the connection is lost or closed, drop them."""
-        if self._machine is not None and self.halted:  # others may call into it: it writes when it runs
+        """Send bytes. They are dropped if the connection is lost or closed."""
+        if self._machine is not None and self.halted:  # called by code of another machine: write once this one runs
             self._loop.call_soon(self.write, data, context=self._machine.context())
         elif data and not (self._fault or self._closed):
             self._out.send(data)
@@ -240,7 +236,7 @@ class MemoryStream:
             raise ConnectionResetError(errno.ECONNRESET, self._fault or "the connection is closed")
 
     def abort(self) -> None:
-        """Drop the connection: the other end sees a reset or, by chance, an early end of the stream."""
+        """Drop the connection. The other end gets a reset or, by chance, an early end of the stream."""
         if self._closed:
             return
         self._out.discard()
@@ -251,7 +247,7 @@ class MemoryStream:
         self.vanish()
 
     async def aclose(self) -> None:
-        """Wait until nothing is unsent, then end the stream; aborts when cancelled."""
+        """Wait until all data are sent, then end the stream. Aborts if cancelled."""
         try:
             await self._room(0)
         except asyncio.CancelledError:
@@ -261,10 +257,10 @@ class MemoryStream:
             self._out.close()
         self.vanish()
 
-    # -- what befalls it ----------------------------------------------------------
+    # -- faults -------------------------------------------------------------------
 
     def vanish(self) -> None:
-        """This end is gone, and nobody is told."""
+        """Close this end without notice."""
         self._closed = True
         self._out.discard()
         self._in.stop_receiving()
@@ -272,13 +268,13 @@ class MemoryStream:
         self._forget(self)
 
     def send_reset(self, reason: str) -> None:
-        """Tell the other end, once, that the connection is lost."""
+        """Send a reset to the other end, once."""
         path, peer = self._out.path, self._peer
         if peer is not None and not (path.blocked or self._out.severed):
             path.after(path.delay(), lambda: None if path.blocked else peer.lose(reason))
 
     def lose(self, reason: str) -> None:
-        """The connection is lost: all that is unsent and unread with it."""
+        """Lose the connection, with all unsent and unread data."""
         if self._fault or self._closed:
             return
         self._loop.trace.add("reset", self._in.label, reason)
@@ -289,11 +285,11 @@ class MemoryStream:
         self._wake()
 
     def lose_touch(self) -> None:
-        """Nothing from here arrives any more, and neither end is told."""
+        """Lose all data from here from now on, without notice."""
         self._out.severed = True
 
     def _refused(self) -> None:
-        """What was sent from here came to a closed end: the answer is a reset."""
+        """Handle data that arrived at a closed end: it answers with a reset."""
         if self._peer is not None:
             self._peer.send_reset(f"{self.ends[1]} has no such connection")
 
@@ -301,7 +297,7 @@ class MemoryStream:
 
     async def _arrival(self) -> None:
         if self._reader is not None:
-            raise RuntimeError("read() is called while another read() waits")
+            raise RuntimeError("read() was called while another read() is waiting")
         self._reader = self._loop.create_future()
         try:
             await self._reader

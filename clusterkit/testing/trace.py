@@ -1,8 +1,7 @@
-"""The trace of a simulation: what happened, in order, with its virtual time.
+"""The trace of a simulation: its events in order, with their virtual times.
 
-Two runs are the same run when their traces are: the digest stands for the whole.
-So an event is made of what the seed decides and nothing else: names, counts and
-times, never an ``id()``, a ``hash()`` or an object's default ``repr``.
+Two runs are the same if their traces are the same, and the digest stands for the whole trace. So an event contains only what
+the seed decides: names, counts and times, but never an ``id()``, a ``hash()`` or the default ``repr`` of an object.
 """
 
 import hashlib
@@ -28,11 +27,11 @@ class Trace:
         self._events: list[Event] = []
 
     def add(self, kind: str, *facts: Fact) -> None:
-        """Append an event that happens now."""
+        """Append an event with the current time."""
         self._events.append((self._clock(), kind, facts))
 
     def digest(self) -> str:
-        """Sixteen hex digits that stand for all events so far; linear in their number."""
+        """Return 16 hex digits for all events so far. O(number of events)."""
         return hashlib.blake2b(repr(self._events).encode(), digest_size=8).hexdigest()
 
     def __iter__(self) -> Iterator[Event]:

@@ -1,7 +1,4 @@
-"""Do the nodes of a cluster agree: who is in the ring, and who is alive.
-
-All three kinds of cluster ask this when they wait for calm.
-"""
+"""Checks whether the nodes of a cluster agree on its members. All three kinds of cluster use this in `settle`."""
 
 from collections.abc import Iterable
 
@@ -11,7 +8,7 @@ View = tuple[str, ...]
 
 
 def view(node: Node) -> View:
-    """What a node believes of all members, one line for each."""
+    """Return what a node knows of each member, one line for each."""
     return tuple(
         f"{each.node}/{each.node.incarnation} {each.state} {'ready' if each.ready else 'not ready'} x{each.weight}"
         for each in node.ring.members
@@ -19,24 +16,24 @@ def view(node: Node) -> View:
 
 
 def filled_mailboxes(node: Node) -> list[str]:
-    """The actors of a node that have letters waiting."""
-    boxes = [process.mailbox for process in node._processes.values()]  # noqa: SLF001 - Node shows no mailboxes
+    """Return the actors of a node with queued messages."""
+    boxes = [process.mailbox for process in node._actors.processes.values()]  # noqa: SLF001 - Node shows no mailboxes
     return [box.shown for box in boxes if len(box)]
 
 
 def unacknowledged(node: Node) -> list[str]:
-    """The peers that have not acknowledged all that a node has for them; what keeps the ring does not count."""
-    links = node._open_kernel().links  # noqa: SLF001 - Node shows no links
+    """Return the peers that have not acknowledged all messages of a node. Ring messages do not count."""
+    links = node.kernel.links
     return [link.peer.name for link in links if len(link.session)]
 
 
 def disagreement(nodes: Iterable[Node]) -> str | None:
-    """Say how the views of ``nodes`` differ, or which of them is not alive to the others; None when they agree."""
+    """Return how the views of nodes differ, or which node the others do not see alive; None if they agree."""
     views = {node.id.name: view(node) for node in nodes}
     if len(set(views.values())) > 1:
         return "\n".join(f"{name} sees {', '.join(seen)}" for name, seen in views.items())
     for node in nodes:
         me = f"{node.id}/{node.id.incarnation} alive"
         if views and not any(line.startswith(me) for line in next(iter(views.values()))):
-            return f"nobody sees {me}"
+            return f"no node sees {me}"
     return None

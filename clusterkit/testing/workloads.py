@@ -1,8 +1,7 @@
-"""Checkers of four small workloads, as Maelstrom has them: echo, unique ids, broadcast, counter.
+"""Checkers of four small workloads, as in Jepsen's Maelstrom: echo, unique ids, broadcast and counter.
 
-A workload runs over the public API and records a `History`; its checker reads the
-history alone and returns what is wrong with it, one sentence for each thing, or
-nothing. No checker trusts another part of the system: the history is what clients saw.
+A workload uses the public API and records a `History`. Its checker reads only the history, which is what clients saw, and
+returns one sentence for each fault.
 
 ==============  =============================================================
 operation       argument -> result
@@ -11,11 +10,9 @@ operation       argument -> result
 ``generate``    None -> an id
 ``broadcast``   value -> anything
 ``add``         number -> anything
-``read``        None -> the values, or the sum, as far as known there
-``final_read``  the same, when all is over and views have converged
+``read``        None -> the values, or the sum, as known on that node
+``final_read``  the same, at the end, when all nodes agree
 ==============  =============================================================
-
-Reference: the workloads of Jepsen's Maelstrom.
 """
 
 from collections import Counter
@@ -25,7 +22,7 @@ from clusterkit.testing.history import History, Operation
 
 
 def check_echo(history: History) -> list[str]:
-    """Every answer is what was sent."""
+    """Check that every answer is the sent value."""
     return [
         f"{each.client} sent {each.argument!r} and got {each.result!r} back"
         for each in history.named("echo")
@@ -34,13 +31,13 @@ def check_echo(history: History) -> list[str]:
 
 
 def check_unique_ids(history: History) -> list[str]:
-    """No id was handed out twice."""
+    """Check that no id was returned twice."""
     counts = Counter(each.result for each in history.named("generate") if each.ok)
     return [f"id {value!r} was handed out {count} times" for value, count in counts.items() if count > 1]
 
 
 def check_broadcast(history: History) -> list[str]:
-    """Every acknowledged value is in every final read; no read has one that nobody sent, or one twice."""
+    """Check that every final read has all acknowledged values, and no read has unsent or duplicate ones."""
     sent = history.named("broadcast")
     reads = [each for each in history.named("read", "final_read") if each.ok]
     final = [each for each in reads if each.name == "final_read"]
@@ -76,7 +73,7 @@ def _doubled(reads: Iterable[Operation]) -> list[str]:
 
 
 def check_counter(history: History) -> list[str]:
-    """Every final read is the sum of the acknowledged additions and some of the unknown ones; others lie in between."""
+    """Check that final reads are the sum of all acknowledged and some unknown additions, and other reads are possible."""
     adds = [each for each in history.named("add") if not each.failed]
     final = [each for each in history.named("final_read") if each.ok]
     sums = _possible_sums(adds)
@@ -97,7 +94,7 @@ def _possible_sums(adds: list[Operation]) -> set[int]:
 
 
 def _out_of_bounds(adds: list[Operation], reads: list[Operation]) -> list[str]:
-    """A read may lag behind, but it cannot hold more than was added before it returned."""
+    """Check that reads contain no more than was added before they returned. They may lag behind."""
     wrong = []
     for read in reads:
         known = [each.argument for each in adds if each.called <= read.returned]
@@ -108,7 +105,7 @@ def _out_of_bounds(adds: list[Operation], reads: list[Operation]) -> list[str]:
 
 
 def _no_final(final: list[Operation]) -> list[str]:
-    return [] if final else ["there is no final read: nothing was shown"]
+    return [] if final else ["there is no final read, so nothing can be checked"]
 
 
 def _shown(sums: set[int]) -> str:

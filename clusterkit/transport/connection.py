@@ -1,27 +1,34 @@
-"""One connection: bytes in and out of a `Channel`, its timers, its end.
+"""One connection: moves bytes between a `Channel` and a stream, runs its timers, and reports how it ended.
 
-Rules: reading never waits for writing (two peers that both send would wait for
-each other); all that one turn of the loop sends leaves in one record; when the
-network is slow one task waits for it, and the queue grows where it is bounded.
+Rules:
+
+- Reading never waits for writing, or two peers that both send would wait for each other.
+- All messages of one iteration of the loop leave in one record, because a record costs one MAC and one write.
+- An iteration with more than 32 messages makes several records, each larger than the one before, so that the other
+  process can begin: with a single record two processes took turns.
+- When the network is slow, one task waits for it, and messages stay in the session's queue, which has a bound.
+
+Waiting a fixed time for more messages would only delay a lone call.
 """
 
 import asyncio
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import CrossedDials, InvalidChecksum, ProtocolError
-from clusterkit.runtime import Tasks, now
-from clusterkit.transport.base import Stream
+from clusterkit.runtime import Tasks, clock, now
+from clusterkit.transport.base import PouringStream, Stream
 from clusterkit.wire.channel import Channel, Deliver, Effect, Goodbye, LinkCut, Ponged, Reason, Resumed
 from clusterkit.wire.session import Resume, Session
 
 logger = logging.getLogger("clusterkit.transport")
 
 _READ_SIZE = 256 << 10
-SHARE = 32  # messages of one turn that leave in a record of their own: two processes then work at once
-_HIGH_WATER = 64 << 10  # with more than this unsent, the queue waits in the session
+SHARE = 32  # messages of one loop iteration after which a record is sent; twice as many before the next, and so on
+_HIGH_WATER = 64 << 10  # unsent bytes above which messages stay in the session's queue
+_CHECKED = 8 << 10  # bytes written between two looks at that
 _FAREWELLS = {
     Reason.STOP: "stopped",
     Reason.LEAVE: "left",
@@ -32,22 +39,29 @@ _FAREWELLS = {
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """How a connection ended: lost, or with a goodbye, or by a broken rule."""
+    """How a connection ended: lost, with a goodbye, or because a peer broke the protocol."""
 
     why: str
     goodbye: Reason | None = None
-    broken: bool = False  # a holder of the cookie broke the protocol: the session ends
+    broken: bool = False  # a peer that has proven the cookie broke the protocol: the session ends
     forged: bool = False  # a MAC did not match
-    silent: bool = False  # cut, because the peer gave no sign
-    lost: bool = False  # it broke
+    silent: bool = False  # cut, because the peer did not answer
+    lost: bool = False  # the network failed
+
+
+class _Over(Exception):
+    """The connection has ended."""
+
+    def __init__(self, end: Ended) -> None:
+        super().__init__(end.why)
+        self.end = end
 
 
 class Connection:
     """Runs one channel over one stream.
 
-    ``resumed`` is called with the peer's RESUME and opens the channel; ``deliver``
-    with each batch of messages; ``progressed`` after bytes came that may have
-    acknowledged some of ours.
+    Callbacks: ``resumed`` gets the peer's RESUME and opens the channel; ``deliver`` gets each batch of messages;
+    ``progressed`` is called after incoming bytes, which may have acknowledged messages.
     """
 
     def __init__(
@@ -63,7 +77,7 @@ class Connection:
     ) -> None:
         self.channel = channel
         self.stream = stream
-        self.cookie = cookie  # the key of the one that proved it
+        self.cookie = cookie  # the key of the cookie that proved it
         self.dialled = dialled
         self.open = False
         self.ended: asyncio.Future[Ended] = asyncio.get_running_loop().create_future()
@@ -72,14 +86,17 @@ class Connection:
         self._progressed = progressed
         self._settling: asyncio.Future[None] | None = None
         self._loop = asyncio.get_running_loop()
+        self._now = clock()
         self._tasks = Tasks("connection")
         self.flushing = False
-        self.busy = False  # this turn, or the last, has more than one message
+        self.busy = False  # more than one message in this iteration of the loop, or the last
         self._stalled = False
         self.bytes_in = self.bytes_out = 0  # of records
-        self.held = 0  # messages put into the outbox since this turn's last record
-        self.closed = False  # given up, or ended
-        self._cut: Ended | None = None  # how this side cut it
+        self._unchecked = 0  # bytes written since the last look at what the network has not taken
+        self.held = 0  # messages queued since the last record of this iteration
+        self.share_at = SHARE
+        self.closed = False  # cut, or ended
+        self._cut: Ended | None = None  # why this side cut it
         self._watch: asyncio.TimerHandle | None = None
         self._ack: asyncio.TimerHandle | None = None
         self._pongs: dict[int, asyncio.Future[None]] = {}
@@ -87,7 +104,7 @@ class Connection:
     # -- life
 
     async def run(self) -> Ended:
-        """Read until the end, and say how it ended. The stream is closed then."""
+        """Read until the connection ends, close the stream, and return how it ended."""
         end = Ended("closed here")
         try:
             end = await self._read()
@@ -99,31 +116,54 @@ class Connection:
         return end
 
     async def _read(self) -> Ended:
-        channel, read = self.channel, self.stream.read
+        stream = self.stream
         try:
-            while data := await read(_READ_SIZE):
-                self.bytes_in += len(data)
-                if self.closed:
-                    break  # given up for another: what it still brings is counted there
-                for effect in channel.receive(data, self._loop.time()):
-                    if type(effect) is Deliver:
-                        self._deliver(effect.messages)
-                    elif (end := self._special(effect)) is not None:
-                        return end
-                self._progressed()
-                self._settle()
-                if channel.wants_write:
-                    self.flush_soon()
-                if channel.inside_record and self._watch is None:
-                    self._look(now())
-                if self._ack is None and (ack_at := channel.ack_at) is not None:
-                    self._ack = self._loop.call_at(ack_at, self._ack_due)
+            if isinstance(stream, PouringStream):
+                await stream.pour(self._receive)
+            else:
+                while data := await stream.read(_READ_SIZE):
+                    self._receive(data)
             return self._cut or Ended("closed by the other end")
+        except _Over as over:
+            return over.end
         except (CrossedDials, ProtocolError, OSError) as error:
             return self._ended_by(error)
         except Exception as error:
-            logger.exception("a fault of this side ends the connection to %s", self.stream.remote)
-            return Ended(f"a fault of this side: {error!r}", broken=True)
+            logger.exception("an internal error ends the connection to %s", self.stream.remote)
+            return Ended(f"internal error: {error!r}", broken=True)
+
+    def _receive(self, data: bytes) -> None:
+        """Take bytes from the other end. All that is sent in the meantime, as the answers, leaves in one record at the end."""
+        self.bytes_in += len(data)
+        channel, time = self.channel, self._now()
+        before = self.flushing, self.busy
+        self.flushing = True
+        try:
+            if self.closed:
+                raise self._over()
+            for effect in channel.receive(data, time):
+                if type(effect) is Deliver:
+                    self._deliver(effect.messages)
+                else:
+                    self._special(effect)
+                if self.closed:
+                    raise self._over()
+            self._progressed()
+        except BaseException:
+            self._stop()
+            raise
+        finally:
+            self.flushing, self.busy = before
+        self.held, self.share_at = 0, SHARE
+        self._flush(time)
+        if self._watch is None and channel.inside_record:
+            self._look(time)
+        if self._ack is None and (ack_at := channel.ack_at) is not None:
+            self._ack = self._loop.call_at(ack_at, self._ack_due)
+
+    def _over(self) -> "_Over":
+        """Return why nothing more is received: perhaps another connection replaced it, on which the peer resends that."""
+        return _Over(self._cut or Ended("closed by the other end"))
 
     def _ended_by(self, error: CrossedDials | ProtocolError | OSError) -> Ended:
         match error:
@@ -134,15 +174,14 @@ class Connection:
                 return self._cut or Ended(str(error) or type(error).__name__, lost=True)
         return Ended(str(error))
 
-    def _special(self, effect: Effect) -> Ended | None:
+    def _special(self, effect: Effect) -> None:
         match effect:
             case Resumed(theirs=theirs):
                 self._resumed(self, theirs)
             case Goodbye(reason=reason):
-                return Ended(_FAREWELLS[reason], goodbye=reason)
+                raise _Over(Ended(_FAREWELLS[reason], goodbye=reason))
             case Ponged(token=token) if (waiter := self._pongs.pop(token, None)) is not None and not waiter.done():
                 waiter.set_result(None)
-        return None
 
     def _stop(self) -> None:
         self.closed = True
@@ -163,68 +202,72 @@ class Connection:
             self.stream.abort()
 
     def cut(self, why: str = "closed here", *, silent: bool = False) -> None:
-        """Drop the connection: from now on it takes nothing from its session and brings nothing. `run` returns soon."""
+        """Drop the connection: it sends and delivers nothing more, and `run` returns soon."""
         self._cut = self._cut or Ended(why, silent=silent)
         self.closed = True
         self.open = False
         self.stream.abort()
 
-    # -- out
+    # -- writing
 
     def start(self, session: Session) -> None:
-        """Send our RESUME: the initiator's first word."""
+        """Send our RESUME, which the dialling side sends first."""
         self.channel.start(session)
         self.flush_soon()
 
     def flush_soon(self) -> None:
-        """Write what is queued when this turn of the loop has ended.
+        """Write queued messages at the end of this iteration of the loop.
 
-        At once when the last turn had one message only: a caller that waits for each
-        answer gains a turn at both ends, and many callers still share their records.
+        If the last iteration had only one message, write at once: a single caller that waits for each answer saves an
+        iteration at both ends, while the messages of many callers still share records.
         """
         if self.flushing:
             self.busy = True
             return
         self.flushing = True
-        self._loop.call_soon(self._turn_ended)
+        self._loop.call_soon(self._iteration_ended)
         if not self.busy:
-            self._flush()
+            self._flush(self._now())
         self.busy = False
 
     def share(self) -> None:
-        """Send a part of a long turn now: the other end begins on it while this one goes on."""
+        """Send a record in the middle of a long iteration, so that the other process can begin."""
         self.held = 0
-        self._flush()
+        self.share_at *= 2
+        self._flush(self._now())
 
-    def _turn_ended(self) -> None:
+    def _iteration_ended(self) -> None:
         self.flushing = False
-        self.held = 0
+        self.held, self.share_at = 0, SHARE
         if self.channel.wants_write:
-            self._flush()
+            self._flush(self._now())
 
-    def _flush(self) -> None:
+    def _flush(self, time: float) -> None:
         if self._stalled or self.closed:
             return
         channel, stream = self.channel, self.stream
-        time = self._loop.time()
         record = channel.next_record(time)
         if record is None:
-            self._settle()
+            if self._settling is not None:
+                self._settle()
             return
         self.bytes_out += len(record)
         stream.write(record)
-        self._stalled = stream.unsent > _HIGH_WATER
+        self._unchecked += len(record)
+        if self._unchecked >= _CHECKED:
+            self._unchecked = 0
+            self._stalled = stream.unsent > _HIGH_WATER
         if self._stalled or self._watch is None:
-            self._look(time)  # a write that is held up must move from now on
+            self._look(time)  # a blocked write must make progress from now on
         if self._stalled:
             self._tasks.spawn(self._drain(), "drain")
-        elif channel.wants_write:  # one record a turn, so that reading goes on
+        elif channel.wants_write:  # one record in each iteration, so that reading continues
             self.flush_soon()
-        else:
+        elif self._settling is not None:
             self._settle()
 
     def _settle(self) -> None:
-        """Let `settled` go on when nothing is left to write or to be acknowledged."""
+        """Wake `settled` if no message is left to write or to be acknowledged."""
         if self._settling is not None and not self._settling.done() and self._idle():
             self._settling.set_result(None)
 
@@ -232,17 +275,17 @@ class Connection:
         try:
             await self.stream.drain()
         except OSError:
-            return  # the reader sees it too, and ends the connection
+            return  # the reader gets an error too, and ends the connection
         self._stalled = False
-        self._flush()
+        self._flush(self._now())
 
-    # -- time
+    # -- timers
 
     def _ack_due(self) -> None:
         self._ack = None
         if self.channel.ack_at is None or self.closed:
             return
-        if (at := self.channel.ack_at) > self._loop.time():
+        if (at := self.channel.ack_at) > self._now():
             self._ack = self._loop.call_at(at, self._ack_due)
             return
         self.channel.acknowledge_late()
@@ -266,10 +309,10 @@ class Connection:
     def _looked(self) -> None:
         self._watch = None
         if not self.closed:
-            self._look(self._loop.time())
+            self._look(self._now())
 
     async def alive(self, timeout: float) -> bool:
-        """Ask with PING whether the other end still answers within ``timeout`` seconds."""
+        """Send a PING, and return whether the other end answers within ``timeout`` seconds."""
         if self.closed or not self.open:
             return False
         token = max(self._pongs, default=0) + 1
@@ -284,12 +327,12 @@ class Connection:
         return answered
 
     async def _first_of(self, waiter: asyncio.Future[None], timeout: float) -> None:
-        """Wait until ``waiter`` or the end of the connection, or ``timeout`` seconds."""
+        """Wait for ``waiter`` or the end of the connection, up to ``timeout`` seconds."""
         either: set[asyncio.Future[Any]] = {waiter, self.ended}
         await asyncio.wait(either, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
 
     async def settled(self, deadline: float) -> bool:
-        """Wait until all is written and acknowledged; False at ``deadline``, or when the connection ended before."""
+        """Wait until all messages are acknowledged; return False at ``deadline``, or if the connection ends before."""
         if self.open and not self._idle():
             self._settling = self._loop.create_future()
             self.flush_soon()
@@ -297,7 +340,7 @@ class Connection:
         return self.open and self._idle()
 
     async def part(self, reason: Reason) -> bool:
-        """Say goodbye and close; the other end has a second to close too. False when the connection broke before."""
+        """Say goodbye, and wait a second for the other end to close. Return False if the connection was lost before."""
         if self.closed:
             return False
         self.channel.say_goodbye(reason)

@@ -1,18 +1,20 @@
-"""An accepted connection before its other end has proven anything.
+"""An accepted connection whose other end has not proven the cookie yet.
 
-asyncio's stream reads a quarter of a megabyte ahead of its reader, and so would a stranger
-fill our memory. Here nothing is taken from the network but what a read asks for.
+asyncio's stream reads up to 256 KiB ahead of its reader, so strangers could fill the memory. A `Doorway` takes only the
+bytes from the network that a read asks for.
 """
 
 import asyncio
 import socket
 from typing import cast
 
-_UNASKED = 64  # bytes that a loop may take before the first read is asked for; they wait for it
+from clusterkit.transport.inflow import Inflow
+
+_UNASKED = 64  # bytes that a loop may read before the first `read`; they are kept for it
 
 
 class Doorway(asyncio.BufferedProtocol):
-    """The protocol of such a connection, until `enter` hands it over to a stream."""
+    """The asyncio protocol of such a connection, until `enter` turns it into a stream."""
 
     transport: asyncio.Transport
 
@@ -26,33 +28,33 @@ class Doorway(asyncio.BufferedProtocol):
 
     @classmethod
     async def of(cls, accepted: socket.socket) -> "Doorway":
-        """Put an accepted socket under the loop; raises `OSError`."""
+        """Register an accepted socket with the loop; raises `OSError`."""
         _, doorway = await asyncio.get_running_loop().connect_accepted_socket(cls, accepted)
         return doorway
 
-    # -- from the loop
+    # -- called by the loop
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Read nothing unasked."""
-        self.transport = cast("asyncio.Transport", transport)  # uvloop's is one by its methods only
+        """Pause reading until `read` is called."""
+        self.transport = cast("asyncio.Transport", transport)  # uvloop's has the methods, but not the base class
         self.transport.pause_reading()
 
-    def get_buffer(self, sizehint: int) -> bytearray:  # noqa: ARG002 - what the loop would like is not asked for
-        """Give room for what is asked for."""
+    def get_buffer(self, sizehint: int) -> bytearray:  # noqa: ARG002 - `read` sets the size
+        """Return the buffer for the requested bytes."""
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Bytes came."""
+        """Keep the bytes that arrived."""
         self._came += self._buffer[:nbytes]
         self._wake()
 
     def eof_received(self) -> None:
-        """The other end says no more; the loop closes then."""
+        """Wake the reader at the end of the stream; the loop closes the connection."""
         self._ended = True
         self._wake()
 
-    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - read says it
-        """Nothing will come any more."""
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - `read` returns the end
+        """Wake the reader and `lost`."""
         self._ended = True
         if not self.lost.done():
             self.lost.set_result(None)
@@ -64,10 +66,10 @@ class Doorway(asyncio.BufferedProtocol):
         if self._reader is not None and not self._reader.done():
             self._reader.set_result(None)
 
-    # -- to the stream
+    # -- called by the stream
 
     async def read(self, size: int) -> bytes:
-        """At least one byte and at most ``size``, ``b""`` at the end or when the connection is lost."""
+        """Return at least one byte and at most ``size``; ``b""`` at the end, or if the connection is lost."""
         if not self._came and not self._ended:
             self._buffer = bytearray(size)
             self._reader = asyncio.get_running_loop().create_future()
@@ -82,16 +84,14 @@ class Doorway(asyncio.BufferedProtocol):
         del self._came[:size]
         return data
 
-    def enter(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Hand the connection over to asyncio's streams, which read ahead; raises `ConnectionError` when it is lost."""
+    def enter(self) -> tuple[Inflow, asyncio.StreamWriter]:
+        """Return asyncio's streams for the connection, which read ahead; raises `ConnectionError` if it was lost."""
         if self.lost.done() or self.transport.is_closing():
             raise ConnectionAbortedError("lost before it was used")
-        loop = asyncio.get_running_loop()
-        reader = asyncio.StreamReader(loop=loop)
-        protocol = asyncio.StreamReaderProtocol(reader, loop=loop)
-        self.transport.set_protocol(protocol)
-        protocol.connection_made(self.transport)
+        inflow = Inflow()
+        self.transport.set_protocol(inflow)
+        inflow.connection_made(self.transport)
         if self._came:
-            reader.feed_data(bytes(self._came))
+            inflow.data_received(bytes(self._came))
         self.transport.resume_reading()
-        return reader, asyncio.StreamWriter(self.transport, protocol, reader, loop)
+        return inflow, inflow.writer(self.transport)

@@ -1,4 +1,4 @@
-"""Drives the handshake machines over a stream: bytes to `step`, effects to the stream."""
+"""Runs the machines of `clusterkit.wire.handshake` over a stream."""
 
 import asyncio
 import ssl
@@ -20,7 +20,7 @@ from clusterkit.wire.handshake import (
     Judged,
     Proven,
     Received,
-    Refused,
+    Rejected,
     Responder,
     Tick,
     Write,
@@ -29,9 +29,9 @@ from clusterkit.wire.proof import Party
 
 
 async def initiate(stream: Stream, machine: Initiator, me: Party, challenged: Callable[[], None]) -> Proven:
-    """Prove ourselves to the node at the other end; raises the error that says why not.
+    """Prove the cookie to the node at the other end; raises the error with its reason if it refuses.
 
-    ``challenged`` is called when it has answered our HELLO.
+    ``challenged`` is called when the other end has answered our HELLO.
     """
     effects = machine.start()
     while True:
@@ -43,7 +43,7 @@ async def initiate(stream: Stream, machine: Initiator, me: Party, challenged: Ca
                     challenged()
                 case Proven():
                     return effect
-                case Refused(status=status, responder=responder):
+                case Rejected(status=status, responder=responder):
                     raise refusal(status, responder, me)
                 case Failed(error=error):
                     raise error
@@ -56,10 +56,10 @@ async def respond(
     admit: Callable[[Stream, Responder], Awaitable[Event]],
     judge: Callable[[Party], Awaitable[Judged]],
 ) -> Proven:
-    """Check who calls; raises the error that says why the connection is to be closed.
+    """Check the proof of the caller; raises the error for which the connection must be closed.
 
-    ``admit`` waits until a proof may be checked, or until something else comes;
-    ``judge`` gives the verdict.
+    ``admit`` waits until the proof may be checked, or another event comes; ``judge`` returns whether the caller is
+    accepted.
     """
     effects: list[Effect] = []
     while True:
@@ -80,19 +80,19 @@ async def respond(
 
 
 def _step(machine: Initiator | Responder, event: Event) -> list[Effect]:
-    """Step a machine. A `Tick` is never early for it: timers of some loops fire up to a millisecond too soon."""
+    """Step a machine. For a `Tick` the time is at least the deadline: some loops fire timers up to a millisecond early."""
     at = max(now(), machine.next_deadline or 0.0) if isinstance(event, Tick) else now()
     return machine.step(event, at)
 
 
 async def until_admitted(stream: Stream, machine: Responder, wait: float) -> Event:
-    """Wait for ``wait`` seconds, unless the deadline, the end or a byte too many comes before."""
+    """Wait for ``wait`` seconds, or until the deadline, the end of the stream, or an unexpected byte."""
     admitted_at, deadline = now() + wait, machine.next_deadline or 0.0
     try:
         async with asyncio.timeout_at(min(admitted_at, deadline)):
             data = await stream.read(1)
     except TimeoutError:
-        return Admitted() if admitted_at <= deadline else Tick()  # which came first, and not what the clock shows
+        return Admitted() if admitted_at <= deadline else Tick()  # compared with each other, not with the clock
     except OSError:
         return Closed()
     return Received(data) if data else Closed()
@@ -106,6 +106,6 @@ async def _next_event(stream: Stream, machine: Initiator | Responder) -> Event:
         return Tick()
     except OSError as error:
         if isinstance(error, ssl.SSLError) and isinstance(machine, Initiator):
-            raise  # the other end says why, as when it does not take our certificate
+            raise  # it has the reason of the other end, for example a refused certificate
         return Closed()
     return Received(data) if data else Closed()

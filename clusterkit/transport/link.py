@@ -1,90 +1,76 @@
-"""The link to one peer: its session, the connection that carries it, and the redial.
+"""The link to one peer: its session, and the connections that carry it one after the other.
 
-A link lives as long as its peer is of interest; connections come and go under it, and
-the session outlives them: what is sent while there is none waits, and what was written
-and not acknowledged goes again on the next one (`clusterkit.wire.session`).
+The session outlives its connections (`clusterkit.wire.session`): messages that are sent while there is none wait, and
+written messages that were not acknowledged are sent again on the next connection. A `Dialler` dials the peer.
 
-Rules (docs/wire.md, "Sessions"): one connection at a time is open, the newest; a
-connection that was given up takes nothing from the session and brings nothing into it;
-the session ends with a goodbye for good, with another incarnation of the peer, with a
-broken rule, or when this side forgets the peer.
+Rules (docs/wire.md, "Sessions"):
+
+- Only one connection at a time is open, the newest.
+- A connection that was replaced takes no messages from the session, and delivers none.
+- The session ends with a final goodbye, with another incarnation of the peer, when the peer breaks the protocol, or when
+  this side forgets the peer.
 """
 
 import asyncio
 import logging
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import Any
 
 from clusterkit.core.backoff import Backoff
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import (
-    AuthFailed,
-    ClusterError,
-    CrossedDials,
-    DialledSelf,
-    NameConflict,
-    OldIncarnation,
-    PeerLeaving,
-    VersionMismatch,
-    WrongRing,
-)
+from clusterkit.errors import ClusterError, CrossedDials, JoinError
 from clusterkit.runtime import Tasks, now, rng, until
-from clusterkit.transport import redial as reach
 from clusterkit.transport.base import Stream
-from clusterkit.transport.connection import SHARE, Connection, Ended
+from clusterkit.transport.connection import Connection, Ended
+from clusterkit.transport.dialler import Dialler
+from clusterkit.transport.link_interfaces import LinkOwner
 from clusterkit.transport.openings import Openings
+from clusterkit.transport.redial import DialFailed, Lost, Parted, Reach, Wanted
 from clusterkit.transport.senders import Room, Senders
 from clusterkit.wire.channel import OVERHEAD, Channel, Reason
 from clusterkit.wire.handshake import Proven
 from clusterkit.wire.proof import Role
 from clusterkit.wire.session import Lane, Outgoing, Resume, Session
 
-if TYPE_CHECKING:
-    from clusterkit.transport.links import Links
-
 logger = logging.getLogger("clusterkit.transport")
 
 
-_FINAL = (DialledSelf, NameConflict, OldIncarnation, VersionMismatch, WrongRing)  # another dial will not help
 _REQUEST = int(Lane.REQUEST)
 
 
 class Link:
-    """One peer. ``waiting`` holds the calls that wait for its replies, by number; ``flows`` what is under way to whom."""
+    """The link to one peer, for the layer above.
 
-    def __init__(self, links: "Links", peer: NodeId, role: Role = Role.NODE) -> None:
-        config = links.config
+    That keeps its own records here: ``waiting``, the calls that wait for a reply, by number, and ``flows``, the messages
+    in flight to each server.
+    """
+
+    def __init__(self, owner: "LinkOwner[Link]", peer: NodeId, role: Role = Role.NODE) -> None:
+        config = owner.config
         self.peer = peer
         self.role = role
         self.waiting: dict[int, Any] = {}
         self.flows: dict[str | int, Any] = {}
-        self.session = links.new_session()
+        self.session = owner.new_session()
         self.connection: Connection | None = None
-        self.down = False  # the peer is called down: calls fail at once
-        self._judged = False  # the ring says whether it is down, and not the failures of a dial
-        self._verdict = ""  # why the ring called it down
         self._heard_at = 0.0
-        self._said_farewell = False  # the peer has said goodbye for good, and has not come back
-        self.parting = False  # nothing new is taken: we say goodbye, or have said it
-        self.challenged_at: float | None = None  # our dial got its CHAL then, and is not open
+        self._said_farewell = False  # a final goodbye, and no connection since
+        self.parting = False  # closing: nothing new is accepted
         self.most_body = config.message_limit - OVERHEAD
-        self._links = links
-        self._up = links.upward
-        self._reach = reach.Reach(
-            Backoff(config.redial_first, config.redial_most, rng(f"redial:{peer.name}")), config.down_after
-        )
-        self._tasks = Tasks(f"link/{peer.name}", links.tasks)
-        self._dial: asyncio.Task[None] | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._owner = owner
+        self._observer = owner.observer
+        self._tasks = Tasks(f"link/{peer.name}", owner.tasks)
+        backoff = Backoff(config.redial_first, config.redial_most, rng(f"redial:{peer.name}"))
+        self._dialler = Dialler(self, owner.dial, Reach(backoff, config.down_after), self._tasks)
         self._senders = Senders[Outgoing]()
-        self._changed = asyncio.Event()  # opened, down, forgotten, or a connection ended
+        self._changed = asyncio.Event()  # set when the link opened, is down or forgotten, and when a connection ended
         self._forgotten = False
-        self._carried = 0  # connections, open or opening
-        self._openings = 0  # how many connections have opened
-        self._told: Session | None = None  # what a RESUME of ours has named: the peer may have met it
+        self._carried = 0  # the number of connections, open or opening
+        self._openings = 0  # the number of connections that have opened so far
+        self._announced: Session | None = None  # the session in our last RESUME: the peer may know it
         self._opening = Openings()
-        self._mismatch_told = False
 
     def __repr__(self) -> str:
         return f"<Link to {self.peer} {'open' if self.open else 'down' if self.down else 'closed'}>"
@@ -95,61 +81,71 @@ class Link:
         return self.connection is not None and self.connection.open
 
     @property
+    def down(self) -> bool:
+        """Whether the peer is down: calls fail at once."""
+        return self._dialler.down
+
+    @property
     def wanted(self) -> bool:
         """Whether this peer is dialled whenever there is no connection."""
-        return self._reach.wanted
+        return self._dialler.wanted
+
+    @property
+    def challenged_at(self) -> float | None:
+        """When a dial of this node got its CHAL, until its connection opens or fails."""
+        return self._dialler.challenged_at
 
     @property
     def out_of_reach(self) -> bool:
-        """Whether the peer is down, or this node alone cannot reach it: a full outbox stays full."""
-        return not self.open and (self.down or self._reach.down)
+        """Whether the peer is down, or only this node cannot reach it, so that a full outbox stays full."""
+        return not self.open and self._dialler.out_of_reach
 
     @property
     def unused(self) -> bool:
-        """Whether nobody wants this peer, and no connection is open or opening."""
+        """Whether the peer is not wanted, and no connection is open or opening."""
         return not self.wanted and not self._carried
 
     @property
     def resumable(self) -> bool:
-        """Whether the peer has or may have an object of the session: the next connection goes on with it."""
-        return bool(self.session.peer) or self.session is self._told
+        """Whether the peer has or may have its side of the session, so that the next connection continues it."""
+        return bool(self.session.peer) or self.session is self._announced
 
     @property
     def why(self) -> str:
         """Why the peer is down, or what the last failure was."""
-        return self._verdict or self._reach.why
+        return self._dialler.why
 
     @property
     def heard_at(self) -> float:
-        """When a record last came from the peer, on this connection or one before; 0 when none has."""
+        """When the last record from the peer arrived, on any connection; 0 if there was none."""
         connection = self.connection
         return self._heard_at if connection is None else max(self._heard_at, connection.channel.heard_at)
 
     # -- sending
 
     def send(self, message: Outgoing) -> bool:
-        """Queue a message; False when the outbox is full, or when others wait for room in it."""
-        if (self._senders and message.lane >= _REQUEST) or not self.session.put(message):
+        """Queue a message; return False if the outbox is full, or if other senders wait for room."""
+        if (self._senders.waiting and message.lane >= _REQUEST) or not self.session.put(message):
             return False
         connection = self.connection
         if connection is not None:
             if connection.flushing:
                 connection.busy = True
                 connection.held += 1
-                if connection.held >= SHARE:
+                if connection.held >= connection.share_at:
                     connection.share()
             else:
                 connection.flush_soon()
         return True
 
     def send_always(self, message: Outgoing) -> None:
-        """Queue a message that must not be lost and that something bounded already, however full the outbox is."""
+        """Queue a message even if the outbox is full; the number of such messages must have another bound."""
         self.session.put_always(message)
         if self.connection is not None:
             self.connection.flush_soon()
 
     async def send_when_room(self, message: Outgoing, deadline: float) -> Room:
-        """Wait until the outbox takes a message, in the order in which senders came."""
+        """Queue a message; if the outbox is full, wait for room until ``deadline``. First come, first served."""
         if self.send(message):
             return Room.TAKEN
         try:
@@ -159,13 +155,13 @@ class Link:
             raise
 
     def withdraw(self, message: Outgoing) -> bool:
-        """Take back a message that was never written; False when it was."""
+        """Remove a message from the queue; return False if it was written already."""
         withdrawn = self.session.withdraw(message)
         self._made_room()
         return withdrawn
 
     def _made_room(self) -> None:
-        if self._senders:
+        if self._senders.waiting:
             self._senders.let_in(self.session.put)
             if self.connection is not None and self.session.has_queued:
                 self.connection.flush_soon()
@@ -173,25 +169,22 @@ class Link:
     # -- reaching the peer
 
     def want(self) -> None:
-        """Keep a connection to this peer from now on."""
-        self._step(reach.Wanted())
+        """Dial this peer from now on whenever there is no connection."""
+        self._dialler.step(Wanted())
 
     def judge(self, why: str | None) -> None:
-        """Take the ring's verdict, which stands from now on: why the peer is down, or None when it is not.
+        """Take the ring's verdict, which counts from now on: why the peer is down, or None if it is not.
 
-        A connection to one that is down is made anew: the path may have forgotten it.
+        The connection to a peer that is down is replaced, because its path may have forgotten it.
         """
-        self._judged = True
-        was_down, self.down, self._verdict = self.down, why is not None, why or ""
-        if why is not None and not was_down:
+        if self._dialler.judge(why):
             if self.connection is not None:
                 self.connection.cut("the ring called it down")
-            self._call_down(why)
+            self._call_down(why or "")
 
     def release(self) -> None:
-        """Dial no more: the peer has left, and says goodbye when it has sent all that it had."""
-        self._judged = False
-        self._step(reach.Unwanted())
+        """Stop dialling: the peer has left, and says goodbye when it has sent all that it had."""
+        self._dialler.release()
 
     async def parted_by(self, deadline: float) -> None:
         """Wait until the peer has said goodbye, is wanted again, or until ``deadline``."""
@@ -201,77 +194,36 @@ class Link:
                 await until(deadline, self._changed.wait())
 
     def hurry(self) -> None:
-        """Dial now, if a dial is due later: there is reason to think that the peer is back."""
-        self._step(reach.Hurry())
+        """Dial now instead of later, because the peer may be back."""
+        self._dialler.hurry()
 
-    def _step(self, event: reach.Event) -> None:
-        effects = self._reach.step(event, now())
-        if not self._judged:
-            self.down = self._reach.down
-        for effect in effects:
-            match effect:
-                case reach.Dial():
-                    self._dial = self._tasks.spawn(self._dial_once(), "dial")
-                case reach.CallDown(why=why):
-                    self._senders.turn_away() if self._judged else self._call_down(why)
-        self._arm()
+    def unreached(self, dialled: NodeId, error: OSError | ClusterError) -> None:
+        """Report a failed dial to the ring, which judges the peer."""
+        self._observer.unreached(self, dialled, error)
+
+    def refused(self, error: JoinError) -> None:
+        """Report that the peer refuses this node, and that another dial will not help."""
+        self._observer.refused(self, error)
+
+    def unreachable(self, why: str) -> None:
+        """Report that the peer is down, after failed dials or a silent connection, unless the ring judges that."""
+        self._senders.turn_away() if self._dialler.is_judged else self._call_down(why)
 
     def _call_down(self, why: str) -> None:
         if self.role is Role.NODE:
             logger.info("node %s is down: %s", self.peer, why)
-        self._look_again()  # before room is made for them
-        self._up.down(self, why)
+        self._look_again()  # first, because the next call makes room for them
+        self._observer.down(self, why)
 
     def _look_again(self) -> None:
-        """Wake all who wait for this link: it opened, is down, or is closing."""
+        """Wake all senders and other tasks that wait for this link."""
         self._changed.set()
         self._senders.turn_away()
-
-    def _arm(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        if (at := self._reach.next_deadline) is not None and not self._forgotten:
-            self._timer = asyncio.get_running_loop().call_at(at, self._step, reach.Tick())
-
-    async def _dial_once(self) -> None:
-        peer = self.peer
-        try:
-            stream, proven = await self._links.dial(self.peer.host, self.peer.port, self.peer.name, self._challenged)
-        except (OSError, ClusterError) as error:
-            self.challenged_at = None
-            self._dial_failed(peer, error)
-            return
-        try:
-            await self.carry(stream, proven, dialled=True)
-        finally:
-            self.challenged_at = None
-
-    def _challenged(self) -> None:
-        self.challenged_at = now()
-
-    def _dial_failed(self, peer: NodeId, error: OSError | ClusterError) -> None:
-        if self.open:
-            return
-        if self._judged:
-            self._up.unreached(self, peer, error)
-        elif isinstance(error, PeerLeaving):
-            self._step(reach.Parted("leaving"))
-            return
-        elif isinstance(error, _FINAL) and not (isinstance(error, OldIncarnation) and not error.known):
-            self._up.refused(self, error)
-            self._step(reach.Parted(str(error)))  # it may still dial us
-            return
-        if isinstance(error, AuthFailed) and not self._mismatch_told:
-            self._mismatch_told = True
-            logger.warning("node %s does not take this node's cookie: %s", self.peer, error)
-        refused = isinstance(error, ConnectionRefusedError)
-        self._step(reach.DialFailed(refused=refused, why=str(error) or type(error).__name__))
 
     # -- connections
 
     async def carry(self, stream: Stream, proven: Proven, *, dialled: bool) -> None:
-        """Run a proven connection to its end; ours is given up if another opened meanwhile."""
+        """Run a proven connection to its end. A dialled one is dropped if another connection opened in the meantime."""
         self._carried += 1
         try:
             await self._carry(stream, proven, dialled=dialled)
@@ -291,7 +243,7 @@ class Link:
             self._finish_closing()
             self._meet(proven.peer.boot)
             connection.start(self.session)
-            self._told = self.session
+            self._announced = self.session
         self._opening.begin(connection)
         try:
             end = await self._run(connection)
@@ -299,7 +251,7 @@ class Link:
             self._opening.end(connection)
             self._changed.set()
         if end.forged:
-            self._links.counters["invalid_checksum"] += 1
+            self._owner.counters["invalid_checksum"] += 1
         if connection is self.connection:
             self._ended(end)
         elif not self.open:
@@ -309,8 +261,8 @@ class Link:
         channel = Channel(
             proven.keys,
             initiator=dialled,
-            most=self._links.config.message_limit,
-            health=self._links.health,
+            most=self._owner.config.message_limit,
+            health=self._owner.health,
             expects_reply=lambda: bool(self.waiting),
         )
         boot, openings = proven.peer.boot, self._openings
@@ -320,12 +272,12 @@ class Link:
             cookie=proven.cookie,
             dialled=dialled,
             resumed=lambda which, theirs: self._resumed(which, theirs, boot, openings),
-            deliver=lambda messages: self._up.delivered(self, messages),
+            deliver=partial(self._observer.delivered, self),
             progressed=self._made_room,
         )
 
     async def _run(self, connection: Connection) -> Ended:
-        opening = asyncio.get_running_loop().call_later(self._links.config.handshake_timeout, self._late, connection)
+        opening = asyncio.get_running_loop().call_later(self._owner.config.handshake_timeout, self._late, connection)
         try:
             return await connection.run()
         finally:
@@ -336,10 +288,13 @@ class Link:
             connection.cut("no RESUME in time")
 
     def _resumed(self, connection: Connection, theirs: Resume, boot: int, openings: int) -> None:
-        """Open: of all connections to this peer the newest stays. ``openings`` had opened when it was proven."""
+        """Open a connection, and drop all others to this peer.
+
+        ``openings`` is the number of connections that had opened when this one was proven.
+        """
         self._refuse_late(connection, boot, openings)
-        if not connection.dialled and self._dial is not None and not self.open:
-            self._dial.cancel()
+        if not connection.dialled and not self.open:
+            self._dialler.cancel()
         self._give_up_others(connection, "another connection opened")
         self._meet(boot)
         before = self.session.peer
@@ -349,47 +304,45 @@ class Link:
         self._said_farewell = False
         self._openings += 1
         connection.open = True
-        self.challenged_at = None
-        self._mismatch_told = False
-        self.most_body = min(self._links.config.message_limit, theirs.most) - OVERHEAD
-        self._links.attached(self)
+        self.most_body = min(self._owner.config.message_limit, theirs.most) - OVERHEAD
+        self._owner.attached(self)
         if before not in (0, self.session.peer):
-            self._up.session_ended(self, lost, [], "the peer ended the session")
+            self._observer.session_ended(self, lost, [], "the peer ended the session")
         if lost:
-            self._up.closed(self, "the peer ended the session", _count(lost))
+            self._observer.closed(self, "the peer ended the session", _count(lost))
         if over := self.session.withdraw_over(self.most_body):
-            self._up.too_large(self, over)
-        self._step(reach.Opened())
+            self._observer.too_large(self, over)
+        self._dialler.opened()
         self._made_room()
         connection.flush_soon()
         self._changed.set()
-        self._up.opened(self)
+        self._observer.opened(self)
 
     def _refuse_late(self, connection: Connection, boot: int, openings: int) -> None:
-        """Raise `CrossedDials` for a connection that something overtook since it was proven."""
+        """Raise `CrossedDials` if a connection is outdated because of an event since it was proven."""
         name = self.peer.name
         if self._forgotten:
-            raise CrossedDials(f"{name} was forgotten meanwhile")
-        if self.role is Role.NODE and boot < self._links.known_boot(name):
-            raise CrossedDials(f"a later incarnation of {name} was admitted meanwhile")
-        if not self._links.accepts(connection.cookie):
-            raise CrossedDials("its cookie was withdrawn meanwhile")
+            raise CrossedDials(f"the link to {name} was closed in the meantime")
+        if self.role is Role.NODE and boot < self._owner.known_boot(name):
+            raise CrossedDials(f"a later incarnation of {name} was admitted in the meantime")
+        if not self._owner.accepts(connection.cookie):
+            raise CrossedDials("its cookie was withdrawn in the meantime")
         if not connection.dialled and openings != self._openings:
-            raise CrossedDials("another connection opened meanwhile: what it says of the session may be old")
+            raise CrossedDials("another connection opened in the meantime: this one's RESUME may be outdated")
         if not connection.dialled and self._is_crossed(boot):
             raise CrossedDials(f"our own connection to {name} is opening")
 
     def _is_crossed(self, boot: int) -> bool:
-        """Whether both sides sent RESUME on a dial of their own: the one by the lower name stays.
+        """Return whether both sides dialled at once, and our connection wins, which is the one of the lower name.
 
-        Else each would close its own for the other's, and both would be lost. A dial that is not
-        open soon spares nothing: its other end may be gone.
+        Without this rule each side would close its own connection for the other's, and both would be lost. It applies
+        only to a recent dial of ours: the other end of an older one may be gone.
         """
-        lower = self._links.me.name < self.peer.name
+        lower = self._owner.me.name < self.peer.name
         return self._opening.has_fresh_dial and lower and not self.open and boot == self.peer.incarnation
 
     def _give_up_others(self, but: Connection | None, why: str) -> None:
-        """Cut all connections but one, and those that only open; the session goes on without them."""
+        """Cut all connections except ``but``, also those that are opening. The session continues."""
         if self.connection is not None and self.connection is not but:
             self._heard_at = self.heard_at
             self.connection.cut(why)
@@ -397,80 +350,81 @@ class Link:
         self._opening.cut(why, but=but)
 
     def _finish_closing(self) -> None:
-        """Cut a connection that has said goodbye: what it brought after our RESUME would not be in its count."""
+        """Cut a connection that has said goodbye: messages on it after our RESUME would be missing in the RESUME's count."""
         if (closing := self.connection) is not None:
             closing.cut("another connection opens")
             self._ended(Ended("another connection opens"))
 
     def _meet(self, boot: int) -> None:
-        """Take note of the incarnation that proved itself: another one gets what was never written."""
+        """Store the incarnation of the peer. A new one gets the messages that were never written."""
         if boot != self.peer.incarnation:
             if self.peer.incarnation and (lost := self._end_session("restarted", to_next=True)):
-                self._up.closed(self, "restarted", lost)
+                self._observer.closed(self, "restarted", lost)
             self.peer = self.peer.with_incarnation(boot)
 
     def _ended(self, end: Ended) -> None:
-        """Take note that the open connection ended; the session waits for the next one, if it may."""
+        """Handle the end of the open connection. The session waits for the next one, if it can continue."""
         self._heard_at = self.heard_at
         self.connection = None
         logger.debug("link to %s ended: %s", self.peer, end.why)
         for_good = end.goodbye if end.goodbye is not Reason.AGAIN else None
         lost = self._end_session(end.why) if for_good or end.broken else 0
-        self._up.closed(self, end.why, lost)
+        self._observer.closed(self, end.why, lost)
         if for_good:
             self._said_farewell = True
-            self._step(reach.Lost(end.why) if self._judged else reach.Parted(end.why))
-            self._up.parted(self, for_good)
+            self._dialler.step(Lost(end.why) if self._dialler.is_judged else Parted(end.why))
+            self._observer.parted(self, for_good)
             return
         if self.resumable:
-            self._links.detached(self)
-        self._step(reach.Lost(end.why, silent=end.silent, again=end.goodbye is Reason.AGAIN))
+            self._owner.detached(self)
+        self._dialler.step(Lost(end.why, silent=end.silent, again=end.goodbye is Reason.AGAIN))
 
     def _never_opened(self, end: Ended, *, dialled: bool) -> None:
         if end.broken and (lost := self._end_session(end.why)):
-            self._up.closed(self, end.why, lost)
-        if self._reach.open and self.connection is None:  # the open one had been given up for it
-            self._step(reach.Lost(end.why))
+            self._observer.closed(self, end.why, lost)
+        if (
+            self._dialler.expects_connection and self.connection is None
+        ):  # the open connection had been dropped for this one
+            self._dialler.step(Lost(end.why))
         elif dialled:
-            self._step(reach.DialFailed(refused=False, why=end.why))
+            self._dialler.step(DialFailed(refused=False, why=end.why))
         if self.resumable and self.connection is None:
-            self._links.detached(self)
+            self._owner.detached(self)
 
     # -- the session
 
     def end_session(self, why: str) -> None:
-        """End the session, with the connections that carry it; the next connection begins another."""
+        """End the session and its connections; the next connection begins another session."""
         self._give_up_others(None, why)
-        self._up.closed(self, why, self._end_session(why))
+        self._observer.closed(self, why, self._end_session(why))
 
     def _end_session(self, why: str, *, to_next: bool = False) -> int:
-        """Report what is in doubt and what was never sent; return how many are in doubt.
+        """End the session, report its messages, and return the number of written ones, which are in doubt.
 
-        With ``to_next`` what was never sent and is addressed by name stays queued, for
-        the next incarnation.
+        With ``to_next`` queued messages that are addressed by name stay queued for the next incarnation.
         """
         written, queued = self.session.end()
-        self.session = self._links.new_session()
-        self._links.attached(self)
+        self.session = self._owner.new_session()
+        self._owner.attached(self)
         refused = [each for each in queued if not (to_next and each.by_name and self.session.put(each))]
-        self._senders.turn_away()  # what is for the earlier incarnation alone must not come into this one
-        self._up.session_ended(self, written, refused, why)
+        self._senders.turn_away()  # messages for the earlier incarnation only must not enter the new session
+        self._observer.session_ended(self, written, refused, why)
         return _count(written)
 
     # -- the end
 
     def cookies_changed(self) -> None:
-        """Make the link anew if its cookie was withdrawn; the session goes on."""
+        """Replace connections whose cookie was withdrawn. The session continues."""
         for each in self._opening:
-            if not self._links.accepts(each.cookie):
+            if not self._owner.accepts(each.cookie):
                 each.cut("its cookie was withdrawn")
-        if (connection := self.connection) is not None and not self._links.accepts(connection.cookie):
+        if (connection := self.connection) is not None and not self._owner.accepts(connection.cookie):
             self._tasks.spawn(connection.part(Reason.AGAIN), "another cookie")
 
     async def part(self, reason: Reason, deadline: float) -> None:
-        """Say goodbye and forget the peer; what it does not have by ``deadline`` is reported.
+        """Say goodbye and forget the peer; messages without an acknowledgement by ``deadline`` are reported.
 
-        While there is no connection, or when it breaks before the peer has heard it, the next one says it.
+        If there is no connection, or it is lost before the peer has the goodbye, the next connection repeats it.
         """
         await self.settle(deadline)
         while not await self._said_goodbye(reason, deadline):
@@ -478,31 +432,31 @@ class Link:
         await self.forget("left" if reason == Reason.LEAVE else "stopped")
 
     async def _said_goodbye(self, reason: Reason, deadline: float) -> bool:
-        """Say it; False when it may have been in vain and there is another connection."""
+        """Say goodbye; return False if it may be lost and another connection can repeat it."""
         connection = self.connection
         said = connection is not None and connection.open and await connection.part(reason)
         return said or not await self._comes_back(deadline)
 
     async def settle(self, deadline: float) -> None:
-        """Take nothing new, and wait until the peer has all, or until ``deadline``.
+        """Accept no new messages, and wait until the peer has acknowledged all, or until ``deadline``.
 
-        A connection that breaks meanwhile may come back and go on with what is left.
+        If the connection is lost in the meantime, the next one sends the rest.
         """
         self.parting = True
-        self._judged, self.down = False, self.down or self._reach.down  # the ring may judge no more
+        self._dialler.end_judging()
         self._senders.turn_away()
         while not await self._settled(deadline):
             pass
 
     async def _settled(self, deadline: float) -> bool:
-        """Wait until the peer has all, or nothing more can be done; False when it is to be looked at again."""
+        """Wait for the acknowledgements; return False if another connection must send the rest."""
         if self.connection is not None and await self.connection.settled(deadline):
             return True
         return not len(self.session) or not await self._comes_back(deadline)
 
     async def _comes_back(self, deadline: float) -> bool:
-        """Wait until a connection opens, or something else changes; False when nothing can be hoped for any more."""
-        out_of_reach = not self._reach.wanted or (self.down and not self._opening)
+        """Wait until a connection opens, or another change; return False if none can be expected until ``deadline``."""
+        out_of_reach = not self.wanted or (self.down and not self._opening)
         if out_of_reach or now() >= deadline:
             return False
         self._changed.clear()
@@ -514,26 +468,26 @@ class Link:
         return True
 
     async def forget(self, why: str) -> None:
-        """End all that belongs to this peer, now."""
+        """Close the link at once: end its connections, its session and its tasks."""
         self._forgotten = self.parting = True
-        self._step(reach.Unwanted())
+        self._dialler.close()
         self._look_again()
         was_open = self.connection is not None
         self._give_up_others(None, why)
         if (lost := self._end_session(why)) or was_open:
-            self._up.closed(self, why, lost)
+            self._observer.closed(self, why, lost)
         await self._tasks.aclose()
 
     async def alive(self, timeout: float) -> bool:
-        """Whether the open connection answers a PING within ``timeout`` seconds."""
+        """Return whether the open connection answers a PING within ``timeout`` seconds."""
         return self.connection is not None and await self.connection.alive(timeout)
 
     def moved(self, node: NodeId) -> None:
-        """Take the address that the peer announced itself."""
+        """Store the address that the peer has announced."""
         if (node.name, node.incarnation) == (self.peer.name, self.peer.incarnation):
             self.peer = replace(self.peer, host=node.host, port=node.port)
 
 
 def _count(messages: list[Outgoing]) -> int:
-    """How many of them somebody sent; what keeps the ring is no loss, and a notice none."""
+    """Count the messages of users: messages of the ring and notices are not reported as lost."""
     return sum(message.lane != Lane.CONTROL and not message.is_notice for message in messages)

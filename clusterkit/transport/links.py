@@ -1,10 +1,11 @@
-"""All links of a node: who may connect, who is dialled, which link a message takes.
+"""All links of a node: accepts and dials connections, and keeps the link of each peer.
 
-Rules (docs/wire.md, "Handshake" and "Limits"): a caller is judged only after it proved
-the cookie, in the order of the status table; of the connections to one peer the newest
-to open wins; connections without a proof are bounded, and past the bound the oldest of
-the source that holds the most is closed; each source may cost so many checks of a proof
-a second, and waits for more. Sessions that wait for their peers are bounded too.
+Rules (docs/wire.md, "Handshake" and "Limits"):
+
+- A caller is judged only after it has proven the cookie, in the order of the status table.
+- Connections without a proof are bounded; past the bound the oldest one of the busiest source is closed.
+- Each source has a limit of proofs checked a second; further ones wait.
+- Sessions that wait for their peers are bounded.
 """
 
 import asyncio
@@ -24,10 +25,10 @@ from clusterkit.runtime import Tasks, entropy, now
 from clusterkit.transport.base import Listener, Network, Stream
 from clusterkit.transport.handshaking import initiate, respond, until_admitted
 from clusterkit.transport.link import Link
+from clusterkit.transport.link_interfaces import LinkObserver
 from clusterkit.transport.openings import CROSSING
 from clusterkit.transport.rate_limit import TokenBuckets
 from clusterkit.transport.unproven import Unproven
-from clusterkit.transport.upward import Upward
 from clusterkit.wire.admission import Here, judge
 from clusterkit.wire.channel import Health, Reason
 from clusterkit.wire.cookies import keys_to_dial_with
@@ -37,30 +38,32 @@ from clusterkit.wire.session import Outbox, Session
 
 logger = logging.getLogger("clusterkit.transport")
 
-_PROBE_TIMEOUT = 2.0  # what the other boot of a name has to answer a PING
+_PROBE_TIMEOUT = 2.0  # seconds in which the other boot of a name must answer a PING
 _BEFORE_NAME_TAKEN = (Status.VERSION, Status.SELF, Status.RING, Status.OLD_BOOT)
 COUNTERS = (
     "accepted",  # connections
-    "evicted",  # of them, closed without a proof to make room
-    "refused",  # of them, that got no further than the handshake
+    "evicted",  # accepted ones that were closed without a proof to make room
+    "refused",  # accepted ones that failed the handshake
     "invalid_checksum",  # proofs and records with a wrong MAC
-    "cookie_mismatch",  # our own proofs that another node did not take
-    "proofs_delayed",  # proofs that waited for their source's turn
-    "sessions_evicted",  # sessions without a link that were ended to make room
+    "cookie_mismatch",  # our own proofs that another node refused
+    "proofs_delayed",  # proofs that waited because of their source's limit
+    "sessions_evicted",  # sessions without a connection that were ended to make room
 )
 
 
 class Links:
-    """The transport floor: one object per node or client.
+    """All links of one node or client.
 
-    ``me`` is what the proofs say of this side; it changes with ring and
-    incarnation. ``keys`` come from `prepare_cookies`.
+    ``me`` is the identity in this side's proofs; it changes with ring and incarnation. ``keys`` come from
+    `prepare_cookies`.
     """
 
-    def __init__(self, me: Party, keys: tuple[bytes, ...], network: Network, config: Config, upward: Upward) -> None:
+    def __init__(
+        self, me: Party, keys: tuple[bytes, ...], network: Network, config: Config, observer: LinkObserver[Link]
+    ) -> None:
         self.me = me
         self.config = config
-        self.upward = upward
+        self.observer = observer
         self.leaving = False
         self.health = Health(
             ping_after=config.ping_after,
@@ -78,7 +81,7 @@ class Links:
         """The link to the node of a name, or None."""
         self._clients: dict[tuple[str, int], Link] = {}
         self._known: dict[str, int] = {}
-        self._detached: dict[Link, None] = {}  # their sessions wait for a connection, the longest first
+        self._detached: dict[Link, None] = {}  # links whose sessions wait for a connection, longest first
         self._lingering: dict[tuple[str, int], asyncio.TimerHandle] = {}
         self._unproven = Unproven()
         self._proofs = TokenBuckets(config.proof_rate, config.proof_burst)
@@ -91,15 +94,15 @@ class Links:
         return iter([*self._links.values(), *self._clients.values()])
 
     def known_boot(self, name: str) -> int:
-        """The greatest incarnation that was proven or announced under a name, 0 for none."""
+        """Return the greatest incarnation that was proven or announced for a name, 0 for none."""
         return self._known.get(name, 0)
 
     def learn_boot(self, name: str, boot: int) -> None:
-        """Take note of an incarnation that its process announced."""
+        """Store an incarnation that its process has announced."""
         self._known[name] = max(boot, self._known.get(name, 0))
 
     def link_to(self, node: NodeId) -> Link:
-        """The link to a node, made and dialled from now on if there is none."""
+        """Return the link to a node, which is dialled from now on."""
         link = self._links.get(node.name)
         if link is None:
             link = self._links[node.name] = Link(self, node)
@@ -114,7 +117,7 @@ class Links:
             await link.forget(why)
 
     async def release(self, name: str, deadline: float) -> None:
-        """Let a node that has left say goodbye, until ``deadline``, and forget it."""
+        """Wait for the goodbye of a node that has left, until ``deadline``, and forget it."""
         if (link := self._links.get(name)) is not None and not link.parting:
             link.release()
             await link.parted_by(deadline)
@@ -122,22 +125,22 @@ class Links:
                 await self.forget(name, "left")
 
     async def drop(self, name: str, deadline: float) -> None:
-        """Part from a node that is no member any more: what it was sent before still goes, until ``deadline``."""
+        """Close the link to a node that is not a member any more; queued messages are sent until ``deadline``."""
         if (link := self._links.get(name)) is not None and not link.parting:
             await link.part(Reason.DROP, deadline)
             if self._links.get(name) is link:
                 del self._links[name]
 
     def new_session(self) -> Session:
-        """Make a session object with a number never used before."""
+        """Create a session with a number that was never used before."""
         return Session(next(self._sessions), self._bounds)
 
     def attached(self, link: Link) -> None:
-        """Take note that a link has a connection, or no session to keep."""
+        """Stop counting a link as waiting: it has a connection, or no session to keep."""
         self._detached.pop(link, None)
 
     def detached(self, link: Link) -> None:
-        """Take note that a session waits for a connection; past the bound a client's is ended, or the oldest."""
+        """Count a session that waits for a connection; past the bound end that of a client, or the oldest."""
         self._detached[link] = None
         if len(self._detached) > self.config.session_limit:
             waiting = iter(self._detached)
@@ -152,15 +155,15 @@ class Links:
     # -- cookies
 
     def accepts(self, cookie: bytes) -> bool:
-        """Whether the key of a cookie is among those accepted now."""
+        """Return whether a cookie is accepted now."""
         return cookie in self._keys
 
     def stats(self) -> dict[str, int]:
-        """What was counted, by name."""
+        """Return all counters by name."""
         return {**self.counters, "accept_pauses": self._listener.pauses if self._listener is not None else 0}
 
     def set_keys(self, keys: tuple[bytes, ...]) -> None:
-        """Accept other cookies from now on; links made with one that is gone are made anew."""
+        """Accept other cookies from now on; connections that used a withdrawn one are replaced."""
         self._keys = keys
         for link in self:
             link.cookies_changed()
@@ -168,7 +171,7 @@ class Links:
     # -- listening
 
     async def listen(self, host: str, port: int) -> int:
-        """Accept connections from now on; return the port. Raises `ListenError`."""
+        """Start accepting connections, and return the port. Raises `ListenError`."""
         try:
             self._listener = await self._network.listen(host, port, self._accepted)
         except OSError as error:
@@ -212,7 +215,7 @@ class Links:
             async with asyncio.timeout_at(machine.next_deadline):
                 await stream.established()
         except OSError as error:
-            raise ProtocolError(f"no connection came about: {error or 'too slow'}") from None
+            raise ProtocolError(f"the connection was not established: {error or 'timeout'}") from None
         proven = await respond(stream, machine, self._admit, partial(self._judge, stream))
         try:
             await stream.proven()
@@ -221,7 +224,7 @@ class Links:
         return proven
 
     async def _admit(self, stream: Stream, machine: Responder) -> Event:
-        """Let a source have so many proofs checked a second; more of them stand in line."""
+        """Wait until the proof of a source may be checked, within its limit a second."""
         bucket = self._proofs.of(source_of(stream.remote), now())
         wait = bucket.take(now())
         if not wait:
@@ -236,7 +239,7 @@ class Links:
         return event
 
     async def _judge(self, stream: Stream, caller: Party) -> Judged:
-        self._unproven.discard(stream)  # it holds the cookie: a flood of strangers does not push it out
+        self._unproven.discard(stream)  # it has proven the cookie, so a flood of strangers must not evict it
         if caller.role is Role.NODE:
             _check_certificate(stream.names, caller.name)
         here = self._here(caller)
@@ -278,7 +281,7 @@ class Links:
         await self._drop_unused(link)
 
     async def _drop_unused(self, link: Link) -> None:
-        """Forget a node that nobody wants, unless its session may go on: it may not have introduced itself yet."""
+        """Forget a node that is not wanted, unless its session can continue: its name may not be in the ring yet."""
         if link.unused and not link.resumable and self._links.get(link.peer.name) is link:
             await self.forget(link.peer.name, "gone")
 
@@ -293,7 +296,7 @@ class Links:
         await link.carry(stream, proven, dialled=False)
         if not link.unused or self._clients.get(key) is not link:
             return
-        if link.resumable:  # it may come back for its answers
+        if link.resumable:  # the client may reconnect for its answers
             linger = self.config.client_linger
             self._lingering[key] = asyncio.get_running_loop().call_later(linger, self._client_gone, key)
         else:
@@ -305,7 +308,7 @@ class Links:
     async def _forget_client(self, key: tuple[str, int]) -> None:
         if (timer := self._lingering.pop(key, None)) is not None:
             timer.cancel()
-        if (link := self._clients.get(key)) is not None and link.unused:  # it may have come back meanwhile
+        if (link := self._clients.get(key)) is not None and link.unused:  # it may have reconnected
             del self._clients[key]
             await link.forget("gone")
 
@@ -314,8 +317,8 @@ class Links:
     async def dial(
         self, host: str, port: int, expected: str | None, challenged: Callable[[], None] = lambda: None
     ) -> tuple[Stream, Proven]:
-        """Open and prove a connection; raises `OSError` or the `JoinError` that says why not."""
-        for key in keys_to_dial_with(self._keys):  # never none
+        """Open a connection and prove the cookie; raises `OSError`, or the `JoinError` with the reason of the refusal."""
+        for key in keys_to_dial_with(self._keys):  # at least one
             try:
                 return await self._dial_with(key, host, port, expected, challenged)
             except AuthFailed as error:
@@ -355,7 +358,7 @@ class Links:
         return stream, proven
 
     async def dial_seed(self, host: str, port: int, name: str | None = None) -> Link:
-        """Dial an address whose node need not be known by name; return the link, open or opening."""
+        """Dial an address, also without knowing its node's name, and return the link, open or opening."""
         stream, proven = await self.dial(host, port, name)
         peer = proven.peer
         link = self._links.get(peer.name)
@@ -371,9 +374,10 @@ class Links:
     # -- the end
 
     async def part_all(self, reason: Reason, deadline: float) -> None:
-        """Say goodbye to all nodes, and forget their links; those too that are met meanwhile.
+        """Say goodbye to all nodes, also to those that connect in the meantime, and forget their links.
 
-        To none before all have what was sent to them: who hears of it from another node forgets us.
+        First all nodes get their messages, then all get the goodbye, because a node that hears of it from another one
+        closes its link.
         """
         while links := list(self._links.values()):
             await asyncio.gather(*(link.settle(deadline) for link in links))
@@ -393,13 +397,13 @@ class Links:
         self._clients.clear()
         self._unproven.abort()
         await self.tasks.aclose()
-        for timer in self._lingering.values():  # none begins any more: the tasks that began them have ended
+        for timer in self._lingering.values():  # after `tasks`, which start these timers
             timer.cancel()
 
 
 @lru_cache(1024)
 def source_of(remote: str) -> str:
-    """Whom an address is counted to: itself, or for IPv6 its network of 64 bits, which is one customer's.
+    """Return the source that an address counts for: itself, or for IPv6 its /64 network, which has one customer.
 
     >>> source_of("10.0.0.7"), source_of("2001:db8::1:2:3:4")
     ('10.0.0.7', '2001:db8::/64')
@@ -408,11 +412,11 @@ def source_of(remote: str) -> str:
 
 
 def _why_not_bound(error: OSError) -> str:
-    """Say why a socket could not be bound, and what to do about it where that is known."""
+    """Return why a socket could not be bound, and what to do about it if that is known."""
     reason = error.strerror or str(error)
     match error.errno:
         case errno.EADDRNOTAVAIL:
-            return f"{reason}: this machine has no such address. Give one that it has, or listen='0.0.0.0:PORT'"
+            return f"{reason}: this machine does not have that address. Use one of its own, or listen='0.0.0.0:PORT'"
         case errno.EACCES:
             return f"{reason}: ports below 1024 may need more rights"
         case _:
@@ -420,7 +424,7 @@ def _why_not_bound(error: OSError) -> str:
 
 
 def _check_certificate(names: frozenset[str] | None, name: str) -> None:
-    """Raise `WrongCertificate` when TLS is on and the other end's certificate is not for the name it proved."""
+    """Raise `WrongCertificate` if TLS is on and the other end's certificate is not for the name that it has proven."""
     if names is not None and name not in names:
         raise WrongCertificate(
             f"the certificate of {name!r} is for {', '.join(sorted(names)) or 'nobody'}, not for that name"
@@ -428,7 +432,7 @@ def _check_certificate(names: frozenset[str] | None, name: str) -> None:
 
 
 async def _close(stream: Stream) -> None:
-    """Close after a refusal: what was written may still go out, for a second."""
+    """Close after a refusal, with up to a second to send the answer."""
     try:
         async with asyncio.timeout(1.0):
             await stream.aclose()

@@ -1,15 +1,15 @@
-"""The connections of one link that are proven and not open yet: their RESUMEs are not both through."""
+"""The connections of one link that are opening: proven, but without the RESUME of both sides."""
 
 from collections.abc import Iterator
 
 from clusterkit.runtime import now
 from clusterkit.transport.connection import Connection
 
-CROSSING = 1.0  # seconds in which a dial of ours that is opening spares the other one
+CROSSING = 1.0  # seconds for which an opening dial of ours takes precedence over the peer's
 
 
 class Openings:
-    """These connections, and since when each is opening."""
+    """These connections, each with the time at which it was proven."""
 
     def __init__(self) -> None:
         self._since: dict[Connection, float] = {}
@@ -32,20 +32,20 @@ class Openings:
         self._since.pop(connection, None)
 
     def cut(self, why: str, *, but: Connection | None = None) -> None:
-        """Cut all of them but one."""
+        """Cut all connections except ``but``."""
         for each in self:
             if each is not but:
                 each.cut(why)
 
     def has_second_dial(self) -> bool:
-        """Whether a dial of ours is opening; one that has not opened in a second is cut for the new one.
+        """Return whether another dial of ours is opening; one that has taken longer than a second is cut instead.
 
-        One RESUME of ours is under way at a time: the peer could not tell which of two is older.
+        Only one RESUME of ours may be in flight, because the peer could not tell which of two is older.
         """
         if self.has_fresh_dial:
             return True
         for each in self._dials:
-            each.cut("dialled anew")
+            each.cut("dialled again")
         return False
 
     @property

@@ -1,8 +1,7 @@
-"""Connects to whichever of several addresses answers first (RFC 8305, "Happy Eyeballs").
+"""Connects to the first of several addresses that answers (RFC 8305, "Happy Eyeballs").
 
-A host name may have addresses that never answer: an IPv6 route that leads nowhere, a machine that is
-gone. So each address gets a head start of 250 ms, and less when the one before it fails; the first
-connection wins, and the other attempts end.
+Some addresses of a host name may never answer: a broken IPv6 route, a machine that is gone. So the next address is tried
+after 250 ms, or as soon as the one before it fails. The first connection wins, and the other attempts end.
 """
 
 import asyncio
@@ -12,7 +11,7 @@ from typing import Any, Protocol, TypeVar
 
 from clusterkit.runtime import Tasks
 
-HEAD_START = 0.25  # seconds; what RFC 8305 recommends
+HEAD_START = 0.25  # seconds, recommended by RFC 8305
 Address = tuple[str, int]
 
 
@@ -20,7 +19,7 @@ class Abortable(Protocol):
     """A connection that can be dropped."""
 
     def abort(self) -> None:
-        """Drop it at once."""
+        """Drop the connection at once."""
 
 
 C = TypeVar("C", bound=Abortable)
@@ -41,9 +40,9 @@ def interleaved(addresses: Iterable[Address]) -> list[Address]:
 async def connect_first(
     addresses: list[Address], connect: Callable[[str, int], Coroutine[Any, Any, C]]
 ) -> tuple[C, list[Address]]:
-    """Return the first connection, and the addresses that may still be tried; raises the last `OSError` when none is.
+    """Return the first connection, and the untried addresses; raises the last `OSError` if all fail.
 
-    The caller bounds the wait.
+    The caller sets the timeout.
     """
     if len(addresses) == 1:
         return await connect(*addresses[0]), []
@@ -63,13 +62,13 @@ async def connect_first(
         raise failure
     finally:
         await tasks.aclose()
-        for task in running:  # those that connected in the same instant
+        for task in running:  # others may have connected at the same moment
             if not task.cancelled() and task.exception() is None:
                 task.result().abort()
 
 
 def _os_error(task: "asyncio.Task[C]") -> OSError:
-    """The failure of an attempt; another error than an `OSError` is raised."""
+    """Return the `OSError` of a failed attempt; raise any other error."""
     error = task.exception()
     if not isinstance(error, OSError):
         assert error is not None

@@ -1,11 +1,13 @@
-"""How much one source may cost: token buckets, one per source, in a bounded table.
+"""Rate limits for each source address: token buckets in a bounded table.
 
-A bucket fills at a steady rate up to its burst. Who takes a token that is not there yet
-is told how long to wait for it, and stands in line so: the next waits longer. Who gives
-up gives the token back.
+A bucket fills at a constant rate up to its burst. `TokenBucket.take` may take a token in advance and returns how long to
+wait for it, so that sources queue. A caller that gives up gives the token back.
 
-Rules: an unknown source has a full bucket, so a full one need not be kept; past the
-bound the sources that came first are forgotten, which errs on their side.
+Rules: an unknown source has a full bucket, so full buckets are not kept. Past the maximum of sources the first ones are
+forgotten, which is in their favour.
+
+Sources wait instead of being refused, because a cluster that restarts behind one address must get in. Each source has its
+own bucket, because otherwise a flood from one address would delay all.
 """
 
 from itertools import islice
@@ -14,7 +16,7 @@ _MOST_SOURCES = 4_096
 
 
 class TokenBucket:
-    """One source: ``rate`` tokens a second, at most ``burst`` saved.
+    """The tokens of one source: ``rate`` new ones a second, at most ``burst``.
 
     >>> bucket = TokenBucket(rate=2.0, burst=1, now=0.0)
     >>> bucket.take(0.0), bucket.take(0.0), bucket.take(0.0)
@@ -30,17 +32,17 @@ class TokenBucket:
         self._at = now
 
     def take(self, now: float) -> float:
-        """Take a token; return the seconds to wait until it is there."""
+        """Take a token, and return the delay in seconds until it may be used."""
         self._fill(now)
         self._level -= 1
         return max(0.0, -self._level / self._rate)
 
     def give_back(self) -> None:
-        """Return a token that was waited for in vain."""
+        """Return a token that was not used."""
         self._level += 1
 
     def is_full(self, now: float) -> bool:
-        """Whether the source may be forgotten."""
+        """Return whether the bucket is full, so that the source may be forgotten."""
         self._fill(now)
         return self._level >= self._burst
 
@@ -50,19 +52,19 @@ class TokenBucket:
 
 
 class TokenBuckets:
-    """A bucket for each source. Cost: O(1) a call, amortised."""
+    """The buckets of all sources. Each call is O(1), amortised."""
 
     def __init__(self, rate: float, burst: int) -> None:
         self._rate = rate
         self._burst = burst
         self._buckets: dict[str, TokenBucket] = {}
-        self._sweep_at = 64  # sources at which the full buckets are looked for
+        self._sweep_at = 64  # the number of sources at which full buckets are removed
 
     def __len__(self) -> int:
         return len(self._buckets)
 
     def of(self, source: str, now: float) -> TokenBucket:
-        """The bucket of a source."""
+        """Return the bucket of a source."""
         bucket = self._buckets.get(source)
         if bucket is None:
             if len(self._buckets) >= self._sweep_at:

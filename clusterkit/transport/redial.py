@@ -1,19 +1,20 @@
-"""Can a peer be reached: when to dial it, and when to call it down.
+"""The machine that decides when to dial a peer, and when the peer is down.
 
-The machine of one peer. While the peer is *wanted* and no link to it is open, it
-is dialled, with back-off between the tries, for ever. It is *down* when a dial was
-refused, when none was answered for ``patience`` seconds, or when its link was cut
-because it gave no sign; another break whose redial succeeds is never down. Down is
-said once and unsaid by `Opened`. A link that stood for a second is dialled again at once
-when it is lost; one that did not waits its turn, or it would be made and lost in a loop.
+Rules:
 
-Who uses it carries out the effects and steps it with `Tick` at ``next_deadline``.
+- While the peer is *wanted* and has no connection, it is dialled indefinitely, with backoff between the tries.
+- The peer is *down* when a dial was refused, when no dial succeeded for ``patience`` seconds, or when its connection was
+  cut because it did not answer. `CallDown` is returned once, until the next `Opened`.
+- A connection that lasted a second is redialled at once when it is lost. A shorter one waits for the backoff, or it would
+  be opened and lost in a loop.
+
+The caller carries out the effects, and steps the machine with `Tick` at ``next_deadline``.
 """
 
-from dataclasses import dataclass
 from enum import Enum
 
 from clusterkit.core.backoff import Backoff
+from clusterkit.core.dataclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,12 +24,12 @@ class Wanted:
 
 @dataclass(frozen=True, slots=True)
 class Unwanted:
-    """The peer left or was removed: dial it no more."""
+    """The peer left or was removed: stop dialling."""
 
 
 @dataclass(frozen=True, slots=True)
 class DialFailed:
-    """A dial ended without a link; ``refused`` when nobody listens there."""
+    """A dial failed; ``refused`` if no process listens on the address."""
 
     refused: bool
     why: str
@@ -36,15 +37,15 @@ class DialFailed:
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """A link opened, whoever dialled."""
+    """A connection opened, whoever dialled."""
 
 
 @dataclass(frozen=True, slots=True)
 class Lost:
-    """The open link ended, and the peer did not part.
+    """The open connection ended without a final goodbye.
 
-    ``silent``: it was cut because the peer gave no sign; that is down. ``again``:
-    the peer asked for another link at once.
+    ``silent``: it was cut because the peer did not answer, so the peer is down. ``again``: the peer asked for another
+    connection at once.
     """
 
     why: str
@@ -54,14 +55,14 @@ class Lost:
 
 @dataclass(frozen=True, slots=True)
 class Parted:
-    """The peer said goodbye for good."""
+    """The peer said a final goodbye."""
 
     why: str
 
 
 @dataclass(frozen=True, slots=True)
 class Hurry:
-    """The peer may be back: dial it now, if a dial is due later."""
+    """The peer may be back: dial now instead of later."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,12 +75,12 @@ Event = Wanted | Unwanted | DialFailed | Opened | Lost | Parted | Hurry | Tick
 
 @dataclass(frozen=True, slots=True)
 class Dial:
-    """Dial the peer now; answer with `Opened` or `DialFailed`."""
+    """Dial the peer now, then step with `Opened` or `DialFailed`."""
 
 
 @dataclass(frozen=True, slots=True)
 class CallDown:
-    """The peer is down: end what waits for it."""
+    """The peer is down."""
 
     why: str
 
@@ -87,7 +88,7 @@ class CallDown:
 Effect = Dial | CallDown
 
 
-_STOOD = 1.0  # seconds
+_STABLE_AFTER = 1.0  # seconds after which a lost connection is redialled without delay
 
 
 class _State(Enum):
@@ -117,23 +118,23 @@ class Reach:
         self._backoff = backoff
         self._patience = patience
         self._state = _State.IDLE
-        self._since: float | None = None  # since when there is no link though one is wanted
+        self._since: float | None = None  # since when a wanted connection is missing
         self._dial_at: float | None = None
         self._opened_at = 0.0
 
     @property
     def open(self) -> bool:
-        """Whether a link is open."""
+        """Whether a connection is open."""
         return self._state is _State.OPEN
 
     @property
     def next_deadline(self) -> float | None:
-        """When to step with `Tick`, in seconds."""
+        """When to step with `Tick`; None if no timer is needed."""
         give_up = self._since + self._patience if self._since is not None and not self.down else None
         return min((at for at in (give_up, self._dial_at) if at is not None), default=None)
 
     def step(self, event: Event, now: float) -> list[Effect]:
-        """Take one event."""
+        """Take an event, and return its effects."""
         effects = self._step(event, now)
         if self._since is not None and not self.down and now >= self._since + self._patience:
             effects += self._call_down(self.why or f"no answer for {self._patience:g} s")
@@ -180,8 +181,8 @@ class Reach:
         if not self.wanted:
             self._rest()
             return self._call_down(event.why)
-        stood = now - self._opened_at >= _STOOD
-        delay = 0.0 if event.again or stood else self._backoff.next()
+        was_stable = now - self._opened_at >= _STABLE_AFTER
+        delay = 0.0 if event.again or was_stable else self._backoff.next()
         self._state, self._since, self._dial_at = _State.WAITING, now, now + delay
         return self._call_down(event.why) if event.silent else []
 

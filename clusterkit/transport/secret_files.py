@@ -1,10 +1,10 @@
-"""Files that hold a secret, the cookie or a private key: nobody else may read them.
+"""Files with a secret (the cookie, a private key), which no other user may read.
 
-Accepted is a file
+These files are accepted:
 
-- that only its owner may use (0600, 0400);
-- that root gave to one group, of which this process is a member (0640, 0440), as Kubernetes does for ``fsGroup``;
-- that nobody may write (0440, 0444), below a folder that nobody else may enter, as systemd's LoadCredential does.
+- only the owner may read or write it (0600, 0400);
+- root owns it and lets one group read it, with this process in that group (0640, 0440), as with Kubernetes' ``fsGroup``;
+- nobody may write it (0440, 0444), in a folder that no other user may enter, as with systemd's LoadCredential.
 """
 
 import os
@@ -19,12 +19,12 @@ _NO_COOKIE = (
     "`clusterkit keygen` makes one"
 )
 _SIZE = 1 << 16  # bytes of a cookie file that are read
-_USE, _ENTER = 0o077, 0o011  # what group and others must not be allowed: of a file, and of a folder
+_USE, _ENTER = 0o077, 0o011  # rights that group and others must not have on a file, and on a folder
 _WRITE = 0o222
 
 
 def exposed_mode(path: str | os.PathLike[str], status: os.stat_result) -> str:
-    """Return the mode of a file that others may read or write, as ``"0644"``; an empty text for one that is safe."""
+    """Return the mode, as ``"0644"``, if other users may read or write a file; else an empty text."""
     if os.name != "posix" or _is_closed(status, _USE):
         return ""
     if not status.st_mode & _WRITE and any(_is_closed(each.stat(), _ENTER) for each in Path(path).resolve().parents):
@@ -33,7 +33,7 @@ def exposed_mode(path: str | os.PathLike[str], status: os.stat_result) -> str:
 
 
 def _is_closed(status: os.stat_result, rights: int) -> bool:
-    """Whether group and others lack these rights, or root gave some, but not to write, to one group other than its own."""
+    """Return whether group and others lack these rights, or root lets a group other than its own read the file."""
     allowed = status.st_mode & rights
     if not allowed:
         return True
@@ -42,7 +42,7 @@ def _is_closed(status: os.stat_result, rights: int) -> bool:
 
 
 def read_cookie(path: str | os.PathLike[str]) -> tuple[bytes, str]:
-    """Read a cookie file; return the cookie, without the last line end, and its `exposed_mode`. Raises `OSError`."""
+    """Read a cookie file; return the cookie without its final line end, and `exposed_mode`. Raises `OSError`."""
     with Path(path).open("rb") as file:
         mode = exposed_mode(path, os.fstat(file.fileno()))
         text = file.read(_SIZE)
@@ -52,6 +52,11 @@ def read_cookie(path: str | os.PathLike[str]) -> tuple[bytes, str]:
 def cookie_files(environ: Mapping[str, str]) -> tuple[str, ...]:
     """Return the files that CLUSTERKIT_COOKIE_FILE names."""
     return tuple(file for file in environ.get("CLUSTERKIT_COOKIE_FILE", "").split(os.pathsep) if file)
+
+
+def has_cookies(environ: Mapping[str, str]) -> bool:
+    """Return whether the environment names a cookie."""
+    return bool(environ.get("CLUSTERKIT_COOKIE") or cookie_files(environ))
 
 
 def find_cookies(environ: Mapping[str, str]) -> list[bytes]:

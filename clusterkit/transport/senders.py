@@ -1,4 +1,4 @@
-"""Senders that found an outbox, or an inbox, full: first come, first served, each to its deadline."""
+"""The queue of senders that wait for room in a full outbox or mailbox: first come, first served, until a deadline."""
 
 import asyncio
 from collections import OrderedDict
@@ -10,48 +10,48 @@ T = TypeVar("T")
 
 
 class Room(Enum):
-    """What came of waiting for room in an outbox."""
+    """The result of waiting for room."""
 
     TAKEN = "taken"  # the message is queued
-    FULL = "full"  # there was none by the deadline
-    CHANGED = "changed"  # the link went down or is closing: look again
+    FULL = "full"  # there was no room until the deadline
+    CHANGED = "changed"  # the link went down or is closing: the sender must check it again
 
 
 class Senders(Generic[T]):
-    """The line before one queue. It holds a message only while its sender waits."""
+    """The waiting senders of one queue, each with its message."""
 
     def __init__(self) -> None:
-        self._line: OrderedDict[asyncio.Future[Room], T] = OrderedDict()
+        self.waiting: OrderedDict[asyncio.Future[Room], T] = OrderedDict()
 
     def __len__(self) -> int:
-        return len(self._line)
+        return len(self.waiting)
 
     async def wait(self, message: T, deadline: float) -> Room:
-        """Stand in line with a message until ``deadline``."""
+        """Wait until the message is queued, or until ``deadline``."""
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[Room] = loop.create_future()
-        self._line[answer] = message
+        self.waiting[answer] = message
         timer = loop.call_at(deadline, _give_up, answer)
         try:
             return await answer
         finally:
             timer.cancel()
-            self._line.pop(answer, None)
+            self.waiting.pop(answer, None)
 
     def let_in(self, put: Callable[[T], bool]) -> None:
-        """Queue from the head of the line as long as ``put`` takes it."""
-        while self._line:
-            answer = next(iter(self._line))
+        """Queue the messages of the first senders, as long as ``put`` accepts them."""
+        while self.waiting:
+            answer = next(iter(self.waiting))
             if not answer.done():
-                if not put(self._line[answer]):
+                if not put(self.waiting[answer]):
                     return
                 answer.set_result(Room.TAKEN)
-            del self._line[answer]
+            del self.waiting[answer]
 
     def turn_away(self) -> None:
-        """Let all look again, and stand in line anew."""
-        line, self._line = self._line, OrderedDict()
-        for answer in line:
+        """End all waits with `Room.CHANGED`."""
+        waiting, self.waiting = self.waiting, OrderedDict()
+        for answer in waiting:
             if not answer.done():
                 answer.set_result(Room.CHANGED)
 

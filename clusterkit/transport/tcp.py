@@ -1,10 +1,12 @@
-"""The laws of `clusterkit.transport.base` over asyncio streams.
+"""Implements the protocols of `clusterkit.transport.base` with asyncio and TCP.
 
-Rules of accepting: a connection is handed up the moment it is accepted, so that whoever counts
-the unproven ones counts it through its TLS handshake too; nothing that befalls one connection
-ends the accepting of others; out of descriptors it pauses, says so once, and goes on.
+Rules of accepting:
 
-No socket stays open in a forked child: each is given to `runtime.keep_from_children`.
+- A connection is reported before its TLS handshake, so that it counts as unproven during that too.
+- An error of one connection does not stop accepting others.
+- Without free descriptors accepting pauses, logs one warning, and continues.
+
+No socket stays open in a forked child, see `forks.keep_from_children`.
 """
 
 import asyncio
@@ -15,33 +17,35 @@ import socket
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
-from typing import Any
+from typing import Any, cast
 
-from clusterkit import runtime
+from clusterkit import forks, runtime
 from clusterkit.transport.base import Listener, Stream
 from clusterkit.transport.doorway import Doorway
+from clusterkit.transport.inflow import Inflow
 from clusterkit.transport.racing import connect_first, interleaved
 from clusterkit.transport.tls import TLS, TlsStream
 
 logger = logging.getLogger("clusterkit.transport")
 
-_BACKLOG = 4096  # connections that the system keeps waiting, if it allows so many
-_AT_ONCE = 32  # of them taken in one turn, so that a flood leaves turns to others
-_PAUSE = 0.1  # seconds without accepting when descriptors have run out
+_BACKLOG = 4096  # connections that the system queues, if it allows so many
+_AT_ONCE = 32  # connections accepted in one iteration of the loop, so that a flood does not block other work
+_PAUSE = 0.1  # seconds without accepting after descriptors have run out
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _NOT_OURS = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)  # an address of the name that this machine does not have
-_UNSENT = 128 << 10  # bytes that the system takes beyond what is on the way
-_IDLE = 60  # seconds of silence before the system asks whether the other end is there
-_PORTS_TRIED = 8  # until one is free on every address of the name
+_UNSENT = 128 << 10  # bytes that the system buffers in addition to those in flight
+_IDLE = 60  # seconds of silence before the system sends keep-alive probes
+_PORTS_TRIED = 8  # random ports to try until one is free on every address of the name
 
 
 class TcpStream:
-    """One TCP connection: one that was dialled, or an accepted socket that `established` gives to the loop.
+    """A TCP connection: a dialled one, or an accepted socket that `established` registers with the loop.
 
-    An accepted one is a `Doorway` until the other end is `proven`.
+    An accepted connection reads through a `Doorway` until the other end is `proven`.
     """
 
     _reader: asyncio.StreamReader | Doorway
+    _inflow: Inflow
     _writer: asyncio.StreamWriter | None = None
     _transport: asyncio.WriteTransport | None = None
     _socket: socket.socket | None
@@ -51,21 +55,22 @@ class TcpStream:
         self._accepted = self._socket = accepted
         self._aborted = False
         self._closed = False
-        runtime.keep_from_children(self)
+        forks.keep_from_children(self)
 
     def fileno(self) -> int:
-        """The descriptor of the socket; negative when there is none, or none any more."""
+        """Return the descriptor of the socket; negative if there is none."""
         return -1 if self._socket is None else self._socket.fileno()
 
     @classmethod
     async def dial(cls, address: str, port: int) -> "TcpStream":
         """Connect to an address; raises `OSError`."""
         stream = cls(address)
-        stream._carry(*await asyncio.open_connection(address, port))
+        stream._carry(*await Inflow.connect(address, port))
         return stream
 
-    def _carry(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader, self._writer, self._transport = reader, writer, writer.transport
+    def _carry(self, inflow: Inflow, writer: asyncio.StreamWriter) -> None:
+        self._inflow, self._reader = inflow, inflow.reader
+        self._writer, self._transport = writer, writer.transport
         self._socket = writer.get_extra_info("socket")
         _bound_unsent(self._socket)
         _keep_alive(self._socket)
@@ -77,16 +82,16 @@ class TcpStream:
 
     @property
     def names(self) -> frozenset[str] | None:
-        """Nothing to check: without TLS there are no certificates."""
+        """None: without TLS there is no certificate to check."""
         return None
 
     @property
     def unsent(self) -> int:
-        """Bytes in the transport's buffer."""
+        """The number of bytes in the transport's buffer."""
         return 0 if self._aborted or self._transport is None else self._transport.get_write_buffer_size()
 
     async def established(self) -> None:
-        """Let the loop carry the accepted socket."""
+        """Register an accepted socket with the loop."""
         accepted, self._accepted = self._accepted, None
         if accepted is not None:
             self._reader = await Doorway.of(accepted)
@@ -96,29 +101,43 @@ class TcpStream:
             raise ConnectionAbortedError(errno.ECONNABORTED, "aborted before it was established")
 
     async def proven(self) -> None:
-        """Read ahead from now on."""
+        """Let asyncio read ahead from now on."""
         if isinstance(self._reader, Doorway):
             self._carry(*self._reader.enter())
 
     async def read(self, size: int) -> bytes:
-        """At least one byte; none at the end."""
+        """Return at least one byte; ``b""`` at the end."""
         return await self._reader.read(size)
 
+    async def pour(self, take: Callable[[bytes], object]) -> None:
+        """Call ``take`` with all bytes in the moment in which they arrive, until the end of the stream."""
+        await self._inflow.pour(take)
+
+    def pause(self) -> None:
+        """Take no more bytes from the network during `pour`, until `resume`."""
+        if self._transport is not None and not self._transport.is_closing():
+            cast("asyncio.Transport", self._transport).pause_reading()
+
+    def resume(self) -> None:
+        """Take bytes from the network again."""
+        if self._transport is not None and not self._transport.is_closing():
+            cast("asyncio.Transport", self._transport).resume_reading()
+
     async def drain(self) -> None:
-        """Wait until the buffer is low; what is written before the proof fits into any."""
+        """Wait until the buffer is low. The few bytes that are written before the proof always fit."""
         if self._writer is not None:
             await self._writer.drain()
 
     def write(self, data: bytes) -> None:
-        """Send now what the system takes, and buffer the rest."""
+        """Send as many bytes as the system takes, and buffer the rest."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(data)
 
     def abort(self) -> None:
-        """Close without sending what is unsent."""
+        """Close without sending the unsent bytes."""
         self._aborted = True
         if self._closed:
-            return  # asyncio's transport is gone, and fails when it is aborted after it had to flush
+            return  # aborting asyncio's transport after it had to flush raises an error
         if self._transport is not None:
             self._transport.abort()
         elif self._accepted is not None:
@@ -126,11 +145,11 @@ class TcpStream:
             self._accepted = None
 
     async def aclose(self) -> None:
-        """Close after sending what is unsent; abort when cancelled."""
+        """Close after sending the unsent bytes; abort when cancelled."""
         if self._transport is None:
             self.abort()
         if self._aborted or self._transport is None:
-            return  # a wait that was cancelled would cancel this one too: asyncio shares one future
+            return  # asyncio shares one future: an earlier wait that was cancelled would cancel this one too
         try:
             self._transport.close()
             if self._writer is not None:
@@ -138,7 +157,7 @@ class TcpStream:
             elif isinstance(self._reader, Doorway):
                 await asyncio.shield(self._reader.lost)
         except OSError:
-            pass  # it was lost: closed all the same
+            pass  # the connection was lost, so it is closed
         except asyncio.CancelledError:
             self.abort()
             raise
@@ -146,7 +165,7 @@ class TcpStream:
 
 
 def _keep_alive(sock: socket.socket) -> None:
-    """Let the system send something on an idle connection: firewalls and NATs forget silent ones after some minutes."""
+    """Let the system send keep-alive probes: firewalls and NATs forget silent connections after some minutes."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     option = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", None)  # the latter on macOS
     if option is not None:
@@ -162,7 +181,7 @@ def _bound_unsent(sock: socket.socket) -> None:
 class TcpListener:
     """Listening sockets, one per address of the host.
 
-    Not `loop.sock_accept`: cancelled at the wrong moment it drops a connection that it has taken.
+    `loop.sock_accept` is not used, because it can lose an accepted connection when it is cancelled.
     """
 
     def __init__(self, sockets: Sequence[socket.socket], accepted: Callable[[TcpStream], None]) -> None:
@@ -173,7 +192,7 @@ class TcpListener:
         self._pauses = 0
         self._resuming: dict[socket.socket, asyncio.TimerHandle] = {}
         for sock in sockets:
-            runtime.keep_from_children(sock)
+            forks.keep_from_children(sock)
             self._loop.add_reader(sock, self._accept, sock)
 
     @property
@@ -183,7 +202,7 @@ class TcpListener:
 
     @property
     def pauses(self) -> int:
-        """How often accepting has waited for descriptors."""
+        """How often accepting has paused for lack of descriptors."""
         return self._pauses
 
     def _accept(self, sock: socket.socket) -> None:
@@ -193,11 +212,11 @@ class TcpListener:
                 connection.setblocking(False)
                 self._accepted(TcpStream(where[0], connection))
         except BlockingIOError:
-            self._exhausted = False  # nobody waits: what may come is another shortage
+            self._exhausted = False  # the queue is empty, so a later shortage is logged again
         except OSError as error:
             if error.errno in _EXHAUSTED:
                 self._pause(sock, error)
-            else:  # the fault of one connection, which was gone before it was taken
+            else:  # an error of one connection, which ended before it was accepted
                 logger.debug("a connection was not accepted: %s", error)
 
     def _pause(self, sock: socket.socket, error: OSError) -> None:
@@ -213,7 +232,7 @@ class TcpListener:
         self._loop.add_reader(sock, self._accept, sock)
 
     async def aclose(self) -> None:
-        """Stop accepting; does not wait for accepted connections, which have owners of their own."""
+        """Stop accepting. Does not wait for accepted connections, which have other owners."""
         for timer in self._resuming.values():
             timer.cancel()
         self._resuming.clear()
@@ -225,7 +244,7 @@ class TcpListener:
 
 
 def _bind_all(host: str, addresses: Sequence[str], port: int) -> list[socket.socket]:
-    """Bind every address that this machine has, all to one port."""
+    """Bind all addresses that this machine has to the same port."""
     order = deque(addresses)
     for _ in range(_PORTS_TRIED):
         try:
@@ -234,7 +253,7 @@ def _bind_all(host: str, addresses: Sequence[str], port: int) -> list[socket.soc
             failure = error
             if port or error.errno != errno.EADDRINUSE:
                 break
-            order.rotate()  # another address draws the port, which was in use on one of them
+            order.rotate()  # let another address choose the port: this one was in use on one of them
     raise failure
 
 
@@ -259,7 +278,7 @@ def _bind_each(host: str, addresses: Iterable[str], port: int) -> list[socket.so
 
 
 def _whole(family: socket.AddressFamily, address: str, port: int) -> tuple[Any, ...]:
-    """The socket address of a numeric one, with the scope that an address of IPv6 may name; asks no resolver."""
+    """Return the socket address of a numeric address, with the scope of an IPv6 address; does not use the resolver."""
     return socket.getaddrinfo(address, port, family, socket.SOCK_STREAM, 0, socket.AI_NUMERICHOST)[0][4]
 
 
@@ -279,13 +298,13 @@ def _bind(address: str, port: int) -> socket.socket:
 
 
 class TcpNetwork:
-    """Real sockets, with TLS on all of them or on none."""
+    """The real network, with TLS on all connections or on none."""
 
     def __init__(self, tls: TLS | None = None) -> None:
         self._tls = tls
 
     async def connect(self, host: str, port: int) -> Stream:
-        """Connect to the address of ``host`` that answers first; `ssl.SSLError` when TLS failed on the last one left."""
+        """Connect to the first address of ``host`` that answers; raises `ssl.SSLError` if TLS failed on the last one."""
         addresses = interleaved(await runtime.resolve(host, port))
         failure = OSError(f"{host!r} has no address")
         while addresses:
@@ -302,7 +321,7 @@ class TcpNetwork:
         raise failure
 
     async def listen(self, host: str, port: int, accepted: Callable[[Stream], None]) -> Listener:
-        """Bind all addresses of ``host``, and accept from now on."""
+        """Bind all addresses of ``host``, and start accepting."""
         addresses = [address for address, _ in await runtime.resolve(host, port)]
         tls = self._tls
         sockets = _bind_all(host, addresses, port)

@@ -1,13 +1,11 @@
-"""TLS under the cookie's handshake: what both ends must prove, and a stream that carries it.
+"""TLS below the cookie's handshake: its settings, and a stream with TLS.
 
-Both sides show a certificate and verify the other's. The certificate of a node carries its
-name, which whoever talks to it compares with the one that the cookie's handshake proved: that
-handshake is not bound to the TLS channel, so without this any holder of a certificate could
-relay it and read along.
+Both sides show a certificate and verify the other's. The certificate of a node contains its name, which the other side
+compares with the name that the cookie's handshake has proven. Without this any holder of a certificate could relay the
+handshake and read along, because it is not bound to the TLS channel (Python's ssl has no exporter for TLS 1.3).
 
-The stream runs `ssl.SSLObject` over the stream below it, and not asyncio's own TLS: that one
-closes on a refused certificate without the alert that says why, hides bytes that are unsent, and
-takes a quarter of a megabyte for each connection, also of strangers.
+The stream uses `ssl.SSLObject` instead of asyncio's TLS, which refuses a certificate without sending the alert with the
+reason, does not count unsent bytes, and takes 256 KiB for each connection, also for strangers.
 """
 
 import os
@@ -22,19 +20,17 @@ from clusterkit.errors import ConfigError
 from clusterkit.transport.base import Stream
 from clusterkit.transport.secret_files import exposed_mode
 
-_CHUNK = 64 << 10  # ciphertext that is read at once
+_CHUNK = 64 << 10  # bytes of ciphertext in one read
 
 
 @dataclass(frozen=True)
 class TLS:
-    """Two contexts, for the connections that are accepted and for those that are dialled.
+    """The TLS settings of a node: a context for accepted connections, and one for dialled ones.
 
-    Both must ask for a certificate (``verify_mode = CERT_REQUIRED``) and take TLS 1.2 at the
-    least; `from_files` makes them, for TLS 1.3. With ``verify_names`` the certificate of a node must
-    have the node's name among the DNS names of its subjectAltName, letter for letter; a client
-    that is no node needs no name. Hosts are checked only if ``client.check_hostname`` is on.
-
-    Raises `ConfigError`.
+    Both must require a certificate (``verify_mode = CERT_REQUIRED``) and at least TLS 1.2; `from_files` creates them for
+    TLS 1.3. With ``verify_names`` the DNS names in the subjectAltName of a node's certificate must contain the node's
+    exact name; a client that is not a node needs no name. Host names are checked only if ``client.check_hostname`` is
+    on. Raises `ConfigError`.
     """
 
     server: ssl.SSLContext
@@ -49,12 +45,11 @@ class TLS:
     def from_files(
         cls, certificate: str | Path, key: str | Path, authority: str | Path, *, verify_names: bool = True
     ) -> "TLS":
-        """Make both contexts of PEM files: a certificate (with its chain), its key, and whom to trust.
+        """Create both contexts from PEM files, for TLS 1.3 with certificates on both sides.
 
-        ``certificate`` has the node's own certificate first, then those of intermediate authorities.
-        ``authority`` has one or more authorities to trust, roots or intermediate ones.
-        TLS 1.3 alone, and certificates on both sides. ``key`` must be readable by its owner
-        only, and without a passphrase. Raises `ConfigError`, which names the file.
+        ``certificate`` contains the node's own certificate first, then those of intermediate authorities. ``authority``
+        contains one or more trusted authorities, roots or intermediate ones. ``key`` must be readable by its owner only,
+        and have no passphrase. Raises `ConfigError`, which names the file.
         """
         for path in (certificate, key, authority):
             _check_file(Path(path), secret=path is key)
@@ -106,7 +101,7 @@ def _check_file(path: Path, *, secret: bool) -> None:
 
 def _load_own(context: ssl.SSLContext, certificate: str | Path, key: str | Path) -> None:
     def ask() -> str:
-        raise ConfigError(f"TLS: the private key {key} has a passphrase, and nobody is there to type it")
+        raise ConfigError(f"TLS: the private key {key} has a passphrase: give a key without one")
 
     try:
         context.load_cert_chain(certificate, key, password=ask)
@@ -114,7 +109,7 @@ def _load_own(context: ssl.SSLContext, certificate: str | Path, key: str | Path)
         if error.reason == "KEY_VALUES_MISMATCH":
             raise ConfigError(f"TLS: the private key {key} is not that of the certificate {certificate}") from None
         raise ConfigError(
-            f"TLS: {certificate} and {key} are no PEM certificate and key that can be used ({error.reason or error})"
+            f"TLS: {certificate} and {key} are not a valid PEM certificate and key ({error.reason or error})"
         ) from None
 
 
@@ -123,14 +118,14 @@ def _load_authority(context: ssl.SSLContext, authority: str | Path) -> None:
         context.load_verify_locations(authority)
     except ssl.SSLError as error:
         raise ConfigError(
-            f"TLS: {authority} holds no PEM certificate of an authority ({error.reason or error})"
+            f"TLS: {authority} contains no PEM certificate of an authority ({error.reason or error})"
         ) from None
 
 
 class TlsStream:
-    """TLS over another stream: a `clusterkit.transport.base.Stream` again.
+    """A `clusterkit.transport.base.Stream` with TLS over another stream.
 
-    ``dialled`` is the host and the port that were dialled; None for a connection that was accepted.
+    ``dialled`` is the host and the port that were dialled; None for an accepted connection.
     """
 
     _tls: ssl.SSLObject
@@ -152,16 +147,16 @@ class TlsStream:
 
     @property
     def names(self) -> frozenset[str] | None:
-        """The DNS names of the other end's certificate; None when they are not to be checked."""
+        """The DNS names in the other end's certificate; None if they are not checked."""
         return self._names
 
     @property
     def unsent(self) -> int:
-        """Bytes, as enciphered, that the stream below has not sent."""
+        """The number of encrypted bytes that the stream below has not sent."""
         return self._below.unsent
 
     async def established(self) -> None:
-        """Shake hands, once; a stream on which that failed is aborted."""
+        """Do the TLS handshake, once; if it fails, the stream is aborted."""
         if self._secured:
             return
         try:
@@ -193,7 +188,7 @@ class TlsStream:
                 self._push()
                 await self._pull()
             except ssl.SSLError:
-                self._push()  # the alert that tells the other end why
+                self._push()  # sends the alert with the reason
                 raise
             else:
                 self._push()
@@ -204,15 +199,15 @@ class TlsStream:
         return frozenset(name for kind, name in certificate.get("subjectAltName", ()) if kind == "DNS")
 
     async def read(self, size: int) -> bytes:
-        """At least one byte; none at the end, said or not. Raises `ssl.SSLError` for an alert."""
+        """Return at least one byte; ``b""`` at the end, announced or not. Raises `ssl.SSLError` for an alert."""
         while True:
-            data = self._decipher(size)
+            data = self._decrypt(size)
             if data is not None:
                 return data
             await self._pull()
 
-    def _decipher(self, size: int) -> bytes | None:
-        """What has come; ``b""`` at the end of the stream, None when more must come first."""
+    def _decrypt(self, size: int) -> bytes | None:
+        """Return decrypted bytes; ``b""`` at the end of the stream, None if more ciphertext is needed."""
         parts = []
         try:
             while size > 0 and (part := self._tls.read(size)):
@@ -227,18 +222,18 @@ class TlsStream:
             if not parts:
                 raise self._failure(error) from error
         finally:
-            self._push()  # what TLS itself has to say
+            self._push()  # TLS may have an answer of its own
         return b"".join(parts)
 
     def write(self, data: bytes) -> None:
-        """Encipher and hand down."""
+        """Encrypt the bytes, and write them to the stream below."""
         if self._closed:
             return
         rest = memoryview(data)
         try:
             while rest:
                 rest = rest[self._tls.write(rest) :]
-        except ssl.SSLError:  # it is lost, or wants the keys of TLS 1.2 drawn anew, which nobody may
+        except ssl.SSLError:  # the connection is lost, or asks for a TLS 1.2 renegotiation, which is not allowed
             self.abort()
             return
         self._push()
@@ -248,15 +243,15 @@ class TlsStream:
         await self._below.drain()
 
     def abort(self) -> None:
-        """Drop the stream below."""
+        """Abort the stream below."""
         self._closed = True
         self._below.abort()
 
     async def aclose(self) -> None:
-        """Say that the stream ends here, and close the one below; does not wait for the other end to say so."""
+        """Announce the end of the stream, and close the stream below, without waiting for the other end's announcement."""
         if self._secured and not self._closed:
             self._closed = True
-            with suppress(ssl.SSLError):  # it would wait until the other end says so too
+            with suppress(ssl.SSLError):  # raised because the other end has not announced its end
                 self._tls.unwrap()
             self._push()
         await self._below.aclose()
@@ -272,7 +267,7 @@ class TlsStream:
             self._below.write(self._outgoing.read())
 
     def _failure(self, error: OSError) -> ssl.SSLError:
-        """The same failure, in words."""
+        """Return the failure with a readable text."""
         return ssl.SSLError(ssl.SSL_ERROR_SSL, f"TLS with {self._where} failed: {_reason(error)}")
 
 

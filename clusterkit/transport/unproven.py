@@ -1,7 +1,7 @@
-"""Connections that have proven nothing yet, counted by where they come from.
+"""Connections that have not proven the cookie yet, by source address.
 
-When there are too many, the first to go is the oldest of the source that holds the most.
-Under a flood that is asked at each connection, so every operation is O(1).
+When there are too many, the oldest one of the source with the most connections is closed. In a flood that happens at each
+connection, so every operation is O(1).
 """
 
 import asyncio
@@ -10,26 +10,26 @@ from clusterkit.transport.base import Stream
 
 
 class Unproven:
-    """The connections, each with the task that serves it."""
+    """These connections, each with the task that serves it."""
 
     def __init__(self) -> None:
         self._held: dict[str, dict[Stream, asyncio.Task[None]]] = {}  # by source, oldest first
         self._source: dict[Stream, str] = {}
-        self._holders: dict[int, dict[str, None]] = {}  # sources by how many they hold
+        self._holders: dict[int, dict[str, None]] = {}  # sources, by their number of connections
         self._most = 0
 
     def __len__(self) -> int:
         return len(self._source)
 
     def add(self, stream: Stream, source: str, task: "asyncio.Task[None]") -> None:
-        """Take note of a connection that came."""
+        """Add an accepted connection."""
         held = self._held.setdefault(source, {})
         held[stream] = task
         self._source[stream] = source
         self._recount(source, len(held) - 1, len(held))
 
     def discard(self, stream: Stream) -> None:
-        """Forget a connection that proved itself or ended; one that is not known does nothing."""
+        """Remove a connection that has proven the cookie or ended. May be called twice."""
         source = self._source.pop(stream, None)
         if source is not None:
             held = self._held[source]
@@ -49,7 +49,7 @@ class Unproven:
             self._most = now
 
     def evict(self) -> None:
-        """Close the oldest of the source that holds the most; there must be one."""
+        """Close the oldest connection of the source with the most. There must be at least one."""
         source = next(iter(self._holders[self._most]))
         stream, task = next(iter(self._held[source].items()))
         self.discard(stream)
@@ -57,6 +57,6 @@ class Unproven:
         stream.abort()
 
     def abort(self) -> None:
-        """Close all; their tasks are their owner's to end."""
+        """Close all connections; the owner ends their tasks."""
         for stream in self._source:
             stream.abort()

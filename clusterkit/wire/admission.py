@@ -1,11 +1,10 @@
-"""Whom a listener takes: the verdict on a caller that has proven the cookie.
+"""Decides whether a listener accepts a caller that has proven the cookie.
 
-The statuses are judged in order, the first that applies is given, and the caller
-raises the error that `refusal` makes of it. docs/wire.md, "Handshake".
+The rules are checked in the order of `Status`; the first that applies is the answer. The caller raises the error that
+`refusal` makes of it. See docs/wire.md, "Handshake".
 """
 
-from dataclasses import dataclass
-
+from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import (
     CrossedDials,
     DialledSelf,
@@ -23,27 +22,25 @@ from clusterkit.wire.proof import Party, Role, Status
 
 @dataclass(frozen=True, slots=True)
 class Here:
-    """What the responder knows when it judges a caller."""
+    """What the responder knows about itself and the caller's name."""
 
     me: Party
-    known_boot: int = 0  # the greatest boot proven by the caller's name, 0 = none
-    other_boot_alive: bool = False  # another boot of that name has a link and answered a PING
-    dialling_it: bool = False  # we dial that name; its CHAL came less than 1 s ago; not open
+    known_boot: int = 0  # the greatest proven boot of the caller's name; 0 for none
+    other_boot_alive: bool = False  # another boot of this name has a link and answered a PING
+    dialling_it: bool = False  # we are dialling this name, and its CHAL came less than 1 s ago
     leaving: bool = False
     full: bool = False
 
 
 def judge(caller: Party, here: Here) -> Status:
-    """Give the first verdict that applies, in the order of docs/wire.md."""
+    """Return the first status that applies, in the order of docs/wire.md."""
     me = here.me
     node = caller.role is Role.NODE
     if caller.version != me.version:
         return Status.VERSION
     if (caller.name, caller.boot) == (me.name, me.boot):
         return Status.SELF
-    if caller.ring != me.ring if node or caller.ring else False:
-        return Status.RING
-    if node and not caller.ring:
+    if (node and not caller.ring) or (caller.ring and caller.ring != me.ring):
         return Status.RING
     if node and (verdict := _judge_name(caller, here)) is not Status.ACCEPT:
         return verdict
@@ -63,15 +60,15 @@ def _judge_name(caller: Party, here: Here) -> Status:
 
 
 def refusal(status: Status, responder: Party, me: Party) -> JoinError:
-    """Turn a refusal into the error that says what differs."""
+    """Return the error for a refusal."""
     who = f"node {responder.name!r}"
     match status:
         case Status.VERSION:
-            return VersionMismatch(f"{who} speaks wire version {responder.version}, this is version {me.version}")
+            return VersionMismatch(f"{who} speaks wire version {responder.version}, this node version {me.version}")
         case Status.SELF:
-            return DialledSelf(f"the address is the one of {me.name!r} itself")
+            return DialledSelf(f"the address belongs to {me.name!r} itself")
         case Status.RING if not responder.ring:
-            return NotInRing(f"{who} is in no ring yet")
+            return NotInRing(f"{who} is not in a ring yet")
         case Status.RING:
             return WrongRing(f"{who} is in ring {responder.ring!r}, not in {me.ring!r}")
         case Status.OLD_BOOT:
@@ -83,4 +80,4 @@ def refusal(status: Status, responder: Party, me: Party) -> JoinError:
         case Status.LEAVING:
             return PeerLeaving(f"{who} is leaving")
         case _:
-            return PeerFull(f"{who} takes no more links")
+            return PeerFull(f"{who} accepts no more links")

@@ -1,8 +1,7 @@
-"""From an annotation to the form in which its values cross (`clusterkit.wire.form`).
+"""Finds the codec (`clusterkit.wire.codec`) of an annotation.
 
-`form_of` never fails: what it does not know, or cannot resolve, crosses as if it were not
-annotated. Type variables stand for what a subclass puts in their place, else for their
-bound. An alias may contain itself, and so may a class.
+`codec_of` never fails: values of an unknown or unresolvable annotation are sent as if they had none. A type variable
+stands for the type that a subclass gives it, else for its bound. Aliases and classes may contain themselves.
 """
 
 import inspect
@@ -32,24 +31,24 @@ from typing import (
     is_typeddict,
 )
 
-from clusterkit.wire.dataclass_fields import MESSAGE_MARK, is_buildable
-from clusterkit.wire.form import PLAIN, Form
-from clusterkit.wire.form_containers import (
-    DictForm,
-    Link,
-    ListForm,
-    NamedTupleForm,
-    OptionsForm,
-    SetForm,
-    TupleForm,
-    TypedDictForm,
-    UnionForm,
+from clusterkit.wire.codec import PLAIN, Codec
+from clusterkit.wire.codec_containers import (
+    DictCodec,
+    ListCodec,
+    NamedTupleCodec,
+    OptionsCodec,
+    RecursiveCodec,
+    SetCodec,
+    TupleCodec,
+    TypedDictCodec,
+    UnionCodec,
 )
-from clusterkit.wire.form_objects import DataclassForm, ModelForm, registered_form
-from clusterkit.wire.form_values import PlainForm, value_form
+from clusterkit.wire.codec_objects import DataclassCodec, ModelCodec, registered_codec
+from clusterkit.wire.codec_values import PlainCodec, value_codec
+from clusterkit.wire.dataclass_fields import MESSAGE_MARK, is_buildable
 
-Variables = Mapping[Any, Form]
-FormOf = Callable[[Any], Form]
+Variables = Mapping[Any, Codec]
+CodecOf = Callable[[Any], Codec]
 
 _WRAPPERS = {Annotated, Final, ClassVar, Required, NotRequired}
 _LISTS = {list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable}
@@ -64,30 +63,27 @@ _DICTS: dict[Any, Callable[[Any], Any]] = {
 _NO_BASES = {object, Generic, Protocol}
 
 
-def form_of(annotation: Any) -> Form:
-    """Return how the values of an annotation cross."""
-    return _Compiler({}, {}).form(annotation)
+def codec_of(annotation: Any) -> Codec:
+    """Return the codec of an annotation."""
+    return _Compiler({}, {}).codec(annotation)
 
 
-def forms_in(cls: type) -> dict[type, FormOf]:
-    """Return for a class and each of its bases how an annotation there becomes a form: their type variables differ."""
-    return {base: compiler.form for base, compiler in _Compiler({}, {}).owners(cls).items()}
+def codecs_in(cls: type) -> dict[type, CodecOf]:
+    """Return a function like `codec_of` for a class and each of its bases: their type variables differ."""
+    return {base: compiler.codec for base, compiler in _Compiler({}, {}).owners(cls).items()}
 
 
 def names_in(cls: type) -> dict[str, Any]:
-    """Return the names that annotations inside of a class know beside those of the module: its own, its variables."""
+    """Return the names that annotations in a class may use beside those of its module: its own and its type variables."""
     return {cls.__name__: cls} | {each.__name__: each for each in getattr(cls, "__type_params__", ())}
 
 
 def hints_of(owner: Any, names: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the annotations of a function or class, without those that cannot be resolved.
-
-    ``names`` are looked up beside those of its module.
-    """
+    """Return the annotations of a function or class that can be resolved, with ``names`` beside those of its module."""
     names = dict(names)
     try:
         return get_type_hints(owner, localns=names)
-    except Exception:  # noqa: BLE001 - an annotation in quotes is anybody's expression
+    except Exception:  # noqa: BLE001 - a quoted annotation may be any expression
         hints: dict[str, Any] = {}
     for each in reversed(owner.__mro__) if isinstance(owner, type) else [owner]:
         for name, annotation in written_annotations(each).items():
@@ -97,8 +93,8 @@ def hints_of(owner: Any, names: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def written_annotations(owner: Any) -> dict[str, Any]:
-    """Return the annotations of a function or class itself. From Python 3.14 on unknown names in them are references."""
-    library: Any = sys.modules.get("annotationlib")  # there, `inspect` has imported it
+    """Return the annotations of a function or class itself. In Python 3.14 and later, unknown names are references."""
+    library: Any = sys.modules.get("annotationlib")  # `inspect` imports it where it exists
     if library is None:
         return inspect.get_annotations(owner)
     return dict(library.get_annotations(owner, format=library.Format.FORWARDREF))
@@ -115,54 +111,54 @@ def _one_hint(owner: Any, name: str, annotation: Any, names: dict[str, Any]) -> 
 
 
 class _Compiler:
-    """What type variables stand for, and the forms of classes and aliases that are known already."""
+    """Makes codecs. ``variables`` has those of type variables, ``known`` those of classes and aliases made so far."""
 
-    def __init__(self, variables: Variables, known: dict[Any, Form]) -> None:
+    def __init__(self, variables: Variables, known: dict[Any, Codec]) -> None:
         self.variables = variables
         self._known = known
 
-    def form(self, annotation: Any) -> Form:
-        """Return the form of an annotation, which may be any object, whose code may raise anything."""
+    def codec(self, annotation: Any) -> Codec:
+        """Return the codec of an annotation. It may be any object, so its code may raise any error."""
         try:
-            return self._form(annotation)
+            return self._codec(annotation)
         except Exception:  # noqa: BLE001
             return PLAIN
 
-    def _form(self, annotation: Any) -> Form:
+    def _codec(self, annotation: Any) -> Codec:
         if isinstance(annotation, TypeVar):
             return self._variable(annotation)
         if isinstance(annotation, NewType):
-            return self.form(annotation.__supertype__)
+            return self.codec(annotation.__supertype__)
         origin, args = get_origin(annotation), get_args(annotation)
         if origin in _WRAPPERS:
-            return self.form(args[0])
+            return self.codec(args[0])
         if origin is Unpack and is_typeddict(args[0]):
-            return OptionsForm(self.fields(args[0]))
-        if origin is Literal:  # members of enums may stand in it
-            return UnionForm([self.form(each) for each in dict.fromkeys(map(type, args))])
+            return OptionsCodec(self.fields(args[0]))
+        if origin is Literal:  # it may hold enum members
+            return UnionCodec([self.codec(each) for each in dict.fromkeys(map(type, args))])
         if origin in {Union, types.UnionType}:
-            return UnionForm([self.form(each) for each in args])
+            return UnionCodec([self.codec(each) for each in args])
         kind: Any = type(None) if annotation is None else origin or annotation
         if type(kind).__name__ == "TypeAliasType":  # in typing from Python 3.12 on
-            return self._once(kind, args, lambda inner: inner.form(kind.__value__))
+            return self._once(kind, args, lambda inner: inner.codec(kind.__value__))
         if not isinstance(kind, type):
             return PLAIN
-        return self._container(kind, args) or registered_form(kind) or value_form(kind) or self._object(kind, args)
+        return self._container(kind, args) or registered_codec(kind) or value_codec(kind) or self._object(kind, args)
 
-    def _variable(self, variable: TypeVar) -> Form:
+    def _variable(self, variable: TypeVar) -> Codec:
         if variable in self.variables:
             return self.variables[variable]
         if variable.__constraints__:
-            return UnionForm([self.form(each) for each in variable.__constraints__])
-        return PLAIN if variable.__bound__ is None else self.form(variable.__bound__)
+            return UnionCodec([self.codec(each) for each in variable.__constraints__])
+        return PLAIN if variable.__bound__ is None else self.codec(variable.__bound__)
 
     def _inside(self, kind: Any, args: tuple[Any, ...]) -> "_Compiler":
-        """Return the compiler for annotations inside of a generic class or alias."""
+        """Return the compiler for annotations inside a generic class or alias."""
         parameters = getattr(kind, "__type_params__", ()) or getattr(kind, "__parameters__", ())
-        return _Compiler(dict(zip(parameters, map(self.form, args), strict=False)), self._known)
+        return _Compiler(dict(zip(parameters, map(self.codec, args), strict=False)), self._known)
 
     def owners(self, kind: Any) -> dict[type, "_Compiler"]:
-        """Return the compilers of a class, which this one is, and of its bases."""
+        """Return the compilers of a class (this one) and of its bases."""
         found = {kind: self}
         for base in vars(kind).get("__orig_bases__", kind.__bases__):
             origin = get_origin(base) or base
@@ -170,59 +166,59 @@ class _Compiler:
                 found = self._inside(origin, get_args(base)).owners(origin) | found
         return found
 
-    def _once(self, kind: Any, args: tuple[Any, ...], make: Callable[["_Compiler"], Form]) -> Form:
-        """Make the form of a class or an alias once; inside of itself it is a link."""
+    def _once(self, kind: Any, args: tuple[Any, ...], make: Callable[["_Compiler"], Codec]) -> Codec:
+        """Make the codec of a class or alias once. Inside itself, a `RecursiveCodec` stands for it."""
         inner = self._inside(kind, args)
         key = kind, *inner.variables.values()
         if key not in self._known:
-            link = self._known[key] = Link()
-            form = self._known[key] = make(inner)
-            link.parts = (form,)
+            link = self._known[key] = RecursiveCodec()
+            codec = self._known[key] = make(inner)
+            link.parts = (codec,)
         return self._known[key]
 
-    def _container(self, kind: Any, args: tuple[Any, ...]) -> Form | None:
-        def part(index: int) -> Form:
-            return self.form(args[index]) if index < len(args) else PLAIN
+    def _container(self, kind: Any, args: tuple[Any, ...]) -> Codec | None:
+        def part(index: int) -> Codec:
+            return self.codec(args[index]) if index < len(args) else PLAIN
 
         if kind is tuple:
             is_open = not args or args[-1] is Ellipsis
-            return TupleForm([part(0)] if is_open else [self.form(each) for each in args], is_open=is_open)
+            return TupleCodec([part(0)] if is_open else [self.codec(each) for each in args], is_open=is_open)
         if kind in _LISTS:
-            return ListForm(part(0))
+            return ListCodec(part(0))
         if kind in _SETS:
-            return SetForm(_SETS[kind], part(0))
+            return SetCodec(_SETS[kind], part(0))
         if kind is defaultdict:
-            return DictForm(partial(defaultdict, _default_of(args)), part(0), part(1))
-        return DictForm(_DICTS[kind], part(0), part(1)) if kind in _DICTS else None
+            return DictCodec(partial(defaultdict, _default_of(args)), part(0), part(1))
+        return DictCodec(_DICTS[kind], part(0), part(1)) if kind in _DICTS else None
 
-    def _object(self, kind: Any, args: tuple[Any, ...]) -> Form:
+    def _object(self, kind: Any, args: tuple[Any, ...]) -> Codec:
         if MESSAGE_MARK in vars(kind):
-            return PlainForm(kind)
+            return PlainCodec(kind)
         if is_typeddict(kind):
-            return self._once(kind, args, lambda inner: TypedDictForm(inner.fields(kind)))
+            return self._once(kind, args, lambda inner: TypedDictCodec(inner.fields(kind)))
         if issubclass(kind, tuple) and hasattr(kind, "_fields"):
             return self._once(kind, args, lambda inner: _named_tuple(kind, inner.fields(kind)))
         pydantic = sys.modules.get("pydantic")
         if pydantic is not None and issubclass(kind, pydantic.BaseModel):
-            return self._once(kind, args, lambda inner: ModelForm(kind, lambda: inner.model_fields(kind)))
+            return self._once(kind, args, lambda inner: ModelCodec(kind, lambda: inner.model_fields(kind)))
         if is_buildable(kind):
-            return self._once(kind, args, lambda inner: DataclassForm(kind, lambda: inner.fields(kind)))
+            return self._once(kind, args, lambda inner: DataclassCodec(kind, lambda: inner.fields(kind)))
         return PLAIN
 
-    def fields(self, kind: Any) -> dict[str, Form]:
-        owners, forms = self.owners(kind), {}
+    def fields(self, kind: Any) -> dict[str, Codec]:
+        owners, codecs = self.owners(kind), {}
         homes = {name: base for base in reversed(kind.__mro__) for name in written_annotations(base)}
         for name, hint in hints_of(kind, names_in(kind)).items():
-            forms[name] = owners.get(homes.get(name, kind), self).form(hint)
-        return forms
+            codecs[name] = owners.get(homes.get(name, kind), self).codec(hint)
+        return codecs
 
-    def model_fields(self, kind: Any) -> dict[str, Form]:
-        kind.model_rebuild(raise_errors=False)  # finds names that came later
-        return {name: self.form(each.annotation) for name, each in kind.model_fields.items()}
+    def model_fields(self, kind: Any) -> dict[str, Codec]:
+        kind.model_rebuild(raise_errors=False)  # resolves names that were defined later
+        return {name: self.codec(each.annotation) for name, each in kind.model_fields.items()}
 
 
 def _default_of(args: tuple[Any, ...]) -> Callable[[], Any] | None:
-    """Return what makes the missing values of ``defaultdict[K, V]``: the class V, as no function can be sent."""
+    """Return the default factory of ``defaultdict[K, V]``: the class V, as functions cannot be sent."""
     value = args[1] if len(args) > 1 else Any
     kind = get_origin(value) or value
     if kind is defaultdict:
@@ -230,5 +226,5 @@ def _default_of(args: tuple[Any, ...]) -> Callable[[], Any] | None:
     return kind if isinstance(kind, type) and kind not in {Any, object, Union, types.UnionType} else None
 
 
-def _named_tuple(kind: Any, forms: dict[str, Form]) -> Form:
-    return NamedTupleForm(kind, [forms.get(name, PLAIN) for name in kind._fields])
+def _named_tuple(kind: Any, codecs: dict[str, Codec]) -> Codec:
+    return NamedTupleCodec(kind, [codecs.get(name, PLAIN) for name in kind._fields])

@@ -1,26 +1,25 @@
-"""One open connection seen from one end: records, acknowledgements, health, goodbye.
+"""One connection after its handshake, seen from one end: records, acknowledgements, health and goodbye. No I/O.
 
-A channel joins a `Session`, which outlives it, to the keys of one connection. It
-turns bytes into effects (`receive`), what is queued into records (`next_record`),
-and time into PING or a cut (`tick`). It does no I/O.
+A channel connects a `Session`, which outlives it, with the keys of one connection. It turns bytes into effects
+(`receive`) and queued messages into records (`next_record`), and checks the peer's health (`watch`).
 
-Rules (docs/wire.md, "Sessions" and "State machines"): a RESUME each way opens it,
-the initiator's first; nothing but RESUME is written before; its records begin small
-and grow, so that a peer behind a line that breaks early gets on all the same; an
-acknowledgement rides on a record that goes out anyway, and goes alone after 20 ms, 64
-KiB or 1,024 messages, but not for up to 64 ring messages that each came alone; an idle
-channel is silent; one that awaits an answer and reads nothing for 5 s sends PING, and is
-cut at 15 s.
+Rules (docs/wire.md, "Sessions" and "State machines"):
+
+- Each side first sends RESUME, the initiator before the other.
+- Records start small and grow, so that messages get through even if every connection breaks early.
+- An acknowledgement goes with the next record, or alone after 20 ms, 64 KiB or 1,024 messages. Up to 64 ring messages
+  that each came alone need none of their own.
+- An idle channel sends nothing. A channel that waits for an answer sends PING after 5 s of silence, and is cut after 15 s.
 """
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any
 
 import msgpack
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ProtocolError
 from clusterkit.wire.messages import Op
 from clusterkit.wire.proof import RecordKeys
@@ -28,20 +27,28 @@ from clusterkit.wire.record import Kind, RecordReader, RecordWriter, part
 from clusterkit.wire.session import Outgoing, Resume, Session, StaleSession
 
 FLUSH_SIZE = 64 << 10
-FIRST_FLUSH = 1 << 10  # of a new connection: should none live long, each still carries something whole
-OVERHEAD = 128  # what a record holds beside one message, at the most
-_MOST_ELEMENTS = 65_535
-_RING = [int(Op.RING)]  # how a ring message begins
+FIRST_FLUSH = 1 << 10  # of a new connection: if connections break early, each still delivers something
+OVERHEAD = 128  # maximum bytes of a record beside one message
+_MAX_ELEMENTS = 65_535
+_unpack: Callable[..., Any] = msgpack.unpackb
+_RING = [int(Op.RING)]  # a ring message begins with these elements
 _ACK_MESSAGES = 1_024
 _ACK_SIZE = 64 << 10
-_RING_MESSAGES = 64  # that came alone: so many wait for a record to ride on, as probes at rest do
-_MOST_PONGS = 64  # PINGs left unanswered beyond it: who sends so many does not wait for each
-_PONGS_A_RECORD = 4
-_OVERSLEPT = 1.0  # a look this much too late says nothing about the peer
+_RING_MESSAGES = 64  # so many lone ring messages wait for the next record: at rest there are only probes
+_MAX_PONGS = 64  # further PINGs are ignored: a peer that sends so many does not wait for each answer
+_PONGS_PER_RECORD = 4
+_DATA, _ACK = int(Kind.DATA), int(Kind.ACK)  # of every record: an enum's attribute costs 100 ns
+_DATA_KIND = bytes((_DATA,))
+_ACK_HEAD = part(Kind.ACK, bytes(8))[:5]
+_OVERSLEPT = 1.0  # seconds; a check this late says nothing about the peer
 
 
 class Reason(IntEnum):
-    """Why a side says goodbye."""
+    """Why a side closes a link.
+
+    After STOP and LEAVE the receiver tells all members that the sender is gone. So a node that drops a removed member
+    says DROP: else live members would be reported down.
+    """
 
     STOP = 1
     LEAVE = 2
@@ -62,7 +69,7 @@ class Health:
 
 @dataclass(frozen=True, slots=True)
 class Resumed:
-    """The peer's RESUME came: answer with `Channel.open` before reading on."""
+    """The peer's RESUME arrived. Call `Channel.open` before the next `receive`."""
 
     theirs: Resume
 
@@ -74,16 +81,16 @@ class Ponged:
     token: int
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # a frozen one takes four times as long to make
 class Deliver:
-    """Messages in order; they count as received."""
+    """Messages in order. They count as received."""
 
     messages: list[Any]
 
 
 @dataclass(frozen=True, slots=True)
 class Goodbye:
-    """The peer said its last word."""
+    """The peer closes the link and sends no more."""
 
     reason: Reason
 
@@ -92,15 +99,14 @@ Effect = Resumed | Deliver | Ponged | Goodbye
 
 
 class LinkCut(ConnectionError):
-    """The channel was silent, or did not move, for too long."""
+    """The peer was silent, or did not read or finish a record, for too long."""
 
 
 class Channel:
     """The record phase of one connection.
 
-    The initiator calls `start` with its session; both call `open` when `Resumed`
-    comes. ``expects_reply`` tells whether a call waits for this peer; ``most`` is
-    the largest record accepted, in bytes.
+    The initiator calls `start` with its session; both sides call `open` after `Resumed`. ``expects_reply`` returns
+    whether a call waits for this peer. ``most`` is the maximum size of a received record, in bytes.
     """
 
     _session: Session
@@ -128,26 +134,27 @@ class Channel:
         self._urgent: list[bytes] = []
         self._resume = b""
         self._goodbye = b""
-        self._ended = False  # our last word is said
-        self._pongs: deque[bytes] = deque(maxlen=_MOST_PONGS)
+        self._ended = False  # our GOODBYE is written
+        self._pongs: deque[bytes] = deque(maxlen=_MAX_PONGS)
         self._unreported = 0  # messages received and not acknowledged
         self._unreported_size = 0
-        self._ack_at: float | None = None
+        self.ack_at: float | None = None
+        """When an acknowledgement must be sent, even alone; None if none is due."""
         self._read_at = 0.0
         self.heard_at = 0.0
-        """When a record with a good tag last came; 0 when none has."""
-        self._watch_from: float | None = None  # since when something is awaited
+        """Time of the last record with a valid tag; 0 if there is none."""
+        self._watch_from: float | None = None  # since when an answer is due
         self._record_from: float | None = None
         self._ping_sent = False
         self._written_size = 0  # bytes of all records
-        self._taken_size = 0  # of them, what the network had taken at the last look
+        self._taken_size = 0  # of these, how many the network had taken at the last check
         self._moved_at = 0.0
-        self._look_at: float | None = None
+        self._check_at: float | None = None
 
-    # -- the two RESUMEs
+    # -- opening
 
     def start(self, session: Session) -> None:
-        """Make our RESUME the first record: the initiator's, right after the proofs."""
+        """Make our RESUME the first record. The initiator calls this right after the proofs."""
         self._session = session
         self._resume = self._resume_of(session)
 
@@ -155,14 +162,13 @@ class Channel:
         return part(Kind.RESUME, session.resume(self._most).pack())
 
     def open(self, session: Session, theirs: Resume) -> list[Outgoing]:
-        """Join the channel to its session; return what was written in an earlier one and is lost or done.
+        """Attach the session; return messages written in an earlier session, which are lost or done.
 
-        Raises `ProtocolError` as `Session.resumed` does, `StaleSession` when the session
-        that `start` announced is no more.
+        Raises `ProtocolError` like `Session.resumed`, and `StaleSession` if the session given to `start` has ended.
         """
         if self._initiator and session is not self._session:
             raise StaleSession("our session ended while the link was opening")
-        ours = self._resume_of(session)  # as it stood when theirs came
+        ours = self._resume_of(session)  # before theirs changes the session
         lost = session.resumed(theirs)
         if not self._initiator:
             self._resume = ours
@@ -170,77 +176,78 @@ class Channel:
         self.opened = True
         return lost
 
-    # -- in
+    # -- receiving
 
     def receive(self, data: bytes, now: float) -> Iterator[Effect]:
-        """Take bytes; yield effects in order. Raises `ProtocolError`, after what came before it."""
+        """Yield the effects of received bytes, in order. Raises `ProtocolError` after the effects that precede it."""
         self._read_at = now
         self._ping_sent = False
-        for parts in self._reader.feed(data):
+        reader = self._reader
+        for parts in reader.feed(data):
             self.heard_at = now
             self._record_from = None
             for kind, body in parts:
-                if kind == Kind.DATA:
+                if kind == _DATA:
                     yield self._data(body, now)
-                else:
-                    yield from self._other(kind, body)
-        self._record_from = (self._record_from or now) if self._reader.inside_record else None
+                elif kind == _ACK:
+                    self._session.acknowledge(int.from_bytes(body, "big"))
+                elif (effect := self._other(kind, body)) is not None:
+                    yield effect
+        self._record_from = (self._record_from or now) if reader.inside_record else None
 
     def _data(self, body: bytes, now: float) -> Effect:
         try:
-            messages = msgpack.unpackb(body, max_array_len=_MOST_ELEMENTS, max_ext_len=0)
+            messages = _unpack(body, max_array_len=_MAX_ELEMENTS, max_ext_len=0)
         except Exception as error:  # noqa: BLE001 - msgpack's decoder raises many kinds
-            raise ProtocolError(f"DATA that is no array of messages: {error!r}", proven=True) from None
+            raise ProtocolError(f"DATA is not an array of messages: {error!r}", proven=True) from None
         if type(messages) is not list or not messages:
-            raise ProtocolError("DATA that is no array of messages", proven=True)
-        self._session.received += len(messages)
-        self._unreported += len(messages)
+            raise ProtocolError("DATA is not an array of messages", proven=True)
+        count = len(messages)
+        self._session.received += count
+        self._unreported += count
         self._unreported_size += len(body)
-        if self._ack_at is None and (self._unreported >= _RING_MESSAGES or not _is_lone_ring_message(messages)):
-            self._ack_at = now + self._health.ack_delay
+        if self.ack_at is None and (
+            count > 1
+            or self._unreported >= _RING_MESSAGES
+            or not (type(first := messages[0]) is list and first[:1] == _RING)
+        ):
+            self.ack_at = now + self._health.ack_delay
         return Deliver(messages)
 
-    def _other(self, kind: int, body: bytes) -> Iterator[Effect]:
-        if kind == Kind.ACK:
-            self._session.acknowledge(int.from_bytes(body, "big"))
-        elif kind == Kind.PING:
+    def _other(self, kind: int, body: bytes) -> Effect | None:
+        if kind == Kind.PING:
             self._pongs.append(part(Kind.PONG, body))
-        elif kind == Kind.PONG:
-            yield Ponged(int.from_bytes(body, "big"))
-        elif kind == Kind.RESUME:
-            yield Resumed(Resume.unpack(body))
-        else:  # GOODBYE: the reader lets no other kind through
-            if body[0] not in Reason.__members__.values():
-                raise ProtocolError(f"GOODBYE with reason {body[0]}", proven=True)
-            yield Goodbye(Reason(body[0]))
+            return None
+        if kind == Kind.PONG:
+            return Ponged(int.from_bytes(body, "big"))
+        if kind == Kind.RESUME:
+            return Resumed(Resume.unpack(body))
+        # GOODBYE: the reader refuses all other kinds
+        if body[0] not in Reason.__members__.values():
+            raise ProtocolError(f"GOODBYE with unknown reason {body[0]}", proven=True)
+        return Goodbye(Reason(body[0]))
 
-    # -- out
+    # -- sending
 
     @property
     def wants_write(self) -> bool:
-        """Whether `next_record` would give one now."""
+        """Whether `next_record` would return a record now."""
         if self._ended:
             return False
-        return bool(
-            self._resume
-            or self._urgent
-            or self._pongs
-            or self._goodbye
-            or (self.opened and (self._session.has_queued or self._ack_due))
+        if self._resume or self._urgent or self._pongs or self._goodbye:
+            return True
+        return self.opened and (
+            self._session.has_queued or self._unreported >= _ACK_MESSAGES or self._unreported_size >= _ACK_SIZE
         )
 
-    @property
-    def _ack_due(self) -> bool:
-        return self._unreported >= _ACK_MESSAGES or self._unreported_size >= _ACK_SIZE
-
     def say_goodbye(self, reason: Reason) -> None:
-        """Make the next record the last."""
+        """End the next record with GOODBYE, and write none after it."""
         if not self.opened:
             return
         self._goodbye = part(Kind.GOODBYE, bytes((reason,)))
 
     def next_record(self, now: float) -> bytes | None:
-        """Sign what goes out now: at most 64 KiB plus one message; None when there is nothing."""
+        """Return the next record, or None. It has at most 64 KiB plus one message."""
         if self._resume:  # the first record is nothing else
             record, self._resume = self._writer.seal([self._resume]), b""
             return record
@@ -248,82 +255,76 @@ class Channel:
             return None
         session = self._session
         bodies = session.take(self._flush_size, session.peer_most - OVERHEAD) if not self._goodbye else []
-        for _ in range(min(len(self._pongs), _PONGS_A_RECORD)):
-            self._urgent.append(self._pongs.popleft())
-        if self._unreported and (bodies or self._urgent or self._goodbye or self._ack_due):
+        urgent = self._urgent
+        if self._pongs:
+            urgent += [self._pongs.popleft() for _ in range(min(len(self._pongs), _PONGS_PER_RECORD))]
+        if self._unreported and (
+            bodies or urgent or self._goodbye or self._unreported >= _ACK_MESSAGES or self._unreported_size >= _ACK_SIZE
+        ):
             self._acknowledge()
         if bodies:
             if self._watch_from is None:
                 self._watch_from = now
             if self._flush_size < FLUSH_SIZE:
                 self._flush_size *= 2
-            self._urgent.append(_data_part(bodies))
+            urgent.append(_data_part(bodies))
         if self._goodbye:
-            self._urgent.append(self._goodbye)
+            urgent.append(self._goodbye)
             self._ended = True
-        return self._seal_urgent()
-
-    def _seal_urgent(self) -> bytes | None:
-        if not self._urgent:
+        if not urgent:
             return None
-        record = self._writer.seal(self._urgent)
-        self._urgent.clear()
+        record = self._writer.seal(urgent)
+        urgent.clear()
         self._written_size += len(record)
         return record
 
     def _acknowledge(self) -> None:
         if self._unreported:
-            self._urgent.append(part(Kind.ACK, self._session.received.to_bytes(8, "big")))
+            self._urgent.append(_ACK_HEAD + self._session.received.to_bytes(8, "big"))
         self._unreported = self._unreported_size = 0
-        self._ack_at = None
+        self.ack_at = None
 
-    # -- time
-
-    @property
-    def ack_at(self) -> float | None:
-        """When an acknowledgement is due that nothing carried yet."""
-        return self._ack_at
+    # -- health
 
     def acknowledge_late(self) -> None:
-        """Put the acknowledgement that is due into the next record."""
+        """Put the due acknowledgement into the next record."""
         self._acknowledge()
 
     @property
     def inside_record(self) -> bool:
-        """Whether the peer has begun a record and not ended it."""
+        """Whether only a part of a record has arrived."""
         return self._record_from is not None
 
     @property
     def held(self) -> int:
-        """How many messages the peer has not acknowledged, or not got; what keeps the ring does not count."""
+        """The number of messages that the peer has not acknowledged. Ring messages do not count."""
         return len(self._session) if self.opened else 0
 
     @property
     def awaits(self) -> bool:
-        """Whether silence of the peer would mean something."""
+        """Whether an answer of the peer is due, so its silence would be a fault."""
         return self.opened and (self.held > 0 or self._ping_sent or self._expects_reply())
 
     def probe(self, token: int) -> None:
-        """Send PING with the next record, whatever is awaited."""
+        """Send PING with the next record, even if no answer is due."""
         self._urgent.append(part(Kind.PING, token.to_bytes(8, "big")))
         self._ping_sent = True
 
     def watch(self, now: float, unsent: int) -> float | None:
-        """Look after the channel's health; return when to look again, None while it is idle.
+        """Check the peer's health; return when to check again, or None while idle. Raises `LinkCut`.
 
-        ``unsent`` is what the network has not taken. Raises `LinkCut`. Called much
-        too late (the process was stopped, the loop was blocked) it starts anew:
-        the silence may have been ours.
+        ``unsent`` is the number of bytes that the network has not taken. If this call comes much too late, because the
+        process was stopped or the loop blocked, all waiting times start again: the silence may have been our own.
         """
-        if self._look_at is not None and now - self._look_at > _OVERSLEPT:
+        if self._check_at is not None and now - self._check_at > _OVERSLEPT:
             self._watch_from = self._moved_at = now
             self._record_from = self._record_from and now
         self._check_progress(now, unsent)
-        look_at = self._next_look(now, unsent)
-        if look_at is not None and unsent:
-            look_at = min(look_at, max(now, self._moved_at + self._health.write_stall))
-        self._look_at = look_at
-        return look_at
+        check_at = self._next_check(now, unsent)
+        if check_at is not None and unsent:
+            check_at = min(check_at, max(now, self._moved_at + self._health.write_stall))
+        self._check_at = check_at
+        return check_at
 
     def _check_progress(self, now: float, unsent: int) -> None:
         health = self._health
@@ -336,7 +337,7 @@ class Channel:
         if self._record_from is not None and now >= self._record_from + health.record_within:
             raise LinkCut(f"a record did not end within {health.record_within:g} s")
 
-    def _next_look(self, now: float, unsent: int) -> float | None:
+    def _next_check(self, now: float, unsent: int) -> float | None:
         health = self._health
         if not self.awaits:
             self._watch_from = None
@@ -353,11 +354,8 @@ class Channel:
         return min(silent_from + health.cut_after, now + health.ping_after)
 
 
-def _is_lone_ring_message(messages: list[Any]) -> bool:
-    return len(messages) == 1 and type(messages[0]) is list and messages[0][:1] == _RING
-
-
 def _data_part(bodies: list[bytes]) -> bytes:
     count = len(bodies)
     header = bytes((0x90 | count,)) if count < 16 else b"\xdc" + count.to_bytes(2, "big")
-    return part(Kind.DATA, header + b"".join(bodies))
+    body = b"".join((header, *bodies))
+    return (len(body) + 1).to_bytes(4, "big") + _DATA_KIND + body

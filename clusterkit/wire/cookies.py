@@ -1,11 +1,10 @@
-"""One cookie is one cookie, however it was saved and copied.
+"""Normalizes cookies, so the same text gives the same key from a file, a variable and a program.
 
-Editors, shells and secret stores add line ends, blanks and a byte-order mark to a text, and PowerShell
-writes UTF-16. `plain` removes all of that, so the same text gives the same key from a file, a variable
-and a program.
+Editors, shells and secret stores add line ends, blanks and byte-order marks, and PowerShell writes UTF-16. `plain`
+removes all of that.
 
-Earlier releases took the bytes as they were given. A node therefore also accepts that form, and tries it
-when a peer refuses the plain one.
+Earlier releases used the bytes as given. A node therefore accepts that form too, and tries it when a peer refuses the
+plain one.
 """
 
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
@@ -13,7 +12,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Self
 
-LEAST_COOKIE = 16
+MIN_COOKIE = 16
 
 
 def plain(cookie: bytes) -> bytes:
@@ -30,27 +29,27 @@ def plain(cookie: bytes) -> bytes:
 
 
 def forms(cookie: bytes) -> tuple[bytes, ...]:
-    """Return what members may use for this cookie: its plain form first, then the bytes as given, if they differ.
+    """Return the forms of a cookie that members may use: the plain one, then the bytes as given, if they differ.
 
-    A plain form that is too short to be a cookie is left out.
+    A plain form below the minimum length is left out.
     """
     text = plain(cookie)
-    return (cookie,) if text == cookie or len(text) < LEAST_COOKIE else (text, cookie)
+    return (cookie,) if text == cookie or len(text) < MIN_COOKIE else (text, cookie)
 
 
-class Keys(tuple[bytes, ...]):  # noqa: SLOT001 - it has one field more
-    """The keys of all cookies that a node accepts. The first ``own`` of them are those of the cookie that it dials with."""
+class Keys(tuple[bytes, ...]):  # noqa: SLOT001 - it has an attribute
+    """The keys of all cookies that a node accepts. The first ``own`` keys belong to the cookie that it dials with."""
 
     own: int
 
     @classmethod
     def of(cls, cookies: Sequence[Sequence[bytes]]) -> Self:
-        """Join the keys of several cookies, each with those of all its forms."""
+        """Join the keys of several cookies; each cookie has a key for each of its forms."""
         keys = cls(key for each in cookies for key in each)
         keys.own = len(cookies[0])
         return keys
 
 
 def keys_to_dial_with(keys: tuple[bytes, ...]) -> tuple[bytes, ...]:
-    """Return the keys to try in turn when this side dials."""
+    """Return the keys to try, in this order, when dialling."""
     return keys[: keys.own] if isinstance(keys, Keys) else keys[:1]

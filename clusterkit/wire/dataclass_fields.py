@@ -1,7 +1,7 @@
-"""The fields of a dataclass: read to be sent, and set on a new object from what came.
+"""Reads the fields of a dataclass object, and builds an object from fields.
 
-An object is made without ``__init__`` and ``__setattr__``: the fields are set, then
-``__post_init__`` runs, and what it raises refuses the object.
+An object is built without ``__init__`` and ``__setattr__``: its fields are set, then ``__post_init__`` runs. If that
+raises, the object is refused.
 """
 
 from collections.abc import Callable
@@ -11,11 +11,11 @@ from typing import Any
 from clusterkit.wire.field_checks import Mismatch, shown
 
 MESSAGE_MARK = "__clusterkit_message__"  # on a class marked with `message`
-_LONGEST_REASON = 1024
+_MAX_REASON = 1024
 
 
 def is_buildable(cls: type[Any]) -> bool:
-    """Whether an object of the class can be made of its fields alone: a dataclass without `InitVar`, on plain bases."""
+    """Whether objects can be built from their fields alone: a dataclass without `InitVar` and without ``__new__``."""
     new: object = cls.__new__
     if "__dataclass_fields__" not in vars(cls) or new is not object.__new__:
         return False
@@ -23,20 +23,20 @@ def is_buildable(cls: type[Any]) -> bool:
 
 
 def is_init_var(field: Any) -> bool:
-    """Whether a field is an `InitVar`, which no object keeps."""
-    return repr(getattr(field, "_field_type", None)) == "_FIELD_INITVAR"  # the only place where that is told
+    """Whether a field is an `InitVar`, whose value no object keeps."""
+    return repr(getattr(field, "_field_type", None)) == "_FIELD_INITVAR"  # the standard library has no public test
 
 
 def summary(error: Exception) -> str:
-    """Describe an error of foreign code in one line; never raises."""
+    """Describe an error of a user's code in one line; never raises."""
     try:
-        return f"{type(error).__name__}: {error}"[:_LONGEST_REASON]
-    except Exception:  # noqa: BLE001 - a foreign __str__ may raise anything
+        return f"{type(error).__name__}: {error}"[:_MAX_REASON]
+    except Exception:  # noqa: BLE001 - a user's __str__ may raise anything
         return type(error).__name__
 
 
 class Fields:
-    """The fields of one dataclass, which ``home`` names in errors."""
+    """The fields of one dataclass. ``home`` is its name in errors."""
 
     __slots__ = ("_all", "_cls", "_home", "_post_init", "names")
 
@@ -48,7 +48,7 @@ class Fields:
         self.names = tuple(each.name for each in self._all)
 
     def read(self, value: Any) -> dict[str, Any]:
-        """Take an object apart, unchecked; raises `Mismatch` for a field that cannot be read."""
+        """Return the unchecked fields of an object; raises `Mismatch` for a field that cannot be read."""
         values = {}
         for each in self._all:
             try:
@@ -58,13 +58,13 @@ class Fields:
         return values
 
     def sift(self, values: dict[str, Any]) -> None:
-        """Drop unknown fields that are None; raises `Mismatch` for another one."""
+        """Remove unknown fields that are None; raises `Mismatch` for any other unknown field."""
         for name in [each for each in values if each not in self.names]:
             if values.pop(name) is not None:
-                raise Mismatch(f"{self._home} has no field {shown(name)} here")
+                raise Mismatch(f"{self._home} has no field {shown(name)} on this node")
 
     def build(self, values: dict[str, Any]) -> Any:
-        """Make an object of known fields, with defaults for those that are missing; raises `Mismatch`."""
+        """Build an object from known fields, with defaults for missing ones; raises `Mismatch`."""
         try:
             if len(values) < len(self._all):
                 self._fill(values)
@@ -76,11 +76,11 @@ class Fields:
         except Mismatch:
             raise
         except Exception as error:
-            raise Mismatch(f"{self._home} refused what came: {summary(error)}") from error
+            raise Mismatch(f"{self._home} refused the fields: {summary(error)}") from error
         return made
 
     def _fill(self, values: dict[str, Any]) -> None:
-        """Add what a constructor would: defaults; the rest of ``init=False`` is for ``__post_init__``."""
+        """Add the defaults of missing fields. ``__post_init__`` sets those with ``init=False`` and no default."""
         for each in self._all:
             if each.name in values:
                 continue
@@ -89,4 +89,4 @@ class Fields:
             elif each.default_factory is not MISSING:
                 values[each.name] = each.default_factory()
             elif each.init:
-                raise Mismatch(f"{self._home} without its field {each.name!r}")
+                raise Mismatch(f"{self._home} lacks its field {each.name!r}")

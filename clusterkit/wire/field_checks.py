@@ -1,18 +1,16 @@
-"""What an annotation admits: each becomes one function that checks a value and rebuilds it.
+"""Checks the fields of messages against their annotations.
 
-`compile_check` takes an annotation apart once; the function that it returns gives
-the value back, with the containers that the annotation names (a tuple arrives as a
-list and becomes a tuple again), or raises `Mismatch` with the path of the part that
-does not fit. The same function serves both sides: what it refuses at the receiver,
-it refuses at the sender.
+`compile_check` turns an annotation into a function. That function returns the value with the containers that the
+annotation names (a tuple arrives as a list and becomes a tuple again), or raises `Mismatch` with the path of the wrong
+part. Sender and receiver use the same function, so the sender refuses what the receiver would refuse.
 
 Rules:
 
-- a bool is no int; an int is a float; an int where float is said stays an int;
-- ``list[T]`` and ``tuple[T, ...]`` admit each other's values, as on the wire they are one;
-- of a union the first member that admits the value builds it;
-- an enum that is a str or an int is told by value, and only by one of its members;
-- no class is called to see whether a value fits: nothing of a class is executed.
+- A bool is not an int. An int is valid for float, and stays an int.
+- ``list[T]`` and ``tuple[T, ...]`` accept each other's values: both are sent as a list.
+- A union uses its first member that accepts the value.
+- An enum that is a str or an int is sent as its value, which must be that of a member.
+- A check never runs code of the classes that it checks for.
 """
 
 import types
@@ -25,8 +23,8 @@ from typing import Annotated, Any, Final, Literal, NewType, Union, get_args, get
 Check = Callable[[Any], Any]
 Compile = Callable[[Any], Check]
 
-_MOST_DEEP = 32  # of an annotation; deeper is an alias that contains itself
-_LONGEST_SHOWN = 60
+_MAX_DEPTH = 32  # of an annotation; a deeper one is an alias that contains itself
+_MAX_SHOWN = 60
 _SEQUENCES = (list, tuple)
 _ADMITTED: dict[type, tuple[type, ...]] = {
     type(None): (type(None),),
@@ -44,11 +42,11 @@ _BARE: dict[type, Any] = {
     set: set[Any],
     frozenset: frozenset[Any],
 }
-_CAN = "None, bool, int, float, str, bytes, datetime, list, tuple, dict, set, Literal, unions and @message classes can"
+_ALLOWED = "None, bool, int, float, str, bytes, datetime, list, tuple, dict, set, Literal, unions and @message classes"
 
 
 class Mismatch(Exception):
-    """A value that its annotation does not admit; ``path`` leads from the whole to the part."""
+    """A value does not match its annotation; ``path`` leads to the wrong part."""
 
     def __init__(self, reason: str, path: str = "") -> None:
         super().__init__(reason)
@@ -56,33 +54,33 @@ class Mismatch(Exception):
         self.path = path
 
     def put_under(self, step: str) -> None:
-        """Tell where in a larger whole the value stood."""
+        """Prefix the path with the place of the value in a larger one."""
         self.path = step + self.path
 
 
 def shown(text: str) -> str:
-    """Quote a name that came off the wire, in a length fit for an error.
+    """Quote a name from the wire, shortened for an error message.
 
     >>> shown("x" * 1000)
     "'xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx...'"
     """
-    return repr(text if len(text) <= _LONGEST_SHOWN else f"{text[: _LONGEST_SHOWN - 1]}...")
+    return repr(text if len(text) <= _MAX_SHOWN else f"{text[: _MAX_SHOWN - 1]}...")
 
 
-def compile_check(annotation: Any, is_message: Callable[[type], bool], deeper: int = _MOST_DEEP) -> Check:
-    """Make the check of an annotation; raises TypeError for one that nothing can be checked against.
+def compile_check(annotation: Any, is_message: Callable[[type], bool], depth_left: int = _MAX_DEPTH) -> Check:
+    """Return the check for an annotation; raises `TypeError` if values cannot be checked against it.
 
-    ``is_message`` tells which classes may cross as themselves.
+    ``is_message`` returns whether the objects of a class can be sent.
 
     >>> check = compile_check(tuple[int, str | None], is_message=lambda kind: False)
     >>> check([1, None])
     (1, None)
     """
-    if not deeper:
-        raise TypeError("an annotation nested too deep, as of an alias that contains itself")
+    if not depth_left:
+        raise TypeError("the annotation is nested too deep; does an alias contain itself?")
 
     def inner(part: Any) -> Check:
-        return compile_check(part, is_message, deeper - 1)
+        return compile_check(part, is_message, depth_left - 1)
 
     if (wrapped := _wrapped(annotation)) is not annotation:
         return inner(wrapped)
@@ -97,7 +95,7 @@ def compile_check(annotation: Any, is_message: Callable[[type], bool], deeper: i
 
 
 def _wrapped(annotation: Any) -> Any:
-    """What stands in Annotated, Final, a NewType or a named alias; itself otherwise."""
+    """Return the annotation inside Annotated, Final, a NewType or a named alias, else the annotation itself."""
     if get_origin(annotation) in {Annotated, Final}:
         return get_args(annotation)[0]
     if isinstance(annotation, NewType):
@@ -109,8 +107,8 @@ def _wrapped(annotation: Any) -> Any:
 
 def _refusal(annotation: Any) -> str:
     if isinstance(annotation, type) and is_dataclass(annotation):
-        return f"{_named(annotation)} is not marked with @message, and cannot be made of its fields alone"
-    return f"{_named(annotation)} cannot be checked on arrival ({_CAN})"
+        return f"{_named(annotation)} cannot be built from its fields alone: mark it with @message"
+    return f"{_named(annotation)} cannot be checked on arrival; use {_ALLOWED}"
 
 
 def _named(annotation: Any) -> str:
@@ -166,7 +164,7 @@ def _instance_check(kind: type, admitted: tuple[type, ...]) -> Check:
 
 
 def _enum_check(kind: type[Enum]) -> Check:
-    """Members by what is packed of them, which is the str or int that they are."""
+    """Return the check for an enum that is a str or an int, and is sent as such."""
     plain = int if issubclass(kind, int) else str
     members = {_unadorned(each, plain): each for each in kind}
     expected = f"a value of {kind.__qualname__}"
@@ -250,7 +248,7 @@ def _dict_maker(args: tuple[Any, ...], inner: Compile) -> Check:
 
 
 def _set_maker(args: tuple[Any, ...], inner: Compile) -> Check:
-    """Sets and frozensets for each other, as lists and tuples."""
+    """Return the check for a set. Sets and frozensets accept each other's values."""
     [part] = args
     check_one, expected = inner(part), f"a set of {_named(part)}"
 
@@ -275,16 +273,16 @@ def _union_maker(args: tuple[Any, ...], inner: Compile) -> Check:
                 return each(value)
             except Mismatch as error:
                 if len(error.path) > len(deepest.path):
-                    deepest = error  # that member admits the whole, but for one part
+                    deepest = error  # this member accepts all but one part
         raise deepest
 
     return check
 
 
-def _literal_maker(args: tuple[Any, ...], inner: Compile) -> Check:  # noqa: ARG001 - one shape for all makers
+def _literal_maker(args: tuple[Any, ...], inner: Compile) -> Check:  # noqa: ARG001 - all makers have this signature
     admitted = {(type(each), each): each for each in args}
     if any(kind not in _ADMITTED for kind, _ in admitted):
-        raise TypeError(f"Literal{list(args)} cannot be checked on arrival: None, bool, int, str and bytes can")
+        raise TypeError(f"Literal{list(args)} cannot be checked on arrival; use None, bool, int, str and bytes")
     expected = f"Literal{list(args)}"
 
     def check(value: Any) -> Any:

@@ -1,22 +1,22 @@
-"""Who is there, and does it hold the cookie: the four messages before the records.
+"""The handshake: four messages by which both ends prove their name and the cookie.
 
-HELLO, CHAL, AUTH_I, AUTH_R; `clusterkit.wire.proof` has their bytes and keys. The
-initiator proves itself first; a stranger sees 37 bytes that say nothing. Two machines
-of one shape, `Initiator` and `Responder`: ``step(event, now)`` gives effects, ``wants``
-is how many bytes to read next, ``next_deadline`` when to step with `Tick`. After
-`Failed` or `Refused` the connection is closed.
+The messages are HELLO, CHAL, AUTH_I and AUTH_R; `clusterkit.wire.proof` has their bytes and keys. The initiator proves
+itself first, so a stranger gets 37 bytes without information. `Initiator` and `Responder` are two machines with one
+interface: ``step(event, now)`` returns effects, ``wants`` is the number of bytes to read next, ``next_deadline`` the
+time for a `Tick`. After `Failed` or `Rejected`, close the connection.
 
-Rules: only fixed sizes and ``len`` are read before a MAC is proven, fields are
-parsed after; comparisons take constant time; every accepted cookie is tried.
+Rules: before a MAC is checked, only fixed sizes and ``len`` are read; fields are parsed after it. Comparisons take
+constant time. Every accepted cookie is tried.
 
-References: docs/wire.md, "Handshake" and "State machines".
+See docs/wire.md, "Handshake" and "State machines".
 """
 
 import hmac
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import ClassVar
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import (
     AuthFailed,
     ClusterError,
@@ -48,14 +48,14 @@ from clusterkit.wire.proof import (
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """Bytes came, at most ``wants`` of them."""
+    """Bytes arrived, at most ``wants``."""
 
     data: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Closed:
-    """The other end closed, or the connection was lost."""
+    """The peer closed the connection, or it was lost."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,12 +65,12 @@ class Tick:
 
 @dataclass(frozen=True, slots=True)
 class Admitted:
-    """The proof that came may be checked now."""
+    """The proof may be checked now; the answer to `Admit`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Judged:
-    """The verdict on the caller; ``boot`` goes into AUTH_R (for OLD_BOOT: the known one)."""
+    """The answer to `Judge`. ``boot`` goes into AUTH_R: our own, or with OLD_BOOT the known one."""
 
     status: Status
     boot: int
@@ -88,24 +88,24 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class Challenged:
-    """The peer that we dialled answered: from now on crossing dials are judged."""
+    """The dialled peer answered. From now on, a call from the same peer counts as a crossed dial."""
 
 
 @dataclass(frozen=True, slots=True)
 class Admit:
-    """A proof came whole: step with `Admitted` when its sender may cost us a check."""
+    """A whole proof arrived. Step with `Admitted` to have it checked, as soon as its sender may cost that work."""
 
 
 @dataclass(frozen=True, slots=True)
 class Judge:
-    """The caller proved the cookie: judge it and step with `Judged`."""
+    """The caller proved the cookie. Decide with `clusterkit.wire.admission`, and step with `Judged`."""
 
     caller: Party
 
 
 @dataclass(frozen=True, slots=True)
 class Proven:
-    """Both ends are proven: the record phase begins. ``cookie`` is the key of the one used."""
+    """Both ends are proven, and records may follow. ``cookie`` is the key of the cookie that was used."""
 
     peer: Party
     keys: RecordKeys
@@ -113,8 +113,8 @@ class Proven:
 
 
 @dataclass(frozen=True, slots=True)
-class Refused:
-    """A proven responder said no; ``status`` is never ACCEPT."""
+class Rejected:
+    """A proven responder refused this node; ``status`` is never ACCEPT."""
 
     status: Status
     responder: Party
@@ -122,19 +122,19 @@ class Refused:
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """Close the connection; ``error`` says why. Nothing is sent."""
+    """Close the connection, without sending anything more; ``error`` is the reason."""
 
     error: ClusterError
 
 
-Effect = Write | Challenged | Admit | Judge | Proven | Refused | Failed
+Effect = Write | Challenged | Admit | Judge | Proven | Rejected | Failed
 
 
 # -- machines -----------------------------------------------------------------------
 
 
 class _Handshake:
-    """What both machines share: exact reading, one deadline, one end."""
+    """Common to both machines: reading messages of exact sizes, and the deadline."""
 
     LIMIT: ClassVar[str]
 
@@ -145,11 +145,11 @@ class _Handshake:
 
     @property
     def wants(self) -> int:
-        """How many bytes to read next; 0 when none."""
+        """The number of bytes to read next; 0 for none."""
         return self._size - len(self._buffer) if self.next_deadline is not None else 0
 
     def step(self, event: Event, now: float) -> list[Effect]:
-        """Take one event; an ended machine answers nothing."""
+        """Handle one event and return its effects; none after the end."""
         if self.next_deadline is None:
             return []
         try:
@@ -169,14 +169,14 @@ class _Handshake:
 
     def _collect(self, data: bytes) -> list[Effect]:
         if not self._size or len(data) > self._size - len(self._buffer):
-            raise ProtocolError("more bytes than the handshake has")
+            raise ProtocolError("more bytes than the handshake expects")
         self._buffer += data
         if len(self._buffer) < self._size:
             return []
         if self._size == 2:  # the length of a proof
             length = int.from_bytes(self._buffer, "big")
             if length not in AUTH_LENGTHS:
-                raise ProtocolError(f"a proof of {length} bytes")
+                raise ProtocolError(f"invalid proof length: {length} bytes")
             self._size += length
             return []
         message, self._buffer = self._buffer, b""
@@ -194,11 +194,10 @@ class _Handshake:
 
 
 class Initiator(_Handshake):
-    """The side that dials: HELLO, then its proof, then a look at the other's.
+    """The side that dials: it sends HELLO and its proof, then checks the peer's proof.
 
-    ``expected`` is the name that was dialled (None for a seed); ``known_boot``
-    gives the greatest boot that is known of a name, 0 for none. ``nonce`` is 32
-    fresh random bytes, ``key`` one of `prepare_cookies`.
+    ``expected`` is the dialled name, or None for a seed. ``known_boot`` returns the greatest known boot of a name, or 0.
+    ``nonce`` is 32 new random bytes, ``key`` one of `prepare_cookies`.
     """
 
     def __init__(
@@ -223,7 +222,7 @@ class Initiator(_Handshake):
         self._auth_key_r = b""
 
     def start(self) -> list[Effect]:
-        """What to do when the connection stands."""
+        """Return the effects for a new connection."""
         return [Write(self._hello)]
 
     def _take(self, message: bytes) -> list[Effect]:
@@ -240,13 +239,13 @@ class Initiator(_Handshake):
     def _check_responder(self, auth_r: bytes) -> list[Effect]:
         expected = hmac.digest(self._auth_key_r, self._auth_i + auth_r[:-32], "sha256")
         if not hmac.compare_digest(expected, auth_r[-32:]):
-            return self._fail(AuthFailed("the other node could not prove the cookie: theirs is another"))
+            return self._fail(AuthFailed("the other node did not prove the cookie: it has another one"))
         responder, flag = parse_proof(auth_r, 4)
         if flag != Status.ACCEPT:
             if flag not in Status.__members__.values():
-                raise ProtocolError(f"a refusal of unknown status {flag}", proven=True)
+                raise ProtocolError(f"unknown refusal status {flag}", proven=True)
             self.next_deadline = None
-            return [Refused(Status(flag), responder)]
+            return [Rejected(Status(flag), responder)]
         if (error := self._not_as_expected(responder)) is not None:
             return self._fail(error)
         self.next_deadline = None
@@ -274,7 +273,7 @@ class Initiator(_Handshake):
 
 
 class Responder(_Handshake):
-    """The side that listens. It asks with `Admit` whether to look at a proof, and with `Judge` for a verdict."""
+    """The side that listens. `Admit` asks whether to check a proof, `Judge` whether to accept the caller."""
 
     def __init__(
         self, me: Party, keys: Sequence[bytes], nonce: bytes, *, now: float, timeout: float = 5.0, whole: float = 10.0
@@ -308,7 +307,7 @@ class Responder(_Handshake):
         return [Admit()]
 
     def _check_caller(self, auth_i: bytes) -> Party:
-        for key in self._keys:  # no early exit: time tells nothing
+        for key in self._keys:  # no early exit: the time must not reveal which key matched
             key_i, _ = expand(key, b"clusterkit/1 auth", self._t1)
             if hmac.compare_digest(hmac.digest(key_i, auth_i[:-32], "sha256"), auth_i[-32:]):
                 self._key = key
@@ -316,7 +315,7 @@ class Responder(_Handshake):
             raise InvalidChecksum("INVALID_CHECKSUM")
         caller, role = parse_proof(auth_i, 3)
         if role not in (Role.NODE, Role.CLIENT):
-            raise ProtocolError(f"a proof with role {role}", proven=True)
+            raise ProtocolError(f"invalid role {role} in a proof", proven=True)
         self.next_deadline = self._whole
         return Party(caller.name, caller.boot, caller.ring, Role(role), caller.version)
 

@@ -1,38 +1,37 @@
-"""Classes that may cross the wire: dataclasses marked with `message`.
+"""Dataclasses that can be sent: those marked with `message`.
 
-An object goes as the name of its class and a map of its fields. On arrival the class
-is looked up by that name among the marked ones; nothing is imported. Each field is
-checked against its annotation (`clusterkit.wire.field_checks`), and an object that
-does not fit is refused with the path of the part that does not.
+An object is sent as the name of its class and a map of its fields. The receiver looks that name up among the marked
+classes; it imports nothing. It checks each field against its annotation (`clusterkit.wire.field_checks`), and refuses
+the object with the path of the wrong part.
 
 Rules:
 
-- All fields go, also those with ``init=False``. What arrives is made without
-  ``__init__`` and ``__setattr__``: the fields are set, then ``__post_init__`` runs,
-  and what it raises refuses the object.
-- A field that is missing gets its default, if it has one. A field that is unknown is
-  refused, unless it is None, which tells nothing: so ``new: int | None = None`` may
-  be added while nodes of the old code run, and an old node refuses what it would
+- All fields are sent, also those with ``init=False``. The receiver builds the object without ``__init__`` and
+  ``__setattr__``: it sets the fields, then runs ``__post_init__``. If that raises, the object is refused.
+- A missing field gets its default, if it has one. An unknown field is refused, unless it is None, which says nothing.
+  So you can add ``new: int | None = None`` while nodes still run the old code, and an old node refuses what it would
   misunderstand.
-- A name belongs to one class, told by its module and qualified name. The same class
-  defined again (a reload, a script that is imported too) takes the name: what
-  arrives is of the newest, and objects of the older ones can still be sent.
-- Annotations are read at the mark, and again at first use, when the names that stood
-  for later classes have their meaning.
+- A name belongs to one class, identified by module and qualified name. If that class is defined again (a reload, or a
+  script that is also imported), new objects are of the newest class, and objects of the older ones can still be sent.
+- Annotations are resolved when the class is marked, and again at first use, when names of later classes are known.
+
+Differences from protobuf: unknown fields are not ignored, since an old node would act on half of a message. Fields that
+equal their default are sent, since two versions may have different defaults. Messages have no type parameters
+(``Page[int]``), since nothing on the wire says what the parameter was.
 """
 
 from collections.abc import Callable
 from typing import Any, TypeVar, get_type_hints, overload
 
 from clusterkit.core.module_names import shared_name
-from clusterkit.wire.annotations import form_of
+from clusterkit.wire.annotations import codec_of
+from clusterkit.wire.codec import Codec, all_parts
 from clusterkit.wire.dataclass_fields import MESSAGE_MARK, Fields, is_init_var, summary
 from clusterkit.wire.field_checks import Check, Mismatch, compile_check, shown
-from clusterkit.wire.form import Form, all_parts
 
 T = TypeVar("T")
 
-_LONGEST_NAME = 255  # bytes
+_MAX_NAME = 255  # bytes
 
 _types: dict[str, "MessageType"] = {}
 
@@ -42,15 +41,14 @@ def message(cls: type[T], /) -> type[T]: ...
 @overload
 def message(*, name: str | None = None) -> Callable[[type[T]], type[T]]: ...
 def message(cls: type[Any] | None = None, /, *, name: str | None = None) -> Any:
-    """Let the objects of a dataclass cross the wire; stands above ``@dataclass``.
+    """Let the objects of a dataclass be sent to other nodes. Put it above ``@dataclass``.
 
-    ``name`` is what the class is called on the wire, the same on all nodes; by
-    default its module and qualified name. A script's module is the file's stem, or
-    what ``python -m`` was given, so that it is the same class where it is imported.
-    Marked under two names, a class is sent under the upper and taken under both.
+    ``name`` identifies the class on the wire and must be the same on all nodes; the default is its module and
+    qualified name. The module of a script is the stem of its file, or the name given to ``python -m``, so it is the
+    same class where it is imported. A class marked with two names is sent by the upper one and accepted by both.
 
-    Raises TypeError for what cannot cross: no dataclass, an annotation that cannot be
-    checked, an `InitVar`, a ``__new__`` of its own, a name that another class has.
+    Raises `TypeError` if the class is not a dataclass, has an `InitVar`, a ``__new__`` or an annotation that cannot be
+    checked, or if another class has the name.
 
     >>> from dataclasses import dataclass
     >>> @message
@@ -64,7 +62,7 @@ def message(cls: type[Any] | None = None, /, *, name: str | None = None) -> Any:
         kind = MessageType(cls, name)
         known = _types.get(kind.name)
         if known is not None and known.home != kind.home:
-            raise TypeError(f"{kind.home}: the message name {kind.name!r} belongs to {known.home}")
+            raise TypeError(f"{kind.home}: the message name {kind.name!r} belongs to {known.home}; choose another name")
         kind.check_annotations()
         setattr(cls, MESSAGE_MARK, kind)
         _types[kind.name] = kind
@@ -74,14 +72,16 @@ def message(cls: type[Any] | None = None, /, *, name: str | None = None) -> Any:
 
 
 def find_type(name: str) -> "MessageType":
-    """Find the marked class of that name; raises `Mismatch`."""
+    """Return the marked class of this name; raises `Mismatch`."""
     if name not in _types:
-        raise Mismatch(f"no message type {shown(name)} here; is its module imported, its class marked with @message?")
+        raise Mismatch(
+            f"unknown message type {shown(name)}; is its module imported, and its class marked with @message?"
+        )
     return _types[name]
 
 
 def type_of(value: object) -> "MessageType | None":
-    """Tell how an object crosses; None when its very class is not marked."""
+    """Return the message type of an object, or None. A subclass of a marked class is not marked."""
     return _type_of_class(type(value))
 
 
@@ -91,7 +91,7 @@ def _type_of_class(cls: type) -> "MessageType | None":
 
 
 class MessageType:
-    """How the objects of one class are taken apart and built."""
+    """Takes the objects of one marked class apart, and builds them."""
 
     __slots__ = ("_checks", "_fields", "cls", "home", "name", "typed")
 
@@ -102,16 +102,16 @@ class MessageType:
         self.name = _check_name(self.home if name is None else name, self.home)
         self._fields = Fields(cls, self.home)
         self._checks: dict[str, Check] | None = None
-        self.typed: dict[str, Form] = {}  # fields whose values msgpack has no type for
+        self.typed: dict[str, Codec] = {}  # fields with values that msgpack cannot carry
 
     def check_annotations(self) -> None:
-        """Raise TypeError for an annotation that cannot be checked, as far as names have a meaning yet."""
+        """Raise `TypeError` if an annotation cannot be checked. Names that are not defined yet are left for later."""
         try:
             hints = _hints(self.cls)
         except (NameError, AttributeError):
             return
         except Exception as error:
-            raise TypeError(f"{self.home} has annotations that cannot be read: {summary(error)}") from error
+            raise TypeError(f"{self.home} has invalid annotations: {summary(error)}") from error
         self._compile(hints)
 
     def _compile(self, hints: dict[str, Any]) -> dict[str, Check]:
@@ -120,59 +120,59 @@ class MessageType:
     def _compile_field(self, name: str, annotation: Any) -> Check:
         typed: list[type] = []
 
-        def crosses(cls: type) -> bool:
+        def can_be_sent(cls: type) -> bool:
             if cls is self.cls or _type_of_class(cls) is not None:
                 return True
-            form = form_of(cls)
+            codec = codec_of(cls)
             typed.append(cls)
-            return form.packs or form.unpacks
+            return codec.packs or codec.unpacks
 
         try:
-            check = compile_check(annotation, crosses)
+            check = compile_check(annotation, can_be_sent)
         except TypeError as error:
             raise TypeError(f"{self.home}.{name}: {error}") from None
-        form = form_of(annotation)
-        if typed or any(each.packs for each in all_parts(form)):
-            self.typed[name] = form
+        codec = codec_of(annotation)
+        if typed or any(each.packs for each in all_parts(codec)):
+            self.typed[name] = codec
         return check
 
     def _ready_checks(self) -> dict[str, Check]:
         if self._checks is None:
             try:
                 self._checks = self._compile(_hints(self.cls))
-            except Exception as error:  # an annotation in quotes is anybody's expression
-                raise Mismatch(f"{self.home} has annotations that cannot be checked: {summary(error)}") from error
+            except Exception as error:  # a quoted annotation may be any expression
+                raise Mismatch(f"{self.home} has invalid annotations: {summary(error)}") from error
         return self._checks
 
     def read(self, value: Any) -> dict[str, Any]:
-        """Take an object apart, unchecked; raises `Mismatch` for a field that cannot be read."""
+        """Return the unchecked fields of an object; raises `Mismatch` for a field that cannot be read."""
         return self._fields.read(value)
 
-    def tagged(self, told: dict[str, Any]) -> dict[str, Any]:
-        """Give fields as they are sent: with tags where a type is no type of msgpack's; raises `Mismatch`."""
-        return self._convert(told, "pack")
+    def tagged(self, fields: dict[str, Any]) -> dict[str, Any]:
+        """Convert fields for sending: values that msgpack cannot carry are tagged; raises `Mismatch`."""
+        return self._convert(fields, "pack")
 
-    def untagged(self, told: dict[str, Any]) -> dict[str, Any]:
-        """Give such fields as they were; raises `Mismatch`."""
-        return self._convert(told, "unpack")
+    def untagged(self, fields: dict[str, Any]) -> dict[str, Any]:
+        """Convert arrived fields back; raises `Mismatch`."""
+        return self._convert(fields, "unpack")
 
-    def _convert(self, told: dict[str, Any], way: str) -> dict[str, Any]:
+    def _convert(self, fields: dict[str, Any], way: str) -> dict[str, Any]:
         self._ready_checks()
         if not self.typed:
-            return told
-        converted = dict(told)
-        for name in self.typed.keys() & told.keys():
+            return fields
+        converted = dict(fields)
+        for name in self.typed.keys() & fields.keys():
             try:
-                converted[name] = getattr(self.typed[name], way)(told[name])
+                converted[name] = getattr(self.typed[name], way)(fields[name])
             except Mismatch as error:
                 error.put_under(f".{name}")
                 raise
         return converted
 
-    def check(self, told: dict[str, Any]) -> dict[str, Any]:
-        """Give known fields as their annotations want them; raises `Mismatch`."""
+    def check(self, fields: dict[str, Any]) -> dict[str, Any]:
+        """Return known fields with the containers that their annotations name; raises `Mismatch`."""
         checks, checked = self._ready_checks(), {}
-        for name, value in told.items():
+        for name, value in fields.items():
             try:
                 checked[name] = checks[name](value)
             except Mismatch as error:
@@ -180,37 +180,39 @@ class MessageType:
                 raise
         return checked
 
-    def sift(self, told: dict[str, Any]) -> None:
-        """Drop unknown fields that are None; raises `Mismatch` for another one."""
+    def sift(self, fields: dict[str, Any]) -> None:
+        """Remove unknown fields that are None; raises `Mismatch` for any other unknown field."""
         self._ready_checks()
-        self._fields.sift(told)
+        self._fields.sift(fields)
 
-    def build(self, told: dict[str, Any]) -> Any:
-        """Make an object of what arrived, sifted; raises `Mismatch`."""
-        return self._fields.build(self.check(told))
+    def build(self, fields: dict[str, Any]) -> Any:
+        """Build an object from arrived fields, after `sift`; raises `Mismatch`."""
+        return self._fields.build(self.check(fields))
 
 
 def _check_class(cls: Any) -> None:
     if not isinstance(cls, type) or "__dataclass_fields__" not in vars(cls):
-        raise TypeError(f"@message stands above @dataclass, on a class: {cls!r} is no dataclass")
+        raise TypeError(f"@message needs a dataclass, and must stand above @dataclass: {cls!r} is not a dataclass")
     new: object = cls.__new__
     if new is not object.__new__:
-        raise TypeError(f"{cls.__qualname__} has a __new__ of its own or of a built-in base; it cannot be a @message")
+        raise TypeError(f"{cls.__qualname__} cannot be a @message: it, or a built-in base class, defines __new__")
     if getattr(cls, "__abstractmethods__", None):
-        raise TypeError(f"{cls.__qualname__} is abstract: mark the classes below it with @message")
+        raise TypeError(f"{cls.__qualname__} is abstract: mark its subclasses with @message")
     for each in vars(cls)["__dataclass_fields__"].values():
         if is_init_var(each):
-            raise TypeError(f"{cls.__qualname__}.{each.name} is an InitVar, which no object keeps: it cannot be sent")
+            raise TypeError(
+                f"{cls.__qualname__}.{each.name} is an InitVar and cannot be sent: the object does not keep it"
+            )
 
 
 def _check_name(name: Any, home: str) -> str:
-    if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= _LONGEST_NAME:
-        raise TypeError(f"{home}: a message name is 1 to {_LONGEST_NAME} bytes of printable text, not {name!r}")
+    if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= _MAX_NAME:
+        raise TypeError(f"{home}: the message name is {name!r}; it must be 1 to {_MAX_NAME} bytes of printable text")
     return name
 
 
 def _hints(cls: type) -> dict[str, Any]:
     try:
         return get_type_hints(cls)
-    except NameError:  # a class inside a function is no global of its module: it knows itself at least
+    except NameError:  # a class in a function is not a global of its module: add at least its own name
         return get_type_hints(cls, localns={cls.__name__: cls})

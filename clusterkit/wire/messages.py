@@ -1,28 +1,31 @@
-"""The messages of the kernel: one msgpack array each, the elements of DATA.
+"""The messages between kernels: msgpack arrays, which are the elements of DATA.
 
 ::
 
-    RING   [0, payload]                              membership, for the ring actor
+    RING   [0, payload]                              membership
     CALL   [1, id, to, handler, ttl, args]           or [..., args, kwargs] or [..., args, kwargs, chain]
     CAST   [2, to, handler, args]                    or [..., args, kwargs]
     INFO   [3, to, payload]
     REPLY  [4, id, payload]
     ERROR  [5, id, code, maybe, payload]
-    REFUSED [6, to, code, count]                     casts and infos that reached nobody
-    CANCEL [7, id, to]                               the caller of CALL id waits no more
-    MONITOR [8, id, to]                              answered by DOWN, once
-    LINK   [9, id, to, serial]                       a MONITOR both ways: EXIT tells the end of process ``serial``
+    REFUSED [6, to, code, count]                     casts and infos that no actor accepted
+    CANCEL [7, id, to]                               the caller of CALL id gave up
+    MONITOR [8, id, to]                              answered once, by DOWN
+    LINK   [9, id, to, serial]                       monitor each other; ``serial`` is the sender's process
     DEMONITOR [10, id]
-    DOWN   [11, id, reason]                          what MONITOR or LINK id watched has ended
+    DOWN   [11, id, reason]                          the process watched by MONITOR or LINK id has ended
     EXIT   [12, id, reason]                          the process that sent LINK id has ended
-    LINKED [13, id, serial]                          the process that LINK id found
+    LINKED [13, id, serial]                          the process that LINK id is linked to
 
-``id`` is a number of the sender's own (of the other side's in REPLY, ERROR, DOWN and LINKED), ``to`` a
-name (str) or the serial of a process (int), ``ttl`` the milliseconds left, ``args`` a bin
-with a msgpack array, ``kwargs`` one with a map (nil for none, before a chain), ``chain`` an
-array of strings, the turns that wait for this call, ``payload`` a bin with any value. Payloads stay packed until
-the actor's door. ``code`` says what refused or failed the call, ``maybe`` whether a
-handler may have run. docs/wire.md, "Messages".
+- ``id``: a number that the sender chose; in REPLY, ERROR, DOWN and LINKED the one that the receiver chose
+- ``to``: a name (str) or the serial of a process (int)
+- ``ttl``: the time left, in milliseconds
+- ``args``, ``kwargs``: a bin with a msgpack array, and one with a map (nil for none, if a chain follows)
+- ``chain``: an array of str, the handlers that wait for this call
+- ``payload``: a bin with any value. Payloads stay packed until the actor takes the message.
+- ``code``: why the call was refused or failed; ``maybe``: whether a handler may have run
+
+See docs/wire.md, "Messages".
 """
 
 from collections.abc import Callable
@@ -54,7 +57,7 @@ class Op(IntEnum):
 
 
 class Code(StrEnum):
-    """Why a call has no value."""
+    """Why a call has no result."""
 
     RAISED = "raised"  # the handler raised: the payload is the exception
     NO_SERVER = "no_server"
@@ -63,13 +66,14 @@ class Code(StrEnum):
     MAILBOX_FULL = "mailbox_full"
     BAD_ARGUMENTS = "bad_arguments"
     FORBIDDEN = "forbidden"
-    CYCLE = "cycle"  # the server waits, directly or not, for this call: the payload is the chain
-    LEAVING = "leaving"  # the node takes no new requests
+    CYCLE = "cycle"  # the server is itself waiting for this call: the payload is the chain
+    LEAVING = "leaving"  # the node accepts no new requests
 
 
-# Messages hold scalars alone, so that no code of Python's runs meanwhile and one packer serves all threads.
+# Packing scalars runs no Python code, so all threads share one packer.
 _is_compiled = msgpack.Packer.__module__ == "msgpack._cmsgpack"
-_pack: Callable[[object], bytes] = msgpack.Packer(autoreset=True).pack if _is_compiled else msgpack.packb
+pack: Callable[[object], bytes] = msgpack.Packer(autoreset=True).pack if _is_compiled else msgpack.packb
+"""Packs a message: a tuple of scalars."""
 
 _CALL, _CAST, _INFO, _REPLY, _ERROR, _RING = 1, 2, 3, 4, 5, 0
 _REFUSED, _CANCEL, _MONITOR, _LINK, _DEMONITOR, _DOWN, _EXIT, _LINKED = range(6, 14)
@@ -86,78 +90,78 @@ def pack_call(
 ) -> bytes:
     """Pack a CALL; ``ttl`` in seconds."""
     if chain is not None:
-        return _pack((_CALL, number, to, handler, int(ttl * 1000), args, kwargs, chain))
+        return pack((_CALL, number, to, handler, int(ttl * 1000), args, kwargs, chain))
     if kwargs is None:
-        return _pack((_CALL, number, to, handler, int(ttl * 1000), args))
-    return _pack((_CALL, number, to, handler, int(ttl * 1000), args, kwargs))
+        return pack((_CALL, number, to, handler, int(ttl * 1000), args))
+    return pack((_CALL, number, to, handler, int(ttl * 1000), args, kwargs))
 
 
 def pack_cast(to: str | int, handler: str, args: bytes, kwargs: bytes | None) -> bytes:
     """Pack a CAST."""
-    return _pack((_CAST, to, handler, args) if kwargs is None else (_CAST, to, handler, args, kwargs))
+    return pack((_CAST, to, handler, args) if kwargs is None else (_CAST, to, handler, args, kwargs))
 
 
 def pack_info(to: str | int, payload: bytes) -> bytes:
     """Pack an INFO."""
-    return _pack((_INFO, to, payload))
+    return pack((_INFO, to, payload))
 
 
 def pack_reply(number: int, payload: bytes) -> bytes:
     """Pack a REPLY."""
-    return _pack((_REPLY, number, payload))
+    return pack((_REPLY, number, payload))
 
 
 def pack_error(number: int, code: Code, payload: bytes, *, maybe: bool) -> bytes:
     """Pack an ERROR."""
-    return _pack((_ERROR, number, code.value, maybe, payload))
+    return pack((_ERROR, number, code.value, maybe, payload))
 
 
 def pack_refused(to: str | int, code: Code, count: int) -> bytes:
     """Pack a REFUSED."""
-    return _pack((_REFUSED, to, code.value, count))
+    return pack((_REFUSED, to, code.value, count))
 
 
 def pack_cancel(number: int, to: str | int) -> bytes:
     """Pack a CANCEL."""
-    return _pack((_CANCEL, number, to))
+    return pack((_CANCEL, number, to))
 
 
 def pack_monitor(number: int, to: str | int) -> bytes:
     """Pack a MONITOR."""
-    return _pack((_MONITOR, number, to))
+    return pack((_MONITOR, number, to))
 
 
 def pack_link(number: int, to: str | int, serial: int) -> bytes:
     """Pack a LINK from the process ``serial``."""
-    return _pack((_LINK, number, to, serial))
+    return pack((_LINK, number, to, serial))
 
 
 def pack_demonitor(number: int) -> bytes:
     """Pack a DEMONITOR."""
-    return _pack((_DEMONITOR, number))
+    return pack((_DEMONITOR, number))
 
 
 def pack_down(number: int, reason: str) -> bytes:
     """Pack a DOWN."""
-    return _pack((_DOWN, number, reason))
+    return pack((_DOWN, number, reason))
 
 
 def pack_exit(number: int, reason: str) -> bytes:
     """Pack an EXIT."""
-    return _pack((_EXIT, number, reason))
+    return pack((_EXIT, number, reason))
 
 
 def pack_linked(number: int, serial: int) -> bytes:
     """Pack a LINKED."""
-    return _pack((_LINKED, number, serial))
+    return pack((_LINKED, number, serial))
 
 
 def pack_ring(payload: bytes) -> bytes:
     """Pack a RING message."""
-    return _pack((_RING, payload))
+    return pack((_RING, payload))
 
 
-_INT, _STR, _BIN, _TO = (int,), (str,), (bytes,), (str, int)  # exact types: True is no number here
+_INT, _STR, _BIN, _TO = (int,), (str,), (bytes,), (str, int)  # exact types: True is not a number here
 _BIN_OR_NIL, _ARRAY = (bytes, type(None)), (list,)
 _SHAPES: dict[int, tuple[tuple[tuple[type, ...], ...], ...]] = {
     Op.RING: ((_BIN,),),
@@ -190,4 +194,4 @@ def check(message: Any) -> None:
                 type(each) in kinds for each, kinds in zip(fields, shape, strict=True)
             ):
                 return
-    raise ProtocolError("a message of no known shape", proven=True)
+    raise ProtocolError("unknown message", proven=True)

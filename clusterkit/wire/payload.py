@@ -1,39 +1,37 @@
-"""What a user may send: values to msgpack and back, with the limits of the receiver.
+"""Payloads: what users send, converted to msgpack and back, within the receiver's limits.
 
-Carried: None, bool, int (64 bits), float, str, bytes, aware datetime, lists, tuples
-and dicts of them with str keys, and objects of the classes marked with `message`, at
-most 64 deep and 65,536 wide. A tuple arrives as a list, a bytearray as bytes, a
-datetime as UTC; in a field of a message it arrives as the annotation says. With the
-annotations of a handler (`clusterkit.wire.signatures`) much more is carried, and arrives
-as what they say.
+msgpack carries None, bool, int (64 bits), float, str, bytes, datetimes with a time zone, lists, tuples and dicts of
+them with str keys, and objects of classes marked with `message`; at most 64 levels deep and 65,536 elements wide. A
+tuple arrives as a list, a bytearray as bytes, a datetime in UTC; in a field of a message they arrive as annotated. With
+the annotations of a handler (`clusterkit.wire.signatures`) many more types can be sent, and arrive as annotated.
 
-The *sender* checks all of it: several things that a receiver refuses (int keys, a
-value too deep) pack without a word. `UnsupportedPayload` names the path inside.
+The *sender* checks everything: msgpack packs several things without an error that the receiver refuses, such as int
+keys and values nested too deeply. `UnsupportedPayload` has the path of the wrong part.
 
-A message is an extension of type 1, which holds another payload: ``[name, fields]``.
-The receiver leaves each packed until it comes to it from outside, so that how deep
-they nest is known before more is unpacked, and so is the path. Payloads without
-messages pay nothing for that.
+A message is an extension of type 1, which holds another payload: ``[name, fields]``. The receiver unpacks extensions
+one level at a time, from the outside, so it knows their depth and path before it unpacks more.
 
-A value of another type (`clusterkit.wire.form`) is an extension of type 2, which holds
-``[tag, plain value]``.
+A value of another type (`clusterkit.wire.codec`) is an extension of type 2, which holds ``[tag, plain value]``.
+
+Pickle is not used: it would run code that the sender chooses. A value is packed at the call, not when its record is
+written: so an error is raised at the line that caused it, and a list that changes later is sent as it was.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from typing import Any
 
 import msgpack
 
 from clusterkit.errors import UnsupportedPayload
+from clusterkit.wire.codec import Tagged
 from clusterkit.wire.field_checks import Mismatch, shown
-from clusterkit.wire.form import Tagged
 from clusterkit.wire.message_types import MessageType, find_type, type_of
-from clusterkit.wire.signatures import Crossing
+from clusterkit.wire.signatures import LazyCodec
 
-MOST_DEEP = 64
-MOST_WIDE = 65_536
+MAX_DEPTH = 64
+MAX_WIDTH = 65_536
 MESSAGE_EXT = 1
 TYPED_EXT = 2
 
@@ -44,13 +42,13 @@ _LEAVES = (str, bytes, bytearray, memoryview, int, float)
 
 
 def _pack_object(value: Any) -> msgpack.ExtType:
-    """Pack what msgpack cannot by itself: of all that passed the check, messages and tagged values."""
+    """Pack a message or a tagged value, for msgpack."""
     if type(value) is Tagged:
-        told = [value.tag, value.value] if value.unset is None else [value.tag, value.value, value.unset]
-        return msgpack.ExtType(TYPED_EXT, _pack(told))
+        content = [value.tag, value.value] if value.unset is None else [value.tag, value.value, value.unset]
+        return msgpack.ExtType(TYPED_EXT, _pack(content))
     kind = type_of(value)
     if kind is None:
-        raise TypeError(f"{type(value).__name__} has no form on the wire")
+        raise TypeError(f"{type(value).__name__} cannot be sent")
     return msgpack.ExtType(MESSAGE_EXT, _pack([kind.name, kind.tagged(kind.read(value))]))
 
 
@@ -62,7 +60,7 @@ _idle: deque[msgpack.Packer] = deque(maxlen=16)
 
 
 def _pack(value: Any) -> bytes:
-    """Pack with a packer that nobody else uses: other threads, and the code of objects inside, may pack meanwhile."""
+    """Pack with a packer of its own: other threads, and code of the objects inside, may pack at the same time."""
     try:
         packer = _idle.pop()
     except IndexError:
@@ -72,13 +70,13 @@ def _pack(value: Any) -> bytes:
     return packed
 
 
-# Scalars run no code of Python's, so that one packer serves all threads. (The one in Python is not for threads.)
+# Packing scalars runs no Python code, so all threads share one packer. msgpack's fallback in Python is not thread-safe.
 _pack_flat: Callable[[Any], bytes] = _new_packer().pack if msgpack.Packer.__module__ == "msgpack._cmsgpack" else _pack
 _unpack: Callable[..., Any] = msgpack.unpackb
 
 
 class PayloadError(ValueError):
-    """Bytes that are no payload, or one over the limits; ``path`` leads to the part that is bad."""
+    """The bytes are not a payload, or exceed the limits; ``path`` leads to the wrong part."""
 
     def __init__(self, reason: str, path: str = "") -> None:
         super().__init__(reason)
@@ -86,30 +84,37 @@ class PayloadError(ValueError):
         self.path = path
 
     def put_under(self, step: str) -> None:
-        """Tell where in a larger whole the bad part stood."""
+        """Prefix the path with the place of the part in a larger value."""
         self.path = step + self.path
 
     def __str__(self) -> str:
         return f"{self.path}: {self.reason}" if self.path else self.reason
 
 
-def encode(value: Any, root: str = "args", crossing: Crossing | None = None) -> bytes:
-    """Pack a value; ``root`` is what its path is called in an error.
+def encode(value: Any, root: str = "args", codec: LazyCodec | None = None) -> bytes:
+    """Pack a value; raises `UnsupportedPayload`.
 
-    With a ``crossing`` it may hold what the annotations of a handler name.
+    Paths in errors begin with ``root``. With the ``codec`` of a handler, the value may have the types that the handler's
+    annotations name.
 
     >>> decode(encode([1, ("two", 3.0)]))
     [1, ['two', 3.0]]
     """
     kind = type(value)
-    if kind in _SCALARS or ((kind is tuple or kind is list) and _is_flat(value)):
-        pack = _pack_flat
-    else:
+    is_flat = kind in _SCALARS
+    if kind is tuple or kind is list:  # of scalars alone: nearly all arguments and results
+        is_flat = len(value) <= MAX_WIDTH
+        for each in value:
+            if type(each) not in _SCALARS:
+                is_flat = False
+                break
+    pack = _pack_flat
+    if not is_flat:
         pack = _pack
-        if crossing is None:
+        if codec is None:
             _check(value, root, 1)
         else:
-            value = _typed(value, root, crossing)
+            value = _typed(value, root, codec)
     try:
         return pack(value)
     except (OverflowError, ValueError, TypeError, Mismatch) as error:  # UnicodeEncodeError is a ValueError
@@ -117,35 +122,27 @@ def encode(value: Any, root: str = "args", crossing: Crossing | None = None) -> 
         raise UnsupportedPayload(f"{root}: {error}", path=root) from None
 
 
-def _typed(value: Any, root: str, crossing: Crossing) -> Any:
-    """Check a value with annotations, and tag what needs them."""
-    if not crossing.packs:
+def _typed(value: Any, root: str, codec: LazyCodec) -> Any:
+    """Convert and check a value by its annotations."""
+    if not codec.packs:
         try:
             _check(value, root, 1)
-        except UnsupportedPayload:  # a number of numpy's where int is said
+        except UnsupportedPayload:  # for example a numpy number where the annotation says int
             pass
         else:
             return value
     try:
-        value = crossing.form.pack(value)
+        value = codec.inner.pack(value)
     except Mismatch as error:
         raise _misfit(error, root) from error
-    except RecursionError:  # an object that contains itself
-        raise _unsupported(f"{root}: nested deeper than {MOST_DEEP}", root) from None
+    except RecursionError:  # an object contains itself
+        raise _unsupported(f"{root}: nested deeper than {MAX_DEPTH}", root) from None
     _check(value, root, 1)
     return value
 
 
-def _is_flat(value: Any) -> bool:
-    """Whether a list or tuple holds scalars only, as nearly all arguments do."""
-    for each in value:
-        if type(each) not in _SCALARS:
-            return False
-    return len(value) <= MOST_WIDE
-
-
 def _check(value: Any, path: str, depth: int) -> None:
-    """Raise for a shape that the receiver refuses; flat containers are judged at C speed."""
+    """Raise `UnsupportedPayload` for a value that the receiver would refuse. Flat containers are checked at C speed."""
     if type(value) in _SCALARS:
         return
     if isinstance(value, dict):
@@ -171,8 +168,8 @@ def _check_dict(value: dict[Any, Any], path: str, depth: int) -> None:
         for key in value:
             if not isinstance(key, str):
                 raise _unsupported(
-                    f"{path}: a key {key!r} of type {type(key).__name__}; keys are str,"
-                    " unless the handler's annotation names their type, as dict[int, str]",
+                    f"{path}: the key {key!r} is of type {type(key).__name__}; keys must be str,"
+                    " unless the handler's annotation names their type, for example dict[int, str]",
                     path,
                 )
     if not _SCALARS.issuperset(map(type, value.values())):
@@ -198,20 +195,20 @@ def _check_tagged(value: Tagged, path: str, depth: int) -> None:
 
 def _check_message(value: Any, kind: MessageType, path: str, depth: int) -> None:
     _check_width((), path, depth)
-    told, given = _read(value, kind, path)
-    for name, each in told.items():
+    fields, unconverted = _read(value, kind, path)
+    for name, each in fields.items():
         _check(each, f"{path}.{name}", depth + 1)
     try:
-        kind.check(given)
+        kind.check(unconverted)
     except Mismatch as error:
         raise _misfit(error, path) from error
 
 
 def _read(value: Any, kind: MessageType, path: str) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the fields of a message as they are sent, and as they are."""
+    """Return the fields of a message, converted for sending and unconverted."""
     try:
-        given = kind.read(value)
-        return kind.tagged(given), given
+        fields = kind.read(value)
+        return kind.tagged(fields), fields
     except Mismatch as error:
         raise _misfit(error, path) from error
 
@@ -222,38 +219,34 @@ def _misfit(error: Mismatch, path: str) -> UnsupportedPayload:
 
 def _check_leaf(value: Any, path: str) -> None:
     if isinstance(value, memoryview) and not value.c_contiguous:
-        raise _unsupported(f"{path}: a memoryview with gaps; send bytes(view)", path)
+        raise _unsupported(f"{path}: the memoryview is not contiguous; send bytes(view)", path)
     if not isinstance(value, _LEAVES):
         name = f"{type(value).__module__}.{type(value).__qualname__}"
         raise _unsupported(
-            f"{path}: {name} cannot cross the wire here"
-            " (None, bool, int, float, str, bytes, aware datetime, list, tuple, dict and @message classes can;"
-            " dates, Decimal, sets, enums, dataclasses, pydantic models and others where the handler's annotation"
-            " names exactly that class; any other class after register_type)",
+            f"{path}: {name} cannot be sent here: convert it to plain values, mark the class with @message,"
+            " or, for a handler, annotate it with exactly this type, which register_type may have to add",
             path,
         )
 
 
 def _check_datetime(value: datetime, path: str) -> None:
     if value.tzinfo is None:
-        raise _unsupported(
-            f"{path}: a datetime without a time zone: {value!r}; give it one, or annotate it as datetime", path
-        )
+        raise _unsupported(f"{path}: {value!r} has no time zone; add one, or annotate it as datetime", path)
     try:
         value.astimezone(UTC)
-    except Exception as error:  # noqa: BLE001 - a tzinfo may be anybody's code
-        raise _unsupported(f"{path}: a datetime that has no UTC time: {error!r}", path) from None
+    except Exception as error:  # noqa: BLE001 - a tzinfo may be a user's code
+        raise _unsupported(f"{path}: the datetime cannot be converted to UTC: {error!r}", path) from None
 
 
 def _check_width(value: Any, path: str, depth: int) -> None:
-    if depth > MOST_DEEP:
-        raise _unsupported(f"{path}: nested deeper than {MOST_DEEP}", path)
-    if len(value) > MOST_WIDE:
-        raise _unsupported(f"{path}: {len(value)} elements, {MOST_WIDE} are the most", path)
+    if depth > MAX_DEPTH:
+        raise _unsupported(f"{path}: nested deeper than {MAX_DEPTH}", path)
+    if len(value) > MAX_WIDTH:
+        raise _unsupported(f"{path}: {len(value)} elements; the maximum is {MAX_WIDTH}", path)
 
 
 def _blame(value: Any, path: str) -> None:
-    """Find the scalar that would not pack, and raise with its path."""
+    """Raise `UnsupportedPayload` with the path of the scalar that msgpack cannot pack."""
     if isinstance(value, dict):
         for key, each in value.items():
             _blame(key, f"{path}[{key!r}]")
@@ -275,9 +268,9 @@ def _blame(value: Any, path: str) -> None:
 
 def _reason(value: Any, error: Exception) -> str:
     if isinstance(value, int):
-        return f"an int of {value.bit_length()} bits, 64 are the most"
+        return f"the int has {value.bit_length()} bits; the maximum is 64"
     if isinstance(value, str):
-        return "a str with a lone surrogate has no UTF-8"
+        return "the str has a lone surrogate, which UTF-8 cannot encode"
     return str(error)
 
 
@@ -286,7 +279,7 @@ def _unsupported(message: str, path: str) -> UnsupportedPayload:
 
 
 class _Packed:
-    """A message, or a value with a type, that is still packed."""
+    """A message or a tagged value that is not unpacked yet."""
 
     __slots__ = ("code", "data")
 
@@ -302,11 +295,11 @@ Open = Callable[[Tagged], Any]
 def _ext(code: int, data: bytes) -> _Packed:
     if code in (MESSAGE_EXT, TYPED_EXT):
         return _Packed(code, data)
-    raise ValueError(f"an extension of type {code} with {len(data)} bytes")
+    raise ValueError(f"unknown extension type {code} with {len(data)} bytes")
 
 
 def _refuse(tagged: Tagged) -> Any:
-    raise Mismatch(f"a value of type {shown(tagged.tag)}, which no annotation here names")
+    raise Mismatch(f"got a value of type {shown(tagged.tag)}, which no annotation names")
 
 
 def _keep(tagged: Tagged) -> Tagged:
@@ -317,41 +310,51 @@ def _plain(tagged: Tagged) -> Any:
     return tagged.plain
 
 
-def decode(data: bytes, root: str = "args", crossing: Crossing | None = None) -> Any:
-    """Unpack a payload; raises `PayloadError` for anything over the limits of `encode`.
+def decode(data: bytes, root: str = "args", codec: LazyCodec | None = None) -> Any:
+    """Unpack a payload; raises `PayloadError` for invalid bytes and beyond the limits of `encode`.
 
-    Objects of classes marked with `message` are built, and checked in doing so. With a ``crossing``
-    values become what the annotations of a handler say.
-    ``root`` is what the path is called in an error.
+    Objects of classes marked with `message` are checked and built. With the ``codec`` of a handler, values arrive as
+    its annotations say. Paths in errors begin with ``root``.
     """
-    try:  # no array or map is longer than its bytes, so short payloads need no limit
-        if len(data) <= MOST_WIDE:
+    try:  # an array has at most as many elements as bytes, so short payloads need no limit
+        if len(data) <= MAX_WIDTH:
             value = _unpack(data, timestamp=3, ext_hook=_ext)
         else:
-            value = _unpack(data, timestamp=3, ext_hook=_ext, max_array_len=MOST_WIDE, max_map_len=MOST_WIDE)
+            value = _unpack(data, timestamp=3, ext_hook=_ext, max_array_len=MAX_WIDTH, max_map_len=MAX_WIDTH)
     except Exception as error:  # noqa: BLE001 - StackError and others have no common base
         raise PayloadError(f"{type(error).__name__}: {error}", root) from None
-    kind = type(value)
-    tags: Sequence[str] = ()
-    if kind not in _SCALARS and not (kind is list and _is_flat(value)):
-        found: list[str] = []
-        tags = found
+    is_flat = True
+    if type(value) is list:
+        for each in value:
+            if type(each) not in _SCALARS:
+                is_flat = False
+                break
+    elif type(value) not in _SCALARS:
+        is_flat = False
+    if is_flat and (codec is None or codec.is_plain):  # nearly all arguments and results
+        return value
+    return _converted(value, root, codec, is_flat=is_flat)
+
+
+def _converted(value: Any, root: str, codec: LazyCodec | None, *, is_flat: bool) -> Any:
+    tags: list[str] = []
+    if not is_flat:
         try:
-            value = _opened(value, MOST_DEEP, _refuse if crossing is None else _opener(crossing, found))
+            value = _open(value, MAX_DEPTH, _refuse if codec is None else _opener(codec, tags))
         except PayloadError as error:
             error.put_under(root)
             raise
-    if crossing is None or not (tags or crossing.unpacks):
+    if codec is None or not (tags or codec.unpacks):
         return value
     try:
-        return crossing.form.unpack(value)
+        return codec.inner.unpack(value)
     except Mismatch as error:
         raise PayloadError(error.reason, root + error.path) from error
 
 
-def _opener(crossing: Crossing, tags: list[str]) -> Open:
-    """What becomes of a value with a type: one without an annotation is plain, any other noted and left to its form."""
-    if crossing.is_untyped:
+def _opener(codec: LazyCodec, tags: list[str]) -> Open:
+    """Return the function for tagged values: without an annotation they become plain, else ``tags`` lists them for the codec."""
+    if codec.is_untyped:
         return _plain
 
     def keep(tagged: Tagged) -> Tagged:
@@ -362,71 +365,85 @@ def _opener(crossing: Crossing, tags: list[str]) -> Open:
 
 
 def decode_without_messages(data: bytes) -> Any:
-    """Unpack a payload with None for each message and each value with a type, whether it could be built here or not."""
+    """Unpack a payload with None in place of each message and tagged value, so unknown classes do no harm."""
     try:
-        value = _unpack(data, timestamp=3, ext_hook=_leave_out, max_array_len=MOST_WIDE, max_map_len=MOST_WIDE)
+        value = _unpack(data, timestamp=3, ext_hook=_leave_out, max_array_len=MAX_WIDTH, max_map_len=MAX_WIDTH)
     except Exception as error:  # noqa: BLE001 - StackError and others have no common base
         raise PayloadError(f"{type(error).__name__}: {error}") from None
-    return _opened(value, MOST_DEEP, _refuse)
+    return _open(value, MAX_DEPTH, _refuse)
 
 
 def _leave_out(code: int, data: bytes) -> None:
     _ext(code, data)
 
 
-def _opened(value: Any, deeper: int, open_tagged: Open) -> Any:
-    """Build the messages inside; refuse what `encode` would: keys that are no str, too deep a nesting."""
+def decode_plain(data: bytes) -> Any:
+    """Unpack a payload for people, with a dict of its fields in place of each message. Raises `PayloadError`."""
+    try:
+        return _unpack(data, timestamp=3, ext_hook=_plain_ext, max_array_len=MAX_WIDTH, max_map_len=MAX_WIDTH)
+    except Exception as error:  # noqa: BLE001 - StackError and others have no common base
+        raise PayloadError(f"{type(error).__name__}: {error}") from None
+
+
+def _plain_ext(code: int, data: bytes) -> Any:
+    _ext(code, data)
+    tag, *content = decode_plain(data)
+    return content[0] if code == MESSAGE_EXT else Tagged(tag, *content).plain
+
+
+def _open(value: Any, depth_left: int, open_tagged: Open) -> Any:
+    """Build the messages in a value; refuse keys that are not str, and nesting beyond ``depth_left`` levels."""
     kind = type(value)
-    if not deeper and kind in _NESTED:
-        raise PayloadError(f"nested deeper than {MOST_DEEP}")
+    if not depth_left and kind in _NESTED:
+        raise PayloadError(f"nested deeper than {MAX_DEPTH}")
     if kind is list:
         if not _SCALARS.issuperset(map(type, value)):
-            _open_inside(value, enumerate(value), deeper - 1, open_tagged)
+            _open_parts(value, enumerate(value), depth_left - 1, open_tagged)
     elif kind is dict:
         if not _STR_ONLY.issuperset(map(type, value)):
-            raise PayloadError("a map with a key that is no str")
+            raise PayloadError("a map key is not a str")
         if not _SCALARS.issuperset(map(type, value.values())):
-            _open_inside(value, value.items(), deeper - 1, open_tagged)
+            _open_parts(value, value.items(), depth_left - 1, open_tagged)
     elif kind is _Packed:
         build = _build if value.code == MESSAGE_EXT else _build_tagged
-        return build(value, deeper - 1, open_tagged)
+        return build(value, depth_left - 1, open_tagged)
     return value
 
 
-def _open_inside(value: Any, items: Iterable[tuple[Any, Any]], deeper: int, open_tagged: Open) -> None:
+def _open_parts(value: Any, items: Iterable[tuple[Any, Any]], depth_left: int, open_tagged: Open) -> None:
     step: Any = 0
     try:
         for step, each in items:
             if type(each) in _NESTED:
-                value[step] = _opened(each, deeper, open_tagged)
+                value[step] = _open(each, depth_left, open_tagged)
     except PayloadError as error:
         error.put_under(f"[{shown(step) if type(step) is str else step}]")
         raise
 
 
-def _build(packed: _Packed, deeper: int, _: Open) -> Any:
-    """Build a message, whose fields may be nested as deep as ``deeper`` says."""
-    name, told = _name_and_fields(packed)
+def _build(packed: _Packed, depth_left: int, _: Open) -> Any:
+    """Build a message, whose fields may have ``depth_left`` levels."""
+    name, fields = _unpack_message(packed)
     try:
         kind = find_type(name)
-        kind.sift(told)
-        for field, value in told.items():
-            told[field] = _opened_field(field, value, deeper, _keep if field in kind.typed else _refuse)
-        return kind.build(kind.untagged(told))
+        kind.sift(fields)
+        for field, value in fields.items():
+            fields[field] = _open_field(field, value, depth_left, _keep if field in kind.typed else _refuse)
+        return kind.build(kind.untagged(fields))
     except Mismatch as error:
         raise PayloadError(error.reason, error.path) from error
 
 
-def _build_tagged(packed: _Packed, deeper: int, open_tagged: Open) -> Any:
-    """Open a value with a type, which may be nested as deep as ``deeper`` says."""
+def _build_tagged(packed: _Packed, depth_left: int, open_tagged: Open) -> Any:
+    """Open a tagged value, which may have ``depth_left`` levels."""
     match _unpack_inside(packed):
         case [str(tag), value]:
             tagged = Tagged(tag, value)
         case [str(tag), value, list(unset)]:
             tagged = Tagged(tag, value, unset)
         case _:
-            raise PayloadError("a value with a type that is not [type, value]")
-    tagged.value = _opened(tagged.value, deeper, open_tagged)
+            raise PayloadError("invalid tagged value: expected [type, value]")
+    tagged.value = _open(tagged.value, depth_left, open_tagged)
     try:
         return open_tagged(tagged)
     except Mismatch as error:
@@ -435,23 +452,23 @@ def _build_tagged(packed: _Packed, deeper: int, open_tagged: Open) -> Any:
 
 def _unpack_inside(packed: _Packed) -> Any:
     try:
-        inner = _unpack(packed.data, timestamp=3, ext_hook=_ext, max_array_len=MOST_WIDE, max_map_len=MOST_WIDE)
+        inner = _unpack(packed.data, timestamp=3, ext_hook=_ext, max_array_len=MAX_WIDTH, max_map_len=MAX_WIDTH)
     except Exception as error:  # noqa: BLE001 - StackError and others have no common base
         raise PayloadError(f"{type(error).__name__}: {error}") from None
-    packed.data = b""  # of messages in each other one copy at a time, not one for each level
+    packed.data = b""  # free it: else nested messages keep a copy for each level
     return inner
 
 
-def _name_and_fields(packed: _Packed) -> tuple[str, dict[str, Any]]:
+def _unpack_message(packed: _Packed) -> tuple[str, dict[str, Any]]:
     match _unpack_inside(packed):
-        case [str(name), dict(told)] if _STR_ONLY.issuperset(map(type, told)):
-            return name, told
-    raise PayloadError("a message that is no [name, map of fields by name]")
+        case [str(name), dict(fields)] if _STR_ONLY.issuperset(map(type, fields)):
+            return name, fields
+    raise PayloadError("invalid message: expected [name, map of fields by name]")
 
 
-def _opened_field(name: str, value: Any, deeper: int, open_tagged: Open) -> Any:
+def _open_field(name: str, value: Any, depth_left: int, open_tagged: Open) -> Any:
     try:
-        return _opened(value, deeper, open_tagged)
+        return _open(value, depth_left, open_tagged)
     except PayloadError as error:
         error.put_under(f".{name}")
         raise

@@ -1,4 +1,4 @@
-"""What the handshake is made of: parties, keys, and the bytes of its four messages.
+"""The parts of the handshake: parties, keys, and the bytes of its four messages.
 
 ::
 
@@ -7,31 +7,31 @@
     AUTH_I  I->R  u16 len | 03 | version | role   | boot u64 | lp(ring) | lp(name) | mac[32]
     AUTH_R  R->I  u16 len | 04 | version | status | boot u64 | lp(ring) | lp(name) | mac[32]
 
-Keys come from the cookie by HKDF (RFC 5869), bound to both nonces and to all that
-was said. docs/wire.md, "Handshake". `clusterkit.wire.handshake` says who sends what
-when, `clusterkit.wire.admission` whom a listener takes.
+Keys are derived from the cookie with HKDF (RFC 5869), and depend on both nonces and all earlier messages. See
+docs/wire.md, "Handshake". `clusterkit.wire.handshake` has the order of the messages, `clusterkit.wire.admission` the
+rules by which a listener accepts a caller.
 """
 
 import hashlib
 import hmac
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from enum import IntEnum
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NAME
 from clusterkit.errors import ConfigError, ProtocolError
-from clusterkit.wire.cookies import LEAST_COOKIE, Keys, forms
+from clusterkit.wire.cookies import MIN_COOKIE, Keys, forms
 
 VERSION = 1
 MAGIC = b"CKT1"
 NONCE_SIZE = 32
 OPENING_SIZE = 37
 AUTH_LENGTHS = range(46, 174)
-MOST_COOKIES = 4
+MAX_COOKIES = 4
 
 
 class Role(IntEnum):
-    """What the initiator is: a node that may be a member, or a client that never is."""
+    """The role of the initiator: a node, which may become a member, or a client, which never does."""
 
     NODE = 1
     CLIENT = 2
@@ -53,7 +53,7 @@ class Status(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Party:
-    """What one side says of itself in its proof."""
+    """The identity that one side claims in its proof."""
 
     name: str
     boot: int
@@ -64,7 +64,7 @@ class Party:
 
 @dataclass(frozen=True, slots=True)
 class RecordKeys:
-    """The keys of the two directions of one link; never shown."""
+    """The keys of the two directions of one link. Its repr hides them."""
 
     by_initiator: bytes
     by_responder: bytes
@@ -77,30 +77,30 @@ class RecordKeys:
 
 
 def prepare_cookies(cookies: str | bytes | Sequence[str | bytes]) -> tuple[bytes, ...]:
-    """Check cookies and return their HKDF keys; the first is dialled with, any is accepted.
+    """Check cookies and return their HKDF keys. A node dials with the first cookie and accepts all.
 
-    Text is UTF-8; a byte-order mark, and blanks and line ends after it, do not count
-    (`clusterkit.wire.cookies`), so a cookie may have two keys. Raises `ConfigError` when there
-    is none, more than four, or one with less than 16 bytes; the message never has the cookie in it.
+    A byte-order mark, and blanks and line ends at the end, are ignored (`clusterkit.wire.cookies`), so one cookie may
+    have two keys. Raises `ConfigError` for no cookie, more than four, or one of less than 16 bytes. The message never
+    contains the cookie.
     """
     several = [cookies] if isinstance(cookies, str | bytes) else cookies
     if not isinstance(several, Sequence):
-        raise ConfigError(f"a cookie is a str or bytes, not {type(cookies).__name__}")
-    if not 1 <= len(several) <= MOST_COOKIES:
-        raise ConfigError(f"{len(several)} cookies given: one is needed, the maximum is {MOST_COOKIES}")
+        raise ConfigError(f"a cookie must be a str or bytes, not {type(cookies).__name__}")
+    if not 1 <= len(several) <= MAX_COOKIES:
+        raise ConfigError(f"got {len(several)} cookies; the minimum is 1, the maximum {MAX_COOKIES}")
     return Keys.of([[_extract(form) for form in forms(_cookie_bytes(cookie))] for cookie in several])
 
 
 def _cookie_bytes(cookie: str | bytes) -> bytes:
     if not isinstance(cookie, str | bytes):
-        raise ConfigError(f"a cookie is a str or bytes, not {type(cookie).__name__}")
+        raise ConfigError(f"a cookie must be a str or bytes, not {type(cookie).__name__}")
     try:
         raw = cookie.encode() if isinstance(cookie, str) else cookie
     except UnicodeEncodeError:
-        raise ConfigError("the cookie is a str that has no UTF-8") from None
-    if len(raw) < LEAST_COOKIE:
+        raise ConfigError("the cookie is a str that cannot be encoded as UTF-8") from None
+    if len(raw) < MIN_COOKIE:
         raise ConfigError(
-            f"the cookie is {len(raw)} bytes long; the minimum is {LEAST_COOKIE}: `clusterkit keygen` makes one"
+            f"the cookie is {len(raw)} bytes long; the minimum is {MIN_COOKIE}: `clusterkit keygen` makes one"
         )
     return raw
 
@@ -110,14 +110,14 @@ def _extract(cookie: bytes) -> bytes:
 
 
 def expand(key: bytes, label: bytes, transcript: bytes) -> tuple[bytes, bytes]:
-    """HKDF-Expand to two keys of 32 bytes, bound to a label and a transcript hash."""
+    """Derive two keys of 32 bytes from a key, a label and a transcript hash (HKDF-Expand)."""
     info = label + b"\0" + transcript
     first = hmac.digest(key, info + b"\x01", "sha256")
     return first, hmac.digest(key, first + info + b"\x02", "sha256")
 
 
 def sha256(*parts: bytes) -> bytes:
-    """Hash the parts as one."""
+    """Hash the joined parts."""
     return hashlib.sha256(b"".join(parts)).digest()
 
 
@@ -125,18 +125,18 @@ def sha256(*parts: bytes) -> bytes:
 
 
 def opening(kind: int, nonce: bytes) -> bytes:
-    """HELLO (kind 1) or CHAL (kind 2)."""
+    """Return a HELLO (kind 1) or CHAL (kind 2)."""
     return MAGIC + bytes((kind,)) + nonce
 
 
 def check_opening(data: bytes, kind: int) -> None:
-    """Raise `ProtocolError` unless these are a HELLO (1) or a CHAL (2)."""
+    """Raise `ProtocolError` unless the bytes are a HELLO (kind 1) or CHAL (kind 2)."""
     if not data.startswith(MAGIC + bytes((kind,))):
-        raise ProtocolError("this is no clusterkit handshake")
+        raise ProtocolError("not a clusterkit handshake")
 
 
 def proof(kind: int, party: Party, flag: int, sign: Callable[[bytes], bytes]) -> bytes:
-    """AUTH_I (kind 3, flag = role) or AUTH_R (kind 4, flag = status)."""
+    """Return an AUTH_I (kind 3, flag = role) or AUTH_R (kind 4, flag = status)."""
     ring, name = party.ring.encode(), party.name.encode()
     fields = bytes((kind, party.version, flag)) + party.boot.to_bytes(8, "big")
     fields += bytes((len(ring),)) + ring + bytes((len(name),)) + name
@@ -145,21 +145,21 @@ def proof(kind: int, party: Party, flag: int, sign: Callable[[bytes], bytes]) ->
 
 
 def parse_proof(data: bytes, kind: int) -> tuple[Party, int]:
-    """Read a proof whose MAC was good: what the party says, and the flag."""
+    """Return the party and the flag of a proof whose MAC was checked; raises `ProtocolError`."""
     body = data[2:-32]
     found, version, flag = body[:3]
     boot = int.from_bytes(body[3:11], "big")
     ring, rest = _length_prefixed(body[11:])
     name, rest = _length_prefixed(rest)
     if found != kind or rest or not boot:
-        raise ProtocolError("a proof with wrong fields", proven=True)
+        raise ProtocolError("invalid fields in a proof", proven=True)
     if not NAME.fullmatch(name) or (ring and not NAME.fullmatch(ring)):
-        raise ProtocolError("a proof with a name that is not allowed", proven=True)
+        raise ProtocolError("invalid name in a proof", proven=True)
     return Party(name, boot, ring, Role.NODE, version), flag
 
 
 def _length_prefixed(data: bytes) -> tuple[str, bytes]:
     if not data or len(data) <= data[0]:
-        raise ProtocolError("a proof with a field cut short", proven=True)
+        raise ProtocolError("truncated field in a proof", proven=True)
     end = 1 + data[0]
     return data[1:end].decode("latin-1"), data[end:]

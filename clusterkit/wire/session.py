@@ -1,27 +1,32 @@
-"""What survives a connection: numbered messages, acknowledgements, a bounded outbox.
+"""Sessions: numbered messages, acknowledgements and a bounded outbox, which survive a connection.
 
-A session belongs to two incarnations. Messages are numbered 1, 2, 3 ... per
-direction when they are first written; numbers are never sent, both ends count. A
-message stays here until the peer acknowledged it, so that RESUME can tell what
-goes again. Until then it is *queued* (never written: it may be withdrawn, and
-nobody can have run it) or *written* (the peer may have it).
+A session connects two incarnations. Each direction numbers its messages 1, 2, 3 ... when they are first written. Both
+ends count, so numbers are never sent. A message stays in the session until the peer has acknowledged it; after a new
+connection, RESUME says which messages to send again. A message is *queued* (never written: it can be withdrawn, and
+no handler can have run) or *written* (the peer may have it).
 
-Rules (docs/wire.md, "Sessions"): a queue per `Lane`, emptied in that order; a
-full outbox takes nothing more and evicts nothing; only DATA elements count.
+Rules (docs/wire.md, "Sessions"): there is a queue per `Lane`, emptied in that order. A full outbox accepts nothing more
+and evicts nothing. Only elements of DATA are numbered.
+
+Sessions have no maximum age, since they would lose messages at an unpredictable moment; the limits on messages, bytes
+and sessions bound the memory. Numbers are not sent for the receiver to drop duplicates: counting already rules these
+out, and such a check would hide a wrong count.
 """
 
 from collections import deque
-from dataclasses import dataclass
+from collections.abc import Iterable
 from enum import IntEnum
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ProtocolError
 
 _RESUME_SIZE = 28
-_MOST_ELEMENTS = 65_535
+_MAX_ELEMENTS = 65_535
+_SHORT = 256  # messages of a queue that is taken at once
 
 
 class Lane(IntEnum):
-    """The order in which an outbox is emptied."""
+    """The queues of an outbox, in the order in which they are emptied."""
 
     CONTROL = 0  # membership; discarded while no link is open
     REPLY = 1
@@ -30,26 +35,23 @@ class Lane(IntEnum):
 
 
 class Fate(IntEnum):
-    """Where a message is on its way."""
+    """The state of an outgoing message."""
 
     NEW = 0  # in no session yet
     QUEUED = 1
-    WRITTEN = 2
+    WRITTEN = 2  # and perhaps acknowledged
     WITHDRAWN = 3
-    ABANDONED = 4  # written, and nobody wants it any more: it does not go again
-    DONE = 5  # acknowledged, or reported
+    ABANDONED = 4  # written, and its sender gave up: not sent again
+    DONE = 5  # reported as lost, or abandoned and dropped
 
 
-# Plain ints for the path that every message takes: an enum's attribute costs 100 ns.
+# Every message needs these, and reading an enum's attribute takes 100 ns: plain ints.
 _CONTROL, _REPLY = int(Lane.CONTROL), int(Lane.REPLY)
 _NEW, _QUEUED, _WRITTEN, _WITHDRAWN, _ABANDONED, _DONE = map(int, Fate)
 
 
 class Outgoing:
-    """One message on its way to a peer.
-
-    ``by_name`` says that a later incarnation may have it.
-    """
+    """A message to a peer. ``by_name`` is True if a later incarnation of the peer may get it."""
 
     __slots__ = ("body", "by_name", "fate", "lane")
     is_notice = False
@@ -62,7 +64,7 @@ class Outgoing:
 
 
 class Notice(Outgoing):
-    """A message of the runtime's own: when it is lost, whom it concerns learns it in another way."""
+    """A message of the runtime itself. Its loss is not reported: the parties learn of the event in another way."""
 
     __slots__ = ()
     is_notice = True
@@ -75,10 +77,10 @@ class Resume:
     own: int
     peer: int
     received: int
-    most: int  # the largest record accepted, in bytes
+    most: int  # maximum size of a received record, in bytes
 
     def pack(self) -> bytes:
-        """The 28 bytes of a RESUME.
+        """Return the 28 bytes of a RESUME.
 
         >>> Resume(3, 0, 0, 1 << 20).pack().hex()
         '00000000000000030000000000000000000000000000000000100000'
@@ -88,30 +90,47 @@ class Resume:
 
     @classmethod
     def unpack(cls, body: bytes) -> "Resume":
-        """Read a RESUME and check its rules; raises `ProtocolError`."""
+        """Return the RESUME in 28 bytes; raises `ProtocolError` for invalid numbers."""
         assert len(body) == _RESUME_SIZE
         own, peer, received = (int.from_bytes(body[at : at + 8], "big") for at in (0, 8, 16))
         most = int.from_bytes(body[24:], "big")
         if not own or not 1 << 16 <= most <= 1 << 26:
-            raise ProtocolError("a RESUME with numbers that are not allowed", proven=True)
+            raise ProtocolError("invalid numbers in a RESUME", proven=True)
         return cls(own, peer, received, most)
 
 
 class StaleSession(ProtocolError):
-    """An object that has ended is resumed, by the peer or by us: close, and keep the session."""
+    """One side resumes a session that has ended: close the connection, and keep the current session."""
 
 
 @dataclass(slots=True)
 class Outbox:
-    """The bounds of one session's outbox, queued and unacknowledged together."""
+    """The limits of one session's outbox, for queued and unacknowledged messages together."""
 
     messages: int = 32_768
     size: int = 16 << 20
     control: int = 256 << 10
 
 
+@dataclass(slots=True)
+class Written:
+    """The messages of one record, in order, with their number and size without control, and the size of control."""
+
+    messages: list[Outgoing]
+    held: int
+    size: int
+    control_size: int
+
+    @classmethod
+    def of(cls, messages: list[Outgoing]) -> "Written":
+        """Count messages one by one."""
+        held = [len(message.body) for message in messages if message.lane != _CONTROL]
+        control_size = sum(len(message.body) for message in messages if message.lane == _CONTROL)
+        return cls(messages, len(held), sum(held), control_size)
+
+
 class Session:
-    """One side's object of a session. ``own`` is a number never used before in this boot."""
+    """One side of a session. ``own`` is its number, never used before in this boot."""
 
     def __init__(self, own: int, bounds: Outbox) -> None:
         self.own = own
@@ -119,40 +138,51 @@ class Session:
         self.received = 0
         self.acked = 0
         self.written = 0
-        self.size = 0  # bytes held, but for control
-        self.peer_most = 0  # the peer's largest record, 0 = not told yet
+        self.size = 0  # bytes held, without control
+        self.peer_most = 0  # the maximum size of the peer's received records; 0 before its RESUME
         self._bounds = bounds
         self._most = bounds.messages
         self._most_size = bounds.size
         self._held = 0
-        self._withdrawn = 0  # at most so many withdrawn messages are still in the lanes
+        self._withdrawn = 0  # withdrawn messages that are still in the lanes
         self._control_size = 0
         self._lanes: tuple[deque[Outgoing], ...] = tuple(deque() for _ in Lane)
-        self._unacked: deque[Outgoing] = deque()
-        self._again: deque[Outgoing] = deque()  # written on an earlier link, to go before anything new
+        self._unacked: deque[Written] = deque()
+        self._again: deque[Outgoing] = deque()  # written on an earlier link; sent before new messages
 
-    # -- the sender's side
+    # -- sending
 
     @property
     def has_queued(self) -> bool:
-        """Whether anything waits to be written."""
+        """Whether a message waits to be written."""
         control, reply, request, stream = self._lanes
         return bool(self._again or control or reply or request or stream)
 
     @property
     def unacked(self) -> int:
-        """How many messages are written and not acknowledged."""
-        return len(self._unacked) + len(self._again)
+        """The number of messages written and not acknowledged."""
+        return sum(len(record.messages) for record in self._unacked) + len(self._again)
 
     def __len__(self) -> int:
-        """How many messages the bound counts, queued and unacknowledged."""
+        """Return the number of queued and unacknowledged messages, without control."""
         return self._held
 
     def put(self, message: Outgoing) -> bool:
-        """Queue a message; False when the outbox is full and it was not taken.
+        """Queue a message; return False, without queuing it, if the outbox is full.
 
-        Replies may fill it to twice the bound: their requests were bounded already.
+        Replies may fill it to twice the limit: their requests were limited already.
         """
+        size = self.size + len(message.body)
+        if self._held >= self._most or size > self._most_size or message.lane == _CONTROL:
+            return self._put_beyond(message)
+        self._held += 1
+        self.size = size
+        message.fate = _QUEUED
+        self._lanes[message.lane].append(message)
+        return True
+
+    def _put_beyond(self, message: Outgoing) -> bool:
+        """Queue a message for the ring, or a reply where there is no more room for requests."""
         size = len(message.body)
         lane = message.lane
         if lane == _CONTROL:
@@ -160,9 +190,8 @@ class Session:
                 return False
             self._control_size += size
         else:
-            slack = 2 if lane == _REPLY else 1
             held = self.size + size
-            if self._held >= self._most * slack or held > self._most_size * slack:
+            if lane != _REPLY or self._held >= self._most * 2 or held > self._most_size * 2:
                 return False
             self._held += 1
             self.size = held
@@ -171,24 +200,21 @@ class Session:
         return True
 
     def put_always(self, message: Outgoing) -> None:
-        """Queue a message past the bound: for what was bounded already, as an answer is by its question."""
+        """Queue a message even beyond the limit. For messages limited otherwise, as an answer is by its question."""
         self._held += 1
         self.size += len(message.body)
         message.fate = _QUEUED
         self._lanes[message.lane].append(message)
 
     def withdraw(self, message: Outgoing) -> bool:
-        """Take back a message that was never written; False when it was.
-
-        One that was written is abandoned: it goes again on no later connection.
-        """
+        """Take back a message; return False if it was written already. Then it is not sent again on a later connection."""
         if message.fate != _QUEUED:
             if message.fate == _WRITTEN:
                 message.fate = _ABANDONED
             return False
         message.fate = _WITHDRAWN
         self._release(message)
-        self._withdrawn += 1  # its place is given up when its turn comes, or when there are many
+        self._withdrawn += 1  # it is removed when its turn comes, or when there are many
         if self._withdrawn > 16 + len(self) // 2:
             self._sweep()
         return True
@@ -201,49 +227,70 @@ class Session:
             lane.extend(kept)
 
     def withdraw_over(self, most: int) -> list[Outgoing]:
-        """Take back the queued messages of more than ``most`` bytes: the peer refuses them."""
+        """Take back and return the queued messages of more than ``most`` bytes, which the peer would refuse."""
         over = [each for lane in self._lanes for each in lane if each.fate == _QUEUED and len(each.body) > most]
         for message in over:
             self.withdraw(message)
         return over
 
     def take(self, soft: int, hard: int) -> list[bytes]:
-        """Number and hand over the next messages to write, by priority.
+        """Number and return the next messages to write, by priority.
 
-        At most ``soft`` bytes plus one message, and never more than ``hard``.
+        They have at most ``soft`` bytes plus one message, and never more than ``hard`` unless there is only one.
         """
-        bodies: list[bytes] = []
+        control, reply, request, stream = self._lanes
+        if not (self._again or self._withdrawn or control or stream) and len(reply) + len(request) <= _SHORT:
+            messages = [*reply, *request]
+            bodies = [message.body for message in messages]
+            size = sum(map(len, bodies))
+            if size < soft and size <= hard:  # nearly always: what `_take_some` does, without its checks
+                for message in messages:
+                    message.fate = _WRITTEN
+                reply.clear()
+                request.clear()
+                if messages:
+                    self._unacked.append(Written(messages, len(messages), size, 0))
+                    self.written += len(messages)
+                return bodies
+        if messages := self._take_some(soft, hard):
+            self._unacked.append(Written.of(messages))
+            self.written += len(messages)
+        return [message.body for message in messages]
+
+    def _take_some(self, soft: int, hard: int) -> list[Outgoing]:
+        messages: list[Outgoing] = []
         size = 0
         for lane in (self._again, *self._lanes):
-            while lane and size < soft and len(bodies) < _MOST_ELEMENTS:
+            while lane and size < soft and len(messages) < _MAX_ELEMENTS:
                 message = lane[0]
                 if message.fate <= _WRITTEN:
                     size += len(message.body)
-                    if size > hard and bodies:
+                    if size > hard and messages:
                         break
                     message.fate = _WRITTEN
-                    self._unacked.append(message)
-                    bodies.append(message.body)
-                elif message.fate == _ABANDONED:  # the peer never had it, and its number goes to the next
+                    messages.append(message)
+                elif message.fate == _ABANDONED:  # the peer never got it, so the next message gets its number
                     message.fate = _DONE
                     self._release(message)
+                else:
+                    self._withdrawn -= 1
                 lane.popleft()
-        self.written += len(bodies)
-        return bodies
+        return messages
 
     def acknowledge(self, received: int) -> None:
-        """Forget what the peer has received; raises `ProtocolError` for an impossible number."""
+        """Forget the messages that the peer has received; raises `ProtocolError` for an impossible number."""
         if not self.acked <= received <= self.written:
             raise ProtocolError(f"ACK {received} outside {self.acked}..{self.written}", proven=True)
-        take = self._unacked.popleft
-        for _ in range(received - self.acked):
-            message = take()
-            message.fate = _DONE
-            if message.lane == _CONTROL:
-                self._control_size -= len(message.body)
-            else:
-                self._held -= 1
-                self.size -= len(message.body)
+        left = received - self.acked
+        while left:
+            record = self._unacked.popleft()
+            if len(record.messages) > left:
+                self._unacked.appendleft(Written.of(record.messages[left:]))
+                record = Written.of(record.messages[:left])
+            left -= len(record.messages)
+            self._held -= record.held
+            self.size -= record.size
+            self._control_size -= record.control_size
         self.acked = received
 
     def _release(self, message: Outgoing) -> None:
@@ -253,22 +300,22 @@ class Session:
             self._held -= 1
             self.size -= len(message.body)
 
-    # -- links come and go
+    # -- connections
 
     def resume(self, most: int) -> Resume:
-        """Our RESUME for a link that opens now."""
+        """Return our RESUME for a new connection."""
         return Resume(self.own, self.peer, self.received, most)
 
     def resumed(self, theirs: Resume) -> list[Outgoing]:
-        """Take the peer's RESUME; return our written messages that are lost or done.
+        """Apply the peer's RESUME; return our written messages that are lost or done.
 
-        Raises `StaleSession` (close) or `ProtocolError` (close and end the session).
+        Raises `StaleSession` (close the connection) or `ProtocolError` (also end the session).
         """
         if theirs.own < self.peer:
             raise StaleSession("the peer resumes an earlier session")
         lost: list[Outgoing] = []
         if theirs.own == self.peer:
-            self._resend_from(theirs.received if theirs.peer == self.own else self._never_heard())
+            self._resend_from(theirs.received if theirs.peer == self.own else self._received_nothing())
         else:
             if self.peer:
                 lost = self._forget_written()
@@ -277,19 +324,20 @@ class Session:
         self.peer_most = theirs.most
         return lost
 
-    def _never_heard(self) -> int:
+    def _received_nothing(self) -> int:
         if self.acked:
-            raise ProtocolError("the peer acknowledged, and now has never heard of it", proven=True)
+            raise ProtocolError("the peer acknowledged messages of this session, and no longer knows it", proven=True)
         return 0
 
     def _resend_from(self, received: int) -> None:
         self.acknowledge(received)
-        self._unacked.extend(self._again)  # a link that broke while it was sending again
-        self._again, self._unacked = self._unacked, deque()
+        # The last connection may have broken while messages were being sent again.
+        self._again = deque([*_messages_of(self._unacked), *self._again])
+        self._unacked.clear()
         self.written = received
 
     def _forget_written(self) -> list[Outgoing]:
-        lost = [*self._unacked, *self._again]
+        lost = [*_messages_of(self._unacked), *self._again]
         for message in lost:
             message.fate = _DONE
             self._release(message)
@@ -299,7 +347,7 @@ class Session:
         return lost
 
     def end(self) -> tuple[list[Outgoing], list[Outgoing]]:
-        """End the session: what was written and is in doubt, and what never was."""
+        """End the session; return the written messages, whose fate is unknown, and those never written."""
         written = self._forget_written()
         queued = [message for lane in self._lanes for message in lane if message.fate == _QUEUED]
         for message in queued:
@@ -308,3 +356,7 @@ class Session:
         for lane in self._lanes:
             lane.clear()
         return written, queued
+
+
+def _messages_of(records: Iterable[Written]) -> list[Outgoing]:
+    return [message for record in records for message in record.messages]

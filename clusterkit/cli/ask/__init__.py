@@ -1,1 +1,1 @@
-"""Questions to a node: settings, sessions, output."""
+"""Query a node: settings, connections, output, errors."""

@@ -1,6 +1,6 @@
-"""Named targets: several clusters, each with its address and with the paths of its cookie and certificates.
+"""Contexts: clusters saved under names, each with its address and the paths of its cookie and certificates.
 
-They stand in ``$XDG_CONFIG_HOME/clusterkit/contexts.toml`` (``~/.config`` without it)::
+They are saved in ``$XDG_CONFIG_HOME/clusterkit/contexts.toml`` (``~/.config`` without it)::
 
     current = "staging"
 
@@ -9,23 +9,25 @@ They stand in ``$XDG_CONFIG_HOME/clusterkit/contexts.toml`` (``~/.config`` witho
     port = 7022
     cookie_file = "/home/ada/.staging-cookie"
 
-Rules: a cookie never stands here, only the path of its file; the file is its owner's, and
-one that others may write is refused, for it says whom to trust; it is replaced whole,
-or not at all. What was typed comes before the environment, and that before the context,
-and that before the default; a context that was typed with ``-c`` was typed.
+Rules: the file holds paths of cookie files, never a cookie. A file that other users may write is
+refused, because it says which nodes to trust. Writing replaces the whole file, or nothing. The command
+line overrides the environment, then come the context and the default; a context selected with ``-c``
+overrides the environment too. A group and an address exclude each other: the one from the first of these
+sources counts.
 """
 
 import os
 import stat
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import field, fields, replace
 from pathlib import Path
 from typing import Any
 
 from clusterkit.cli.ask.failure import Exit, Failure, usage
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.toml_text import parse_toml
+from clusterkit.core.dataclass import dataclass
 
 _HEADER = "# Written by `clusterkit context`; comments are not kept.\n"
 _MOST = 1 << 20  # bytes of a file that is read
@@ -34,7 +36,7 @@ _OTHERS_WRITE = 0o022
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """Where a node is and how to be trusted there; None: not said."""
+    """The address of a node, and the credentials for it; None: not given."""
 
     host: str | None = None
     port: int | None = None
@@ -43,10 +45,12 @@ class Context:
     tls_cert: str | None = None
     tls_key: str | None = None
     tls_ca: str | None = None
+    group: str | None = None
+    """The group on this machine of which any node is asked; it has no host and port."""
 
     @property
     def cookie_files(self) -> tuple[str, ...]:
-        """As `find_cookie` takes it."""
+        """The cookie file as `find_cookie` takes it."""
         return (self.cookie_file,) if self.cookie_file else ()
 
 
@@ -57,48 +61,48 @@ _DEFAULTS: Mapping[str, str | int] = {"host": "127.0.0.1", "port": 7022}
 
 @dataclass(frozen=True, slots=True)
 class Contexts:
-    """All that the file says."""
+    """The contents of the contexts file."""
 
     by_name: Mapping[str, Context] = field(default_factory=dict)
     current: str | None = None
 
     def get(self, name: str) -> Context:
-        """Find one; raises `Failure`."""
+        """Return a context; raises `Failure` for an unknown name."""
         if name not in self.by_name:
-            known = ", ".join(sorted(self.by_name)) or "none yet: `clusterkit context add NAME` makes one"
-            raise Failure(Exit.USAGE, "context", f"there is no context {name!r}", f"there are: {known}")
+            known = ", ".join(sorted(self.by_name)) or "none; `clusterkit context add NAME` saves one"
+            raise Failure(Exit.USAGE, "context", f"unknown context {name!r}", f"known contexts: {known}")
         return self.by_name[name]
 
     def put(self, name: str, context: Context) -> "Contexts":
-        """With one more, or another under its name."""
+        """Add or replace a context."""
         return replace(self, by_name={**self.by_name, name: context})
 
     def without(self, name: str) -> "Contexts":
-        """Without one; if it was the current one there is none then. Raises `Failure`."""
+        """Delete a context, and deselect it; raises `Failure` for an unknown name."""
         self.get(name)
         rest = {each: context for each, context in self.by_name.items() if each != name}
         return Contexts(rest, None if self.current == name else self.current)
 
     def use(self, name: str | None) -> "Contexts":
-        """With another current one, or none; raises `Failure`."""
+        """Select the current context, or none; raises `Failure` for an unknown name."""
         if name is not None:
             self.get(name)
         return replace(self, current=name)
 
 
-# -- which one, and what holds
+# -- the settings in effect
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """A value that holds, and where it comes from: ``--port``, ``CLUSTERKIT_PORT``, ``context staging``, ``default``."""
+    """A value in effect, and its source: ``--port``, ``CLUSTERKIT_PORT``, ``context staging``, ``default``."""
 
     value: Any
     origin: str
 
 
 def find(settings: Settings, environ: Mapping[str, str]) -> Context:
-    """The target that holds, each part from where it ranks highest; raises `Failure`.
+    """Find the target in effect, each part from its first source; raises `Failure`.
 
     Its ``cookie_file`` is None when the cookie is in CLUSTERKIT_COOKIE, or nowhere.
     """
@@ -107,9 +111,9 @@ def find(settings: Settings, environ: Mapping[str, str]) -> Context:
 
 
 def effective(settings: Settings, environ: Mapping[str, str]) -> dict[str, Setting]:
-    """Each part of the target and the name of the ``context``, with where they come from; raises `Failure`.
+    """Find each part of the target and the name of the ``context``, with their sources; raises `Failure`.
 
-    The ``instance`` of a context is who answers at the context's address: it holds for no other.
+    The ``instance`` of a context applies only to the address of that context.
     """
     chosen, context = _choose(settings, environ)
     origin = f"context {chosen.value}"
@@ -119,14 +123,31 @@ def effective(settings: Settings, environ: Mapping[str, str]) -> dict[str, Setti
         found = kept | given
     else:
         found = given | kept | {name: each for name, each in given.items() if _is_typed(each)}
-    elsewhere = any(name in found and found[name].origin != origin for name in ("host", "port"))
+
+    def rank(name: str) -> int:
+        if name not in found:
+            return 0
+        from_context = found[name].origin == origin
+        return 3 if _is_typed(found[name]) else 2 if from_context == _is_typed(chosen) else 1
+
+    _drop_weaker(found, rank)
+    elsewhere = any(name in found and found[name].origin != origin for name in ("host", "port", "group"))
     if elsewhere and "instance" in found and found["instance"].origin == origin:
         del found["instance"]
-    return {"context": chosen} | {name: found.get(name) or _default(name) for name in NAMES}
+    defaults = {} if "group" in found else _DEFAULTS
+    return {"context": chosen} | {name: found.get(name) or Setting(defaults.get(name), "default") for name in NAMES}
 
 
-def _default(name: str) -> Setting:
-    return Setting(_DEFAULTS.get(name), "default")
+def _drop_weaker(found: dict[str, Setting], rank: Callable[[str], int]) -> None:
+    """Drop the group or the address, whichever has the weaker source; raises `Failure` if their sources are equal."""
+    group, address = rank("group"), max(rank("host"), rank("port"))
+    if group and group == address:
+        other = found[max(("host", "port"), key=rank)].origin
+        named = found["group"].origin
+        message = f"{named} has a group and an address" if named == other else f"{named} and {other} exclude each other"
+        raise usage(message, "a group has no address of its own: its nodes take free ports")
+    for name in ("group",) if group < address else ("host", "port"):
+        found.pop(name, None)
 
 
 def _is_typed(setting: Setting) -> bool:
@@ -134,7 +155,7 @@ def _is_typed(setting: Setting) -> bool:
 
 
 def _choose(settings: Settings, environ: Mapping[str, str]) -> tuple[Setting, Context]:
-    """The context that was named, or the current one, or none."""
+    """Choose the context that was named, else the current one, else an empty one."""
     if settings.context:
         chosen = Setting(settings.context, settings.origins.get("context", "--context"))
         return chosen, read(path_of(environ)).get(settings.context)
@@ -152,7 +173,7 @@ def _given(name: str, settings: Settings, environ: Mapping[str, str]) -> Setting
 
 
 def _given_cookie(settings: Settings, environ: Mapping[str, str]) -> Setting | None:
-    """Where the cookie was given; of several files the first, which is what a client dials with."""
+    """Find the source of the cookie; of several files the first, which a client dials with."""
     if settings.cookie_file:
         return Setting(settings.cookie_file[0], settings.origins.get("cookie_file", "--cookie-file"))
     if environ.get("CLUSTERKIT_COOKIE"):
@@ -165,16 +186,21 @@ def _given_cookie(settings: Settings, environ: Mapping[str, str]) -> Setting | N
 
 
 def path_of(environ: Mapping[str, str]) -> Path:
-    """Where the file is, or would be; a base that is not absolute does not count, as its standard says."""
-    base = environ.get("XDG_CONFIG_HOME", "")
+    """Return the path of the contexts file."""
+    return user_path(environ, "XDG_CONFIG_HOME", ".config", "contexts.toml")
+
+
+def user_path(environ: Mapping[str, str], variable: str, default: str, name: str) -> Path:
+    """Return the path of a file of this user; a relative ``variable`` is ignored, as the XDG specification says."""
+    base = environ.get(variable, "")
     if not Path(base).is_absolute():
         home = environ.get("HOME") or os.path.expanduser("~")  # noqa: PTH111 - Path.home() raises where there is none
-        base = str(Path(home, ".config"))
-    return Path(base, "clusterkit", "contexts.toml")
+        base = str(Path(home, default))
+    return Path(base, "clusterkit", name)
 
 
 def read(path: Path) -> Contexts:
-    """Read the file; none there is none yet. Raises `Failure`."""
+    """Read the contexts file; a missing file is an empty one. Raises `Failure`."""
     try:
         with path.open("rb") as file:
             _check_trust(path, os.fstat(file.fileno()))
@@ -183,14 +209,14 @@ def read(path: Path) -> Contexts:
     except OSError as error:
         if not _is_there(path):
             return Contexts()
-        raise _bad(path, f"cannot be read: {error.strerror or error}") from None
+        raise _bad(path, error.strerror or str(error)) from None
     if len(text) > _MOST:
-        raise _bad(path, f"is larger than {_MOST} bytes")
+        raise _bad(path, f"it is larger than {_MOST} bytes")
     return _parse(path, text)
 
 
 def _is_there(path: Path) -> bool:
-    """Whether there is such a file, as far as this user may know: a home that is somebody else's holds nothing of ours."""
+    """Check whether the file exists, as far as this user can see."""
     try:
         path.lstat()
     except OSError:
@@ -199,27 +225,27 @@ def _is_there(path: Path) -> bool:
 
 
 def _check_trust(path: Path, status: os.stat_result) -> None:
-    """Refuse what others may change: it says where to go, and with which cookie."""
+    """Refuse a file that other users may change: it says where to send the cookie."""
     if os.name != "posix":
         return
     mode = stat.S_IMODE(status.st_mode)
     if mode & _OTHERS_WRITE:
-        message = f"others may write {path} (mode {mode:04o})"
-        raise Failure(Exit.USAGE, "context", message, f"chmod go-w {path}, once you have looked what stands there")
+        message = f"other users may write {path} (mode {mode:04o})"
+        raise Failure(Exit.USAGE, "context", message, f"chmod go-w {path}, after checking what it says")
     if status.st_uid not in {0, os.geteuid()}:
-        hint = "set XDG_CONFIG_HOME to a folder of your own, or have it given to you"
-        raise Failure(Exit.USAGE, "context", f"{path} is another user's (uid {status.st_uid})", hint)
+        hint = "set XDG_CONFIG_HOME to a directory of your own, or change the owner"
+        raise Failure(Exit.USAGE, "context", f"{path} belongs to another user (uid {status.st_uid})", hint)
 
 
 def _bad(path: Path, why: str) -> Failure:
-    return Failure(Exit.USAGE, "context", f"the contexts of {path}: it {why}", "correct it, or put it away")
+    return Failure(Exit.USAGE, "context", f"cannot use {path}: {why}", "correct the file, or move it away")
 
 
 def _parse(path: Path, text: bytes) -> Contexts:
     try:
         found = parse_toml(text)
     except (ValueError, RecursionError) as error:
-        raise _bad(path, f"is no TOML: {error}") from None
+        raise _bad(path, f"invalid TOML: {error}") from None
     try:
         return _contexts(found, path.parent)
     except ValueError as error:
@@ -229,42 +255,44 @@ def _parse(path: Path, text: bytes) -> Contexts:
 def _contexts(found: dict[str, Any], folder: Path) -> Contexts:
     current, tables = found.pop("current", None), found.pop("contexts", {})
     if found:
-        raise ValueError(f"has {next(iter(found))!r}, which is neither current nor contexts")
+        raise ValueError(f"unknown key {next(iter(found))!r}; the keys are current and contexts")
     if not isinstance(tables, dict):
-        raise ValueError("has contexts that are no tables")  # noqa: TRY004 - one error for all that is wrong in it
+        raise ValueError("contexts must hold tables")  # noqa: TRY004 - one error for all that is wrong in it
     by_name = {name: _context(name, table, folder) for name, table in tables.items()}
     if current is not None and current not in by_name:
-        raise ValueError(f"says that {current!r} is current, and has no such context")
+        raise ValueError(f"the current context {current!r} is not among the contexts")
     return Contexts(by_name, current)
 
 
 def _context(name: str, table: Any, folder: Path) -> Context:
     if not name or not isinstance(table, dict):
-        raise ValueError(f"has a context {name!r} that is no table with a name")
+        raise ValueError(f"context {name!r} must be a table with a name")
     for key, value in table.items():
         if key == "cookie":
-            raise ValueError(f"has a cookie in {name!r}: write it to a file of mode 0600, and its path as cookie_file")
+            raise ValueError(
+                f"context {name!r} has a cookie: write that to a file of mode 0600, and set cookie_file to its path"
+            )
         if key not in NAMES:
-            raise ValueError(f"has {key!r} in {name!r}: there are {', '.join(NAMES)}")
+            raise ValueError(f"context {name!r} has an unknown key {key!r}; the keys are {', '.join(NAMES)}")
         if key == "port":
             if type(value) is not int or not 1 <= value <= 65535:
-                raise ValueError(f"has port {value!r} in {name!r}, which is not from 1 to 65535")
+                raise ValueError(f"context {name!r} has port {value!r}; it must be a number from 1 to 65535")
         elif not isinstance(value, str) or not value:
-            raise ValueError(f"has {key} {value!r} in {name!r}, which is no text")
+            raise ValueError(f"context {name!r} has {key} {value!r}; it must be a text")
     values: dict[str, Any] = {key: _whole(value, folder) if key in PATHS else value for key, value in table.items()}
     return Context(**values)
 
 
 def _whole(path: str, folder: Path) -> str:
-    """A path as a hand may have written it, whole."""
+    """Make a path of the file absolute."""
     return os.path.join(folder, os.path.expanduser(path))  # noqa: PTH111, PTH118 - a Path would drop what it finds needless
 
 
 @contextmanager
 def changing(environ: Mapping[str, str]) -> Iterator["Draft"]:
-    """Read, change and replace the file, as the only one who does; raises `Failure`.
+    """Read, change and replace the file under a lock; raises `Failure`.
 
-    When the body raises nothing is written.
+    If the body raises, nothing is written.
     """
     path = Path(os.path.realpath(path_of(environ)))
     try:
@@ -285,7 +313,7 @@ def changing(environ: Mapping[str, str]) -> Iterator["Draft"]:
 
 @dataclass(slots=True)
 class Draft:
-    """What the file will say."""
+    """The contexts to write."""
 
     contexts: Contexts
 
@@ -295,7 +323,7 @@ def _unwritten(path: Path, error: OSError) -> Failure:
 
 
 def _alone(folder: int, path: Path) -> None:
-    """Hold the folder until it is closed; whoever else holds it is not waited for."""
+    """Lock the folder until it is closed; raises `Failure` if another process holds the lock."""
     if os.name != "posix":
         return
     import fcntl  # noqa: PLC0415 - not everywhere
@@ -303,13 +331,13 @@ def _alone(folder: int, path: Path) -> None:
     try:
         fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        raise Failure(Exit.REFUSED, "busy", f"another process is writing {path} now", "try again") from None
+        raise Failure(Exit.REFUSED, "busy", f"another process is writing {path}", "try again") from None
 
 
 def _write(path: Path, contexts: Contexts) -> None:
     text = dump(contexts).encode()
     fresh = path.with_name(f".{path.name}.{os.getpid()}")
-    fresh.unlink(missing_ok=True)  # of a process with this number that was killed
+    fresh.unlink(missing_ok=True)  # left by a killed process with the same number
     try:
         with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             file.write(text)
@@ -321,11 +349,11 @@ def _write(path: Path, contexts: Contexts) -> None:
         raise
 
 
-# -- TOML, as much as is needed
+# -- writing TOML
 
 
 def dump(contexts: Contexts) -> str:
-    """Write it as TOML; raises `Failure` for a text that TOML cannot hold.
+    """Format the contexts as TOML; raises `Failure` for a text that TOML cannot hold.
 
     >>> print(dump(Contexts({"a": Context("h", 7022)}, "a")).partition("kept.")[2].strip())
     current = "a"
@@ -349,11 +377,11 @@ def _value(value: str | int) -> str:
 
 
 def _quoted(text: str) -> str:
-    """A basic string: what TOML forbids in one is escaped, and nothing else."""
+    """Format a basic string of TOML: only what TOML forbids is escaped."""
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise usage(f"{text!r} is no UTF-8, and cannot stand in the contexts") from None
+        raise usage(f"{text!r} is not valid UTF-8, and cannot be saved in a context") from None
     return '"' + "".join(map(_escaped, text)) + '"'
 
 

@@ -1,7 +1,7 @@
 """Where cookies come from: files, or the environment; never the command line.
 
-Rules: what others can see in ``ps`` is no secret, so there is no option for it; a
-file that others may read is refused; line ends and a byte-order mark do not count
+Rules: other users can see command lines in ``ps``, so there is no option for the cookie; a
+file that other users may read is refused; line ends and a byte-order mark do not count
 (`clusterkit.wire.cookies`). Of several files the first is the cookie to dial with, and
 the others are accepted too; a client only dials.
 """
@@ -9,68 +9,80 @@ the others are accepted too; a client only dials.
 import base64
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 from clusterkit.cli.ask.failure import Exit, Failure, usage
+from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 from clusterkit.runtime import entropy
-from clusterkit.transport.secret_files import cookie_files, read_cookie
-from clusterkit.wire.proof import MOST_COOKIES, prepare_cookies
+from clusterkit.transport.secret_files import cookie_files, has_cookies, read_cookie
+from clusterkit.wire.proof import MAX_COOKIES, prepare_cookies
 
 _SIZE = 32
 _OWNER_ONLY = 0o600
-_KEYGEN = "`clusterkit keygen FILE` makes one"
+_KEYGEN = "`clusterkit keygen FILE` creates one"
 
 
 @dataclass(frozen=True, slots=True)
 class Cookies:
-    """Where a node's cookies are found: in files, which may be read again, or else one ``value``."""
+    """The source of a node's cookies: files, which may be read again, or else one ``value``."""
 
     files: tuple[str, ...] = ()
     value: bytes = b""
 
     def read(self) -> list[bytes]:
-        """Read all files now, the first first, each cookie once; raises `Failure`."""
+        """Read all files, in order and without duplicates; raises `Failure`."""
         if not self.files:
             return [_checked(self.value, "CLUSTERKIT_COOKIE")]
         return list(dict.fromkeys(_checked(read_cookie_file(Path(file)), file) for file in self.files))
 
 
 def find_cookies(files: Sequence[str], environ: Mapping[str, str]) -> Cookies:
-    """Look at ``--cookie-file``, CLUSTERKIT_COOKIE and CLUSTERKIT_COOKIE_FILE, in this order; nothing is read yet."""
+    """Find the cookies in ``--cookie-file``, CLUSTERKIT_COOKIE or CLUSTERKIT_COOKIE_FILE, in this order, without reading files."""
     if not files and (given := environ.get("CLUSTERKIT_COOKIE")):
         return Cookies(value=os.fsencode(given))
     files = files or cookie_files(environ)
     if not files:
         raise _refused("no cookie was given", f"set CLUSTERKIT_COOKIE, or give --cookie-file FILE; {_KEYGEN}")
-    if len(files) > MOST_COOKIES:
-        raise usage(f"{len(files)} cookie files were given: the maximum is {MOST_COOKIES}")
+    if len(files) > MAX_COOKIES:
+        raise usage(f"{len(files)} cookie files were given: the maximum is {MAX_COOKIES}")
     return Cookies(tuple(files))
 
 
 def find_cookie(files: Sequence[str], environ: Mapping[str, str]) -> bytes:
-    """Read the one cookie that a client dials with: of several files the first."""
-    found = find_cookies(files, environ)
+    """Read the cookie that a client dials with: the first. The `Failure` without one names the groups that run here."""
+    try:
+        found = find_cookies(files, environ)
+    except Failure as failure:
+        if files or has_cookies(environ) or not (groups := _groups(environ)):
+            raise
+        hint = f"{failure.hint}. `clusterkit --group {groups[0]} ...` needs none; groups here: {', '.join(groups)}"
+        raise _refused(failure.message, hint) from None
     return Cookies(found.files[:1], found.value).read()[0]
+
+
+def _groups(environ: Mapping[str, str]) -> list[str]:
+    from clusterkit.storage.local_group import running_groups  # noqa: PLC0415 - so that a command costs only what it needs
+
+    return running_groups(environ)
 
 
 def _checked(cookie: bytes, source: str) -> bytes:
     try:
         prepare_cookies(cookie)
     except ConfigError as error:
-        raise _refused(f"the cookie of {source} cannot be used: {error}", _KEYGEN) from None
+        raise _refused(f"invalid cookie in {source}: {error}", _KEYGEN) from None
     return cookie
 
 
 def read_cookie_file(path: Path) -> bytes:
-    """Read a cookie that nobody but its owner may read."""
+    """Read a cookie file; raises `Failure` if other users may read it."""
     try:
         cookie, mode = read_cookie(path)
     except OSError as error:
         raise _refused(f"cannot read the cookie file {path}: {error.strerror or error}", _KEYGEN) from None
     if mode:
-        raise _refused(f"others may read or write the cookie file {path} (mode {mode})", f"chmod 600 {path}")
+        raise _refused(f"other users may read or write the cookie file {path} (mode {mode})", f"chmod 600 {path}")
     return cookie
 
 
@@ -79,14 +91,14 @@ def _refused(message: str, hint: str) -> Failure:
 
 
 async def new_cookie() -> str:
-    """Draw a cookie: 32 random bytes, as base64 text."""
+    """Generate a cookie: 32 random bytes, as base64 text."""
     return base64.b64encode(entropy(_SIZE)).decode()
 
 
 def write_cookie_file(path: Path, cookie: str, *, force: bool) -> None:
-    """Write a new file that only its owner may read; ``force`` replaces one that is there."""
+    """Write a new file that only its owner may read; ``force`` replaces an existing one."""
     if path.exists() and not force:
-        raise usage(f"{path} is there already, and may be a cookie in use", "--force replaces it")
+        raise usage(f"{path} exists, and may hold a cookie in use", "--force replaces it")
     fresh = path.with_name(f".{path.name}.{os.getpid()}") if force else path
     try:
         descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _OWNER_ONLY)

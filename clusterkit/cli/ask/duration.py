@@ -28,7 +28,7 @@ class Duration(click.FloatRange):
     """A duration within limits that are given in seconds."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Read it as text or as a number of seconds."""
+        """Convert a text or a number of seconds."""
         try:
             seconds = parse_duration(value) if isinstance(value, str) else value
         except ValueError:

@@ -1,7 +1,7 @@
-"""How an event of a node is told: a line for people, an object for programs, a notice in the prompt.
+"""Format the events of a node: a line for people, an object for programs, a notice in the prompt.
 
-Rules: what a peer chose (a name, a reason) cannot move the cursor or break a line; an event of a type that is
-not known here is told too, with all its fields.
+Rules: text from a peer (a name, a reason) cannot move the cursor or break a line; an event of an unknown type is
+printed with all its fields.
 """
 
 from collections.abc import Callable
@@ -29,7 +29,7 @@ _COLOURS = {
 
 
 def as_json(event: Event) -> dict[str, Any]:
-    """The event for a program: ``ts`` in RFC 3339 and ``type`` first.
+    """Format an event for a program: ``ts`` in RFC 3339 and ``type`` first.
 
     >>> as_json({"at": 1.5, "type": "MemberUp", "node": "a", "cursor": 7})
     {'ts': '1970-01-01T00:00:01.500Z', 'type': 'MemberUp', 'node': 'a', 'cursor': 7}
@@ -39,19 +39,19 @@ def as_json(event: Event) -> dict[str, Any]:
 
 
 def timestamp(at: float) -> str:
-    """Unix time in RFC 3339, to the millisecond, in UTC."""
+    """Format Unix time in RFC 3339, to the millisecond, in UTC."""
     return datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def clock(at: float) -> str:
-    """The time of day here, with the date when that is not today's."""
+    """Format the local time of day, with the date unless it is today."""
     when = datetime.fromtimestamp(at, UTC).astimezone()
     is_today = when.date() == datetime.now(UTC).astimezone().date()
     return when.strftime("%H:%M:%S" if is_today else "%Y-%m-%dT%H:%M:%S")
 
 
 def as_line(event: Event) -> str:
-    """The event in a line: when, what, whose, and what more is known.
+    """Format an event as a line: time, type, node, details.
 
     >>> line = as_line({"at": 0, "type": "MemberDown", "node": "bravo", "host": "::1", "port": 7, "why": "stopped"})
     >>> click.unstyle(line).partition("  ")[2]
@@ -63,24 +63,24 @@ def as_line(event: Event) -> str:
 
 
 def details(event: Event) -> str:
-    """What an event says beside who and when."""
+    """Format the details of an event."""
     kind = str(event["type"])
     match kind:
         case "Connected":
-            return "connected to another run of the node" if event["restarted"] else "connected"
+            return "connected; the node was restarted" if event["restarted"] else "connected"
         case "Disconnected":
             return one_line(f"{event['why']}; trying again")
         case "Missed":
             return missed(event["missed"])
         case "RingChanged":
-            return f"{event['moved']:.1%} of the keys have another owner"
+            return f"{event['moved']:.1%} of the keys changed their owner"
         case "LinkDown":
-            lost = f", {event['lost']} messages in doubt" if event.get("lost") else ""
+            lost = f", {event['lost']} messages may be lost" if event.get("lost") else ""
             return one_line(f"{event.get('why') or 'closed'}{lost}")
     if kind.startswith("Member"):
         return _of_member(event)
-    told = (f"{name}={value}" for name, value in event.items() if name not in _FRAME and value not in (None, "", 0))
-    return one_line(" ".join(told))
+    fields = (f"{name}={value}" for name, value in event.items() if name not in _FRAME and value not in (None, "", 0))
+    return one_line(" ".join(fields))
 
 
 def _of_member(event: Event) -> str:
@@ -91,7 +91,7 @@ def _of_member(event: Event) -> str:
 
 
 def missed(count: int | None) -> str:
-    """How many events were lost to who followed.
+    """Format the number of events that a follower missed.
 
     >>> missed(1), missed(12), missed(None)
     ('1 event was missed', '12 events were missed', 'an unknown number of events was missed')
@@ -102,17 +102,17 @@ def missed(count: int | None) -> str:
 
 
 class Notices:
-    """Members coming and going, as the prompt tells them; one that came is not told to be up beside."""
+    """Notices of the prompt about members; for a new member `MemberJoined` gives one, and `MemberUp` after it none."""
 
     def __init__(self) -> None:
         self._came: set[str] = set()
 
     def of(self, event: Event, me: str) -> str:
-        """What to tell of an event seen by the node ``me``; empty for what is no news."""
+        """Return the notice for an event seen by the node ``me``; empty for none."""
         name = one_line(str(event.get("node") or ""))
-        told = self._of_connection(event, name)
-        if told or not name or (name == me and event["type"] != "MemberRemoved"):
-            return told
+        notice = self._of_connection(event, name)
+        if notice or not name or (name == me and event["type"] != "MemberRemoved"):
+            return notice
         if event["type"] == "MemberUp" and name in self._came:
             self._came.discard(name)
             return ""
@@ -120,8 +120,8 @@ class Notices:
             self._came.add(name)
         elif event["type"].startswith("Member"):
             self._came.discard(name)
-        say = _NEWS.get(event["type"])
-        return say(name, event) if say else ""
+        format_notice = _NEWS.get(event["type"])
+        return format_notice(name, event) if format_notice else ""
 
     @staticmethod
     def _of_connection(event: Event, name: str) -> str:
@@ -140,11 +140,11 @@ def _why(event: Event) -> str:
 
 
 def _address(event: Event) -> str:
-    return f", from {one_line(format_host_port(str(event['host']), event['port']))}" if event.get("host") else ""
+    return f" from {one_line(format_host_port(str(event['host']), event['port']))}" if event.get("host") else ""
 
 
 _NEWS: dict[str, Callable[[str, Event], str]] = {
-    "MemberJoined": lambda name, event: f"{name} came{_address(event)}",
+    "MemberJoined": lambda name, event: f"{name} joined{_address(event)}",
     "MemberUp": lambda name, _: f"{name} is up",
     "MemberDown": lambda name, event: f"{name} is down{_why(event)}",
     "MemberLeft": lambda name, _: f"{name} left",

@@ -1,8 +1,7 @@
-"""To follow a node: ask it again and again over one connection, which is made anew when it breaks.
+"""Follow the events of a node over one connection, which is reopened when it breaks.
 
-Rules: nothing is passed over in silence. A connection that is lost, one that is back, a
-node that was restarted and events that were missed are told as events are, and in order. Only
-the first connection may fail for good, and then as a question does.
+Rules: lost and restored connections, restarts of the node and missed events are reported as events
+too, in order. Only the first connection may fail for good, as a question does.
 """
 
 import asyncio
@@ -11,8 +10,9 @@ from contextlib import AsyncExitStack
 from typing import Any, TypeVar
 
 from clusterkit.cli.ask.failure import Exit, Failure, no_answer, not_found, of_answer, of_question
+from clusterkit.cli.ask.interrupts import run_work
+from clusterkit.cli.ask.question import config_beyond
 from clusterkit.command.client import Client
-from clusterkit.config import Config
 from clusterkit.core.identity import NodeId, format_host_port
 from clusterkit.errors import ClusterError, RemoteError, UnknownNode
 from clusterkit.runtime import now, wall_time
@@ -24,25 +24,26 @@ DISCONNECTED = "Disconnected"
 CONNECTED = "Connected"
 MISSED = "Missed"
 
-_WAIT = 4.0  # seconds that the node holds a question for events open
-_LOST = (Exit.UNREACHABLE, Exit.TIMEOUT)  # a connection that is made anew
-_FIRST, _MOST = 0.1, 2.0  # seconds between two tries to connect: the first, and the most
+_WAIT = 4.0  # seconds that the node waits for an event
+_LOST = (Exit.UNREACHABLE, Exit.TIMEOUT)  # failures after which the connection is reopened
+_FIRST, _MOST = 0.1, 2.0  # seconds between two attempts to connect: the first, and the maximum
 
 
 class Wire:
-    """An open way to one node's command server: connected at the first call, and again after a call that failed.
+    """A connection to a node's command server: opened at the first call, and again after a failed one.
 
-    ``given`` is what a `Client` takes; with ``through`` each question goes on to the member of that name.
+    ``given`` is what a `Client` takes; with ``through`` each question goes on to the member of that name. ``find`` among
+    it returns the same for a node that runs: it is awaited before each connection but the first.
     """
 
     def __init__(self, given: Mapping[str, Any], timeout: float, through: str | None = None) -> None:
         self.timeout = timeout
         self.peer: NodeId | None = None
-        """Who answered last."""
+        """The node that answered last."""
 
-        later = timeout + 1.0  # the time given is kept here
-        config = Config(connect_timeout=later, handshake_timeout=max(later, Config.default().handshake_timeout))
-        self._given: dict[str, Any] = {"config": config, **given}
+        self._given: dict[str, Any] = {"config": config_beyond(timeout), **given}
+        self._find: Callable[[], Awaitable[Mapping[str, Any]]] | None = self._given.pop("find", None)
+        self._was_opened = False
         self._through = through
         self._client: Client | None = None
         self._opening = asyncio.Lock()
@@ -53,7 +54,7 @@ class Wire:
         return format_host_port(self._given["host"], self._given["port"])
 
     async def call(self, command: str, *args: Any, wait: float = 0.0) -> Any:
-        """Ask; ``wait`` is what the node may take for it beside the time given. Raises `Failure`."""
+        """Ask the node; ``wait`` are seconds for it beside the timeout. Raises `Failure`."""
         timeout = self.timeout + wait
         try:
             async with self._opening:
@@ -82,6 +83,9 @@ class Wire:
         async with AsyncExitStack() as undo:
             try:
                 async with asyncio.timeout(self.timeout):
+                    if self._find is not None and self._was_opened:
+                        self._given |= await self._find()
+                    self._was_opened = True
                     client = await undo.enter_async_context(Client(**self._given))
             except TimeoutError:
                 raise no_answer(self.where, self.timeout) from None
@@ -90,40 +94,47 @@ class Wire:
         return client
 
     async def aclose(self, timeout: float = 0.0) -> None:
-        """Close the connection; the next call makes another."""
+        """Close the connection; the next call opens another."""
         client, self._client = self._client, None
         if client is not None:
             await client.aclose(timeout)
 
 
 async def follow(
-    wire: Wire, told: Callable[[Event], object], seen: tuple[Mapping[str, Any], int] | None = None
+    wire: Wire, callback: Callable[[Event], object], seen: tuple[Mapping[str, Any], int] | None = None
 ) -> None:
-    """Call ``told`` with each event of a node, for ever: from now on, or after what was ``seen`` of which run of it.
+    """Call ``callback`` with each event of a node, until cancelled.
 
-    Without ``seen`` it raises `Failure` when the node is not reached at first.
+    ``seen`` is the run of the node, as `ping` describes it, and the cursor to continue from. Without it, it starts
+    with the next event, and raises `Failure` if the node cannot be reached at first.
     """
     if seen is None:
         seen = await wire.call("ping"), (await wire.call("events", None, 0.0))["cursor"]
-        told(_of_connection(CONNECTED, seen[0], restarted=False))
-    run, cursor = seen
+        callback(_of_connection(CONNECTED, seen[0], restarted=False))
+    run: Mapping[str, Any] = seen[0]
+    cursor: int | None = seen[1]
     while True:
         try:
             page = await wire.call("events", cursor, _WAIT, wait=_WAIT)
         except Failure as failure:
-            told(_of_connection(DISCONNECTED, run, why=failure.message))
-            before, run = run, await _back(wire)
-            told(_of_connection(CONNECTED, run, restarted=run["incarnation"] != before["incarnation"]))
+            callback(_of_connection(DISCONNECTED, run, why=failure.message))
+            before, run = run, await reconnect(wire)
+            is_same = run["name"] == before["name"]
+            restarted = is_same and run["incarnation"] != before["incarnation"]
+            callback(_of_connection(CONNECTED, run, restarted=restarted))
+            if not is_same:  # another node of a group, which numbers its events itself
+                cursor = None
+                callback({"at": wall_time(), "type": MISSED, "missed": None})
             continue
         cursor = page["cursor"]
         if missed := page["missed"]:
-            told({"at": wall_time(), "type": MISSED, "missed": missed if missed > 0 else None})
+            callback({"at": wall_time(), "type": MISSED, "missed": missed if missed > 0 else None})
         for event in page["events"]:
-            told(event)
+            callback(event)
 
 
 async def recent(call: Callable[..., Awaitable[Any]]) -> tuple[list[Event], int]:
-    """All events that a node has kept, as ``call`` asks it, and the cursor behind them."""
+    """Fetch all events that a node has kept, and the cursor after them."""
     found: list[Event] = []
     page = await call("events", 0, 0.0)
     while page["events"]:
@@ -132,8 +143,8 @@ async def recent(call: Callable[..., Awaitable[Any]]) -> tuple[list[Event], int]
     return found, page["cursor"]
 
 
-async def _back(wire: Wire) -> Mapping[str, Any]:
-    """Try until the node answers, and say who did."""
+async def reconnect(wire: Wire) -> Mapping[str, Any]:
+    """Retry until the node answers; return its answer."""
     pause = _FIRST
     while True:
         start = now()
@@ -150,10 +161,10 @@ def _of_connection(kind: str, run: Mapping[str, Any], **more: Any) -> Event:
 
 
 def run_following(work: Coroutine[Any, Any, T]) -> T:
-    """Run what follows a node to its end. After a timeout the loop stays open: a name may resolve in a thread."""
+    """Run work that follows a node. After a timeout the loop stays open: a host name may still resolve in a thread."""
     runner = asyncio.Runner()
     try:
-        outcome = runner.run(work)
+        outcome = run_work(runner, work)
     except Failure as failure:
         if failure.exit_code is not Exit.TIMEOUT:
             runner.close()

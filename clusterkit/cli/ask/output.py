@@ -1,7 +1,7 @@
-"""What a command prints: a table for people, one JSON object for programs.
+"""Print answers and errors: a table for people, one JSON object for programs.
 
-Rules: data goes to stdout, everything else to stderr; into a pipe nothing goes
-that a program could not read; an error in JSON is an answer too.
+Rules: data goes to stdout, everything else to stderr; a pipe gets only what a
+program can read, errors as JSON included.
 """
 
 import json
@@ -16,11 +16,12 @@ from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.settings import Format
 from clusterkit.core.text import one_line
 
+_MOST_SHOWN = 200  # characters of a value in a line
 _EXACT = 1 << 53  # jq and JavaScript round greater numbers
 
 
 def wants_json(chosen: Format) -> bool:
-    """Whether the answer goes out as JSON: as was chosen, or because a program reads it."""
+    """Check whether to print JSON: if chosen, or by default into a pipe."""
     return chosen == "json" or (chosen == "auto" and not sys.stdout.isatty())
 
 
@@ -30,9 +31,9 @@ def print_answer(data: Any, shown: Callable[[Any], str], chosen: Format) -> None
 
 
 def plain(value: Any) -> Any:
-    """What JSON can say of a value that came over the wire: bytes as text, times as RFC 3339, other objects as their text.
+    """Convert a value from the wire for JSON: bytes to text, times to RFC 3339, other objects to their text.
 
-    An incarnation that many readers of JSON would round is a text too.
+    A large incarnation becomes text too, because many readers of JSON would round it.
 
     >>> plain({1: b"a", "x": (1.5, None, True)})
     {'1': 'a', 'x': [1.5, None, True]}
@@ -49,6 +50,16 @@ def plain(value: Any) -> Any:
         case list() | tuple() | set() | frozenset():
             return [plain(each) for each in value]
     return value.isoformat() if hasattr(value, "isoformat") else str(value)
+
+
+def short_json(value: Any) -> str:
+    """Format a value as JSON in a part of a line.
+
+    >>> short_json({"a": "x" * 300})[-9:]
+    'xxxxxx...'
+    """
+    text = json.dumps(plain(value))
+    return text if len(text) <= _MOST_SHOWN else f"{text[: _MOST_SHOWN - 3]}..."
 
 
 def _field(name: object, value: Any) -> Any:

@@ -1,12 +1,13 @@
-"""How a command asks its node: from the global options to the printed answer, the same way for all.
+"""Ask the node that the global options name, and print its answer.
 
-The node to ask, each part of its address and how to be trusted there is what ranks first of option, environment,
-context and default, as `clusterkit.cli.ask.context` says. What talks to a node is loaded when one is asked.
+`clusterkit.cli.ask.context` finds the address and the credentials. Modules that talk to a node are loaded only when
+one is asked.
 """
 
 import os
 import sys
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from clusterkit.cli.ask.failure import usage
@@ -20,12 +21,13 @@ if TYPE_CHECKING:
     from clusterkit.cli.ask.question import Question, Target
 
 _MOST = 1 << 20  # characters of stdin: a message takes no more
+_UNNOTICED = 0.1  # seconds
 
 
 def answer(settings: Settings, question: "Question", shown: Callable[[Any], str]) -> Any:
-    """Ask the node that the settings name, print what it answers, and return that; raises `Failure`.
+    """Ask the node that the settings name, print its answer, and return it; raises `Failure`.
 
-    ``shown`` makes the text for people; programs get the answer as JSON.
+    ``shown`` formats the answer for people; programs get JSON.
     """
     from clusterkit.cli.ask.question import ask  # noqa: PLC0415 - so that a command costs only what it needs
 
@@ -36,35 +38,62 @@ def answer(settings: Settings, question: "Question", shown: Callable[[Any], str]
 
 
 def read_stdin() -> str:
-    """Read what is to be given to a node; raises `Failure`."""
+    """Read stdin, up to the size of a message; raises `Failure`."""
     try:
         text = sys.stdin.read(_MOST + 1)
     except ValueError as error:
-        raise usage(f"stdin is no text: {error}", "it must be UTF-8") from None
+        raise usage(f"stdin is not text: {error}", "it must be UTF-8") from None
     if len(text) > _MOST:
-        raise usage(f"stdin has more than {_MOST} characters", "a message to a node takes no more")
+        raise usage(f"stdin has more than {_MOST} characters", "that is the maximum of one message")
     return text
 
 
 def target_of(settings: Settings) -> "Target":
     """Find the node to ask, its cookie and certificates; raises `Failure`."""
-    from clusterkit.cli.ask.context import find  # noqa: PLC0415 - so that a command costs only what it needs
-    from clusterkit.cli.ask.cookie import find_cookie  # noqa: PLC0415
-    from clusterkit.cli.ask.question import Target  # noqa: PLC0415
+    from clusterkit.cli.ask.question import Target  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.runtime import machine_time  # noqa: PLC0415
 
-    found = find(settings, os.environ)
-    instance, node = _name(found.instance, "instance"), _name(settings.node, "--node")
-    cookie = find_cookie(found.cookie_files, os.environ)
-    assert found.host is not None  # there is a default of both
-    assert found.port is not None
-    return Target(found.host, found.port, cookie, settings.timeout, instance, _find_tls(found), node)
+    started = machine_time()
+    client = client_of(settings)
+    host, port, cookie, tls, expect = (client[name] for name in ("host", "port", "cookie", "tls", "expect"))
+    spent = machine_time() - started if "find" in client else 0.0  # on nodes that did not answer
+    timeout = settings.timeout if spent < _UNNOTICED else round(max(_UNNOTICED, settings.timeout - spent), 1)
+    return Target(host, port, cookie, timeout, expect, tls, settings.node)
 
 
 def client_of(settings: Settings) -> dict[str, Any]:
-    """Find the node to ask, as the arguments of a `Client`; raises `Failure`. ``settings.node`` is the caller's to heed."""
-    target = target_of(settings)
-    kept = {"host": target.host, "port": target.port, "cookie": target.cookie}
-    return kept | {"tls": target.tls, "expect": target.instance}
+    """Find the node to ask, as the arguments of a `Client`; raises `Failure`. ``settings.node`` is left to the caller.
+
+    For a group there is also ``find``, which finds a node of it again: see `Wire`.
+    """
+    from clusterkit.cli.ask.context import find  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.ask.cookie import find_cookie  # noqa: PLC0415
+
+    found = find(settings, os.environ)
+    expect, _ = _name(found.instance, "instance"), _name(settings.node, "--node")
+    if found.group is not None:
+        return _client_of_group(settings, found, expect)
+    cookie = find_cookie(found.cookie_files, os.environ)
+    return {"host": found.host, "port": found.port, "cookie": cookie, "tls": _find_tls(found), "expect": expect}
+
+
+def _client_of_group(settings: Settings, found: "Context", expect: str | None) -> dict[str, Any]:
+    """Find a node of a group. A cookie that was typed is used, else that of the group, or of the environment."""
+    import asyncio  # noqa: PLC0415 - so that a command costs only what it needs
+
+    from clusterkit.cli.ask.cookie import find_cookie  # noqa: PLC0415
+    from clusterkit.cli.ask.group import find_node  # noqa: PLC0415
+    from clusterkit.cli.ask.interrupts import run_work  # noqa: PLC0415
+    from clusterkit.transport.secret_files import has_cookies  # noqa: PLC0415
+
+    assert found.group is not None
+    given: dict[str, Any] = {"tls": _find_tls(found), "expect": expect}
+    other = find_cookie(found.cookie_files, os.environ) if found.cookie_files or has_cookies(os.environ) else None
+    if settings.cookie_file:
+        given["cookie"] = other
+    find = partial(find_node, found.group, given, other, settings.timeout)
+    with asyncio.Runner() as runner:
+        return run_work(runner, find()) | {"find": find}
 
 
 def _name(name: str | None, what: str) -> str | None:
@@ -75,7 +104,7 @@ def _name(name: str | None, what: str) -> str | None:
 
 
 def _find_tls(found: "Context") -> Any:
-    """The certificates, if any; loads what reads them only then."""
+    """Read the certificates, if any; loads the TLS modules only then."""
     files = (found.tls_cert, found.tls_key, found.tls_ca)
     if not any(files):
         return None

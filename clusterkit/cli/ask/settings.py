@@ -1,40 +1,55 @@
-"""The global options, once they are read: what every command is given."""
+"""The values of the global options, which every command gets."""
 
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Any, Literal
 
 Format = Literal["auto", "table", "json"]
+
+_REPLACED = {"group": ("host", "port"), "host": ("group",), "port": ("group",)}
 
 
 @dataclass(slots=True)
 class Settings:
-    """What the options and their variables gave; None or empty where neither did, so that a context or a default counts."""
+    """The values given by options and environment; None or empty: the context or the default applies."""
 
     instance: str | None = None
     host: str | None = None
     port: int | None = None
+    group: str | None = None
     cookie_file: tuple[str, ...] = ()
     tls_cert: str | None = None
     tls_key: str | None = None
     tls_ca: str | None = None
     context: str | None = None
     node: str | None = None
-    """The member to ask, through the one that is addressed."""
+    """The member to ask, through the addressed node."""
 
     timeout: float = 5.0
     output: Format = "auto"
     no_color: bool = False
     debug: bool = False
     origins: dict[str, str] = field(default_factory=dict)
-    """Of each field that was given: the option, as ``--port``, or the variable."""
+    """The option, such as ``--port``, or the variable that gave each field."""
 
     in_session: bool = False
-    """The command is a line of a prompt, which has read the environment already."""
+    """Whether the command is a line of the prompt, which has read the environment already."""
 
     speaks_json: bool = False
-    """The command is a question, and a program reads the answer."""
+    """Whether a program reads the answer."""
+
+    def put(self, name: str, value: Any, origin: str) -> None:
+        """Store a value and the option or variable that gave it.
+
+        In a line of the prompt, a group replaces the address of the session, and an address its group.
+        """
+        if self.in_session:
+            for replaced in _REPLACED.get(name, ()):
+                setattr(self, replaced, None)
+                self.origins.pop(replaced, None)
+        setattr(self, name, value)
+        self.origins[name] = origin
 
     @property
     def color(self) -> bool | None:
-        """What click is to do about colours; None: as the terminal allows."""
+        """Click's ``color``: False for none, None where the terminal decides."""
         return False if self.no_color else None

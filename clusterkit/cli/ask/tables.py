@@ -1,4 +1,4 @@
-"""Tables for people: columns of text as wide as what stands in them, numbers to the right, states in colour."""
+"""Format tables for people: numbers to the right, states in colour."""
 
 from collections.abc import Sequence
 
@@ -21,7 +21,7 @@ _MINUTE, _HOUR, _DAY = 60, 3_600, 86_400
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
-    """Lay out rows under their heads; a column of numbers goes to the right. What a peer said cannot move the cursor.
+    """Format a table; columns of numbers are aligned to the right. Text from a peer cannot move the cursor.
 
     >>> print(table(["NAME", "WEIGHT"], [["alpha", 1], ["bo", 12]]))
     NAME   WEIGHT
@@ -49,7 +49,7 @@ def _line(row: Sequence[str], widths: Sequence[int], right: Sequence[bool]) -> s
 
 
 def percent(share: float) -> str:
-    """Show a part of one.
+    """Format a fraction as a percentage.
 
     >>> percent(0.3333)
     '33.3%'
@@ -58,7 +58,7 @@ def percent(share: float) -> str:
 
 
 def span(seconds: float | None) -> str:
-    """Show how long, in the unit that fits; "-" for what is not known.
+    """Format a duration in a fitting unit; "-" for None.
 
     >>> [span(each) for each in (None, 0.00062, 0.25, 4.21, 75, 5400, 200_000)]
     ['-', '0.6ms', '250ms', '4.2s', '1m15s', '1h30m', '2d7h']
@@ -79,7 +79,7 @@ def span(seconds: float | None) -> str:
 
 
 def counted(count: int, noun: str) -> str:
-    """Say how many.
+    """Format a count with its noun.
 
     >>> counted(1, "member"), counted(3, "member")
     ('1 member', '3 members')

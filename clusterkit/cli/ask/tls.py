@@ -1,4 +1,4 @@
-"""Where the certificates come from: three files, all of them or none."""
+"""Read the certificates of the command line: three files, all or none."""
 
 from clusterkit.cli.ask.failure import Exit, Failure, usage
 from clusterkit.errors import ConfigError
@@ -12,9 +12,11 @@ def find_tls(certificate: str | None, key: str | None, authority: str | None) ->
     if len(missing) == len(files):
         return None
     if missing or not (certificate and key and authority):
-        hint = "TLS needs a certificate, its key, and the authority to trust"
+        hint = "TLS needs all three: a certificate, its private key, and a CA certificate"
         raise usage(f"{' and '.join(missing)} {'is' if len(missing) == 1 else 'are'} missing", hint)
     try:
         return TLS.from_files(certificate, key, authority)
     except ConfigError as error:
-        raise Failure(Exit.COOKIE, "tls", str(error), "all three are PEM files; the key is its owner's alone") from None
+        raise Failure(
+            Exit.COOKIE, "tls", str(error), "all three must be PEM files, and only the owner may read the key"
+        ) from None

@@ -1,6 +1,6 @@
-"""Nodes as they are typed: ``NAME HOST PORT``, three words as in the ancestor, or ``NAME@HOST:PORT``; where a member is meant, its name.
+"""Parse nodes as typed: ``NAME HOST PORT`` or ``NAME@HOST:PORT``, and for members also the name alone.
 
-Rules: a triple that lacks a part is a mistake, never passed over; what is read is checked before a node is asked.
+Rules: an incomplete triple is an error; everything is checked before a node is asked.
 """
 
 from collections.abc import Sequence
@@ -11,11 +11,11 @@ from clusterkit.cli.ask.session import read_stdin
 from clusterkit.core.identity import NodeId, check_name, format_host_port, parse_host_port
 from clusterkit.errors import ConfigError
 
-_FORMS = "a node is NAME@HOST:PORT, or three words: NAME HOST PORT"
+_FORMS = "write a node as NAME@HOST:PORT, or as three words: NAME HOST PORT"
 
 
 class Named(NamedTuple):
-    """A member that was named, and the address that was typed with it, if any."""
+    """The name of a member, and the address typed with it, if any."""
 
     name: str
     address: str | None = None
@@ -39,12 +39,12 @@ def read_node(words: Sequence[str]) -> str:
     """Read one node; raises `Failure`."""
     found = read_nodes(words)
     if len(found) != 1:
-        raise usage(f"one node is taken here, not {len(found)}: {' '.join(words)}", _FORMS)
+        raise usage(f"expected one node, not {len(found)}: {' '.join(words)}", _FORMS)
     return found[0]
 
 
 def read_members(words: Sequence[str]) -> list[Named]:
-    """Read names of members; a word with two more, of which the last is a number, is a triple. Raises `Failure`.
+    """Read members; three words of which the last is a number are a triple. Raises `Failure`.
 
     >>> read_members(["a", "b", "127.0.0.1", "7023", "c@127.0.0.1:7024"])[1:]
     [Named(name='b', address='127.0.0.1:7023'), Named(name='c', address='127.0.0.1:7024')]
@@ -64,7 +64,7 @@ def read_member(words: Sequence[str]) -> Named:
 
 
 def read_address(words: Sequence[str]) -> str:
-    """Read where a node is: as `read_node`, or ``HOST:PORT``; raises `Failure`."""
+    """Read the address of a node: as `read_node`, or ``HOST:PORT``; raises `Failure`."""
     if len(words) != 1 or "@" in words[0]:
         return read_node(words)
     try:
@@ -74,7 +74,7 @@ def read_address(words: Sequence[str]) -> str:
 
 
 def with_stdin(words: Sequence[str]) -> list[str]:
-    """The words, with those of stdin in the place of ``-``; raises `Failure` when there are none."""
+    """Replace ``-`` by the words of stdin; raises `Failure` if there are no words."""
     given: list[str] = []
     for word in words:
         given += read_stdin().split() if word == "-" else [word]
@@ -91,7 +91,7 @@ def _node(words: Sequence[str]) -> str:
             return _dialable(NodeId.parse(f"{_name(words[0])}@{_host_port(*words[1:])}"))
     except ConfigError as error:
         raise usage(str(error), _FORMS) from None
-    raise usage(f"{' '.join(words)}: a part of the node is missing", _FORMS)
+    raise usage(f"{' '.join(words)}: the host or the port is missing", _FORMS)
 
 
 def _host_port(host: str, port: str) -> str:
@@ -100,7 +100,7 @@ def _host_port(host: str, port: str) -> str:
 
 def _dialable(node: NodeId) -> str:
     if not node.port:
-        raise usage(f"{node}: nobody listens on port 0", _FORMS)
+        raise usage(f"{node}: port 0 cannot be dialled", _FORMS)
     return str(node)
 
 
@@ -119,5 +119,5 @@ def _name(word: str) -> str:
 
 
 def other_address(named: Named, known: str) -> Failure:
-    """Say that a member has another address than the one that was typed."""
+    """Create the failure for a member with another address than typed."""
     return usage(f"{named.name} is at {known}, not at {named.address}", "its name alone is enough")

@@ -1,4 +1,4 @@
-"""The commands about actors and services: what runs on a node, a call to it, and what members offer."""
+"""The commands about actors and services."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -16,10 +16,10 @@ from clusterkit.core.text import one_line
 from clusterkit.errors import RemoteError
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Asked
+    from clusterkit.cli.ask.question import Session
 
-_MARGIN = 0.2  # of the time given, for the way there and back
-_ENDS: Mapping[str, tuple[Exit, str]] = {
+_MARGIN = 0.2  # of the timeout, for the way there and back
+_FAILURES: Mapping[str, tuple[Exit, str]] = {
     "CallTimeout": (Exit.TIMEOUT, "timeout"),
     "NodeDown": (Exit.UNREACHABLE, "unreachable"),
     "NoSuchServer": (Exit.REFUSED, "not-found"),
@@ -35,16 +35,16 @@ _ENDS: Mapping[str, tuple[Exit, str]] = {
 @click.command()
 @click.pass_obj
 def actors(settings: Settings) -> None:
-    """Tell the actors of a node, what each does now, and what waits for it."""
+    """List the actors of a node: what each is doing, and how many messages wait for it."""
 
-    async def asking(asked: "Asked") -> list[Node]:
-        return [dict(each) for each in await asked.call("actors")]
+    async def question(session: "Session") -> list[Node]:
+        return [dict(each) for each in await session.call("actors")]
 
-    answer(settings, asking, show_actors)
+    answer(settings, question, show_actors)
 
 
 def show_actors(data: Sequence[Mapping[str, Any]]) -> str:
-    """Show actors, a line each."""
+    """Format actors, a line each."""
     head = ("#", "NAME", "CLASS", "WAITING", "DOES", "FOR", "HANDLED", "AGE")
     rows = [
         (
@@ -52,7 +52,7 @@ def show_actors(data: Sequence[Mapping[str, Any]]) -> str:
             each["name"] or "-",
             each["kind"],
             f"{each['depth']}/{each['limit']}",
-            _does(each),
+            _activity(each),
             span(each["since"]),
             each["handled"],
             span(each["age"]),
@@ -62,8 +62,8 @@ def show_actors(data: Sequence[Mapping[str, Any]]) -> str:
     return f"{table(head, rows)}\n\n{counted(len(data), 'actor')}"
 
 
-def _does(actor: Mapping[str, Any]) -> str:
-    """What an actor does at this moment."""
+def _activity(actor: Mapping[str, Any]) -> str:
+    """Format what an actor is doing."""
     doing = actor["handler"] or ("suspended" if actor["suspended"] else "idle")
     return f"{doing}, {actor['beside']} beside" if actor["beside"] else str(doing)
 
@@ -82,17 +82,17 @@ _ARGUMENTS = click.argument("arguments", nargs=-1, metavar="[JSON | NAME=VALUE |
 @_ARGUMENTS
 @click.pass_obj
 def call(settings: Settings, node: str, actor: str, event: str, arguments: tuple[str, ...]) -> None:
-    """Call an actor of a member, and print what it answers.
+    """Call an actor of a member, and print its reply.
 
-    EVENT is the name of its handler. Each argument is JSON, or NAME=VALUE for one that is passed by name, where the
-    value may be plain text; - reads JSON from stdin.
+    EVENT is the name of the handler. Each argument is JSON, or NAME=VALUE to pass it by name, where VALUE may be
+    plain text; - reads JSON from stdin. Without arguments, a handler that takes any gets None as the first.
     """
     data = read_arguments(arguments)
 
-    async def asking(asked: "Asked") -> Any:
-        return (await _put(asked, "ask", node, actor, event, *data)).get("value")
+    async def question(session: "Session") -> Any:
+        return (await _send(session, "ask", node, actor, event, *data)).get("value")
 
-    answer(settings, asking, show_value)
+    answer(settings, question, show_value)
 
 
 @click.command(context_settings=_NEGATIVE_TOO)
@@ -102,49 +102,49 @@ def call(settings: Settings, node: str, actor: str, event: str, arguments: tuple
 @_ARGUMENTS
 @click.pass_obj
 def cast(settings: Settings, node: str, actor: str, event: str, arguments: tuple[str, ...]) -> None:
-    """Send to an actor of a member, with arguments as `call` takes them.
+    """Send a message to an actor of a member, without waiting for a reply; it takes arguments as `call` does.
 
-    No answer comes. "sent" means that the member has the message and the actor exists.
+    "sent" means that the member received the message, and that the actor exists.
     """
     data = read_arguments(arguments)
     arrived = [True]
 
-    async def asking(asked: "Asked") -> None:
-        await asked.call("get", node)  # raises for one that is no member: a cast to nobody is not told of
-        arrived[0] = (await _put(asked, "tell", node, actor, event, *data)).get("arrived", True)
+    async def question(session: "Session") -> None:
+        await session.call("get", node)  # raises for an unknown member, which a cast does not
+        arrived[0] = (await _send(session, "tell", node, actor, event, *data)).get("arrived", True)
 
-    answer(settings, asking, lambda _: "sent" if arrived[0] else f"sent, but {node} has not answered yet")
+    answer(settings, question, lambda _: "sent" if arrived[0] else f"sent, but {node} has not answered yet")
 
 
-async def _put(
-    asked: "Asked", command: str, node: str, actor: str, event: str, args: list[Any], kwargs: dict[str, Any]
+async def _send(
+    session: "Session", command: str, node: str, actor: str, event: str, args: list[Any], kwargs: dict[str, Any]
 ) -> Mapping[str, Any]:
-    """Hand arguments to an actor; raises what became of them, if it was no answer."""
-    told = await _sent(asked, command, (node, actor, event), args, kwargs)
-    if told["ok"]:
-        return told
-    if told["error"] == "NodeDown":
-        await asked.call("get", node)  # raises for one that is no member
-    raise _of_actor(told, f"{actor} on {node}")
+    """Send to an actor; return the reply of the node, or raise its failure."""
+    reply = await _send_through(session, command, (node, actor, event), args, kwargs)
+    if reply["ok"]:
+        return reply
+    if reply["error"] == "NodeDown":
+        await session.call("get", node)  # raises for an unknown member
+    raise _failure_of(reply, f"{actor} on {node}")
 
 
-async def _sent(
-    asked: "Asked", command: str, to: tuple[str, ...], args: list[Any], kwargs: dict[str, Any]
+async def _send_through(
+    session: "Session", command: str, to: tuple[str, ...], args: list[Any], kwargs: dict[str, Any]
 ) -> Mapping[str, Any]:
-    """Ask a node to send; one argument goes as nodes of every release take it."""
-    timeout = asked.left * (1 - _MARGIN)
+    """Ask a node to send; a single argument is sent in the form that older releases accept."""
+    timeout = session.left * (1 - _MARGIN)
     data = args[0] if args else None
     more = (args, kwargs) if len(args) > 1 or kwargs else ()
     try:
-        told: Mapping[str, Any] = await asked.call(command, *to, data, timeout, *more)
+        reply: Mapping[str, Any] = await session.call(command, *to, data, timeout, *more)
     except RemoteError as error:
         if not more or error.type_name != "TypeError":
             raise
-        hint = "a list or a map may hold several values"
+        hint = "pass several values in one list or map"
         raise Failure(
-            Exit.WRONG, "wrong-protocol", f"{asked.name} runs a release that takes one argument", hint
+            Exit.WRONG, "wrong-protocol", f"{session.name} runs an older release, which takes one argument", hint
         ) from error
-    return told
+    return reply
 
 
 def read_arguments(texts: Sequence[str]) -> tuple[list[Any], dict[str, Any]]:
@@ -160,7 +160,7 @@ def read_arguments(texts: Sequence[str]) -> tuple[list[Any], dict[str, Any]]:
         if not (equals and name.isidentifier()):
             if kwargs:
                 raise usage(
-                    f"{one_line(text)[:60]} stands behind {next(iter(kwargs))}=...", "arguments by name come last"
+                    f"{one_line(text)[:60]} comes after {next(iter(kwargs))}=...", "arguments by name come last"
                 )
             args.append(read_json(text))
         elif name in kwargs:
@@ -171,7 +171,7 @@ def read_arguments(texts: Sequence[str]) -> tuple[list[Any], dict[str, Any]]:
 
 
 def _read_value(text: str) -> Any:
-    """Read a value as JSON, or as the text that it is; what only begins like JSON is a slip."""
+    """Read a value as JSON, else as text; a text that only begins like JSON is an error."""
     if text[:1] in {"{", "[", '"'} or text == "-":
         return read_json(text)
     try:
@@ -181,27 +181,27 @@ def _read_value(text: str) -> Any:
 
 
 def read_json(text: str | None) -> Any:
-    """Read the value that an actor is given; raises `Failure`."""
+    """Read a value in JSON, ``-`` from stdin; raises `Failure`."""
     if text is None:
         return None
     text = read_stdin() if text == "-" else text
     try:
         return json.loads(text)
     except (ValueError, RecursionError) as error:
-        hint = """a text is JSON in quotes of its own: '"hello"'"""
-        raise usage(f"{one_line(text)[:60]}: this is no JSON ({error})", hint) from None
+        hint = """quote a text twice, for the shell and for JSON: '"hello"'"""
+        raise usage(f"{one_line(text)[:60]}: invalid JSON ({error})", hint) from None
 
 
-def _of_actor(told: Mapping[str, Any], what: str) -> Failure:
-    exit_code, code = _ENDS.get(told["error"], (Exit.REFUSED, "refused"))
-    hint = "it may have been carried out" if told["executed"] == "maybe" else "it was not carried out"
+def _failure_of(reply: Mapping[str, Any], what: str) -> Failure:
+    exit_code, code = _FAILURES.get(reply["error"], (Exit.REFUSED, "refused"))
+    hint = "the handler may have run" if reply["executed"] == "maybe" else "the handler did not run"
     if code == "not-found":
-        hint = f"{hint}; `clusterkit -d NODE actors` lists those of a node"
-    return Failure(exit_code, code, f"{what}: {told['error']}: {told['message']}", hint)
+        hint = f"{hint}; `clusterkit -d NODE actors` lists the actors of a node"
+    return Failure(exit_code, code, f"{what}: {reply['error']}: {reply['message']}", hint)
 
 
 def show_value(value: Any) -> str:
-    r"""Show what an actor answered: a text as it is, else JSON.
+    r"""Format a reply: a text as it is, else JSON.
 
     >>> print(show_value("two\nlines"))
     two
@@ -218,18 +218,18 @@ def show_value(value: Any) -> str:
 @click.command()
 @click.pass_obj
 def services(settings: Settings) -> None:
-    """Tell what each member offers and requires, as the node that is asked sees it."""
+    """List the services that each member offers and requires, as the node that is asked sees them."""
 
-    async def asking(asked: "Asked") -> list[Node]:
-        return [addressed(each) for each in await asked.call("services")]
+    async def question(session: "Session") -> list[Node]:
+        return [addressed(each) for each in await session.call("services")]
 
-    answer(settings, asking, show_services)
+    answer(settings, question, show_services)
 
 
 def show_services(data: Sequence[Mapping[str, Any]]) -> str:
-    """Show members with their services, a line for each offer."""
+    """Format members with their services, a line for each offer."""
     if not data:
-        return "no member offers or requires anything"
+        return "no member offers or requires a service"
     rows = [row for each in data for row in _rows_of(each)]
     return table(("NODE", "STATE", "OFFERS", "MODULE", "HEALTHY", "REQUIRES", "MISSES"), rows)
 

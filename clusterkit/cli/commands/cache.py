@@ -1,4 +1,4 @@
-"""The commands about caches: `serve` runs a node that holds groups, the others ask one that does."""
+"""The commands about caches: `serve` runs a node with cache groups, the others query one."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -13,12 +13,12 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, table
 from clusterkit.cli.commands.actors import show_value
 from clusterkit.cli.commands.ring import Node
-from clusterkit.cli.commands.start import of_a_node, plan_of
+from clusterkit.cli.commands.start import node_options, plan_of
 from clusterkit.cli.suggestions import SuggestingGroup
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Asked
+    from clusterkit.cli.ask.question import Session
 
 _SECONDS = Duration(0, min_open=True)
 _KEPT = ("max_bytes", "ttl", "negative_ttl", "stale_if_error")
@@ -26,41 +26,55 @@ _KEPT = ("max_bytes", "ttl", "negative_ttl", "stale_if_error")
 
 @click.group(cls=SuggestingGroup)
 def cache() -> None:
-    """Caches that are shared by the nodes of a ring."""
+    """Serve, query and invalidate distributed caches."""
 
 
 @cache.command()
-@of_a_node(
+@node_options(
     click.option(
         "--group",
         "groups",
         multiple=True,
         required=True,
         metavar="NAME=MODULE:LOADER",
-        help="A cache group, and the function that loads a key's value; may be repeated.",
+        help="Name of a cache group, and the function that loads the value of a key; repeatable.",
     ),
-    click.option("--max-bytes", type=click.IntRange(1), metavar="BYTES", help="What each group may keep here."),
+    click.option(
+        "--max-bytes",
+        type=click.IntRange(1),
+        metavar="BYTES",
+        help="Limit the memory of each group on this node.  [default: 64 MiB]",
+    ),
     click.option(
         "--ttl",
         type=_SECONDS,
         metavar="SECONDS",
-        help="Expire values after this many seconds (default: keep until evicted).",
+        help="Expire values after this many seconds.  [default: keep until evicted]",
     ),
-    click.option("--negative-ttl", type=_SECONDS, metavar="SECONDS", help="How long it is kept that a key is unknown."),
+    click.option(
+        "--negative-ttl",
+        type=_SECONDS,
+        metavar="SECONDS",
+        help="Remember missing keys for this many seconds.  [default: off]",
+    ),
     click.option(
         "--stale-if-error",
         type=_SECONDS,
         metavar="SECONDS",
-        help="If a load fails, serve the expired value for this long.",
+        help="If a load fails, serve the expired value for up to this many seconds.  [default: off]",
     ),
-    click.option("--http", metavar="HOST:PORT", help="Answer HTTP there; port 0 takes a free one."),
-    click.option("--no-own", is_flag=True, help="Keep no keys, only ask the others; --group NAME is enough then."),
+    click.option(
+        "--http", metavar="HOST:PORT", help="Serve the groups over HTTP at this address; port 0 chooses a free one."
+    ),
+    click.option(
+        "--no-own", is_flag=True, help="Own no keys and only ask other nodes; --group NAME then needs no loader."
+    ),
 )
 @click.pass_obj
 def serve(settings: Settings, /, groups: tuple[str, ...], http: str | None, *, no_own: bool, **options: Any) -> int:
-    """Run a node that holds cache groups, until Ctrl-C or SIGTERM.
+    """Run a node that serves cache groups, until Ctrl-C or SIGTERM.
 
-    All nodes of a ring that serve a group share its keys: each is loaded by the node that owns it.
+    All nodes that serve a group share its keys: the node that owns a key loads it.
     """
     from clusterkit.cli.run.cache import AT_MOST, CONFIG, Serving, read_groups, read_http  # noqa: PLC0415 - so that a command costs only what it needs
     from clusterkit.cli.run.node import run_node  # noqa: PLC0415
@@ -78,27 +92,27 @@ def serve(settings: Settings, /, groups: tuple[str, ...], http: str | None, *, n
 @click.argument("group", required=False)
 @click.pass_obj
 def stats(settings: Settings, group: str | None) -> None:
-    """Tell what each cache group of a node has counted, and holds."""
+    """Show the counters and the size of each cache group on a node."""
 
-    async def asking(asked: "Asked") -> list[Node]:
-        found = [dict(each) for each in await asked.call("caches")]
+    async def question(session: "Session") -> list[Node]:
+        found = [dict(each) for each in await session.call("caches")]
         if group is None:
             return found
         named = [each for each in found if each["group"] == group]
         if not named:
-            raise _no_group(asked.name, group, found)
+            raise _no_group(session.name, group, found)
         return named
 
-    answer(settings, asking, show_stats)
+    answer(settings, question, show_stats)
 
 
 def _no_group(name: str, group: str, found: Sequence[Node]) -> Failure:
-    hint = f"it has {', '.join(each['group'] for each in found) or 'none'}; -d NAME asks another member"
-    return Failure(Exit.REFUSED, "not-found", f"{name} has no part in a cache {group!r}", hint)
+    hint = f"its groups: {', '.join(each['group'] for each in found) or 'none'}; -d NAME asks another member"
+    return Failure(Exit.REFUSED, "not-found", f"{name} does not serve cache group {group!r}", hint)
 
 
 def show_stats(data: Sequence[Mapping[str, Any]]) -> str:
-    """Show groups side by side, a line for each figure."""
+    """Format groups side by side, a line for each figure."""
     if not data:
         return "this node has no cache groups"
     figures = [name for name in data[0] if name != "group"]
@@ -115,37 +129,38 @@ def _figure(value: object) -> str:
 @click.argument("key")
 @click.pass_obj
 def get(settings: Settings, group: str, key: str) -> None:
-    """Get a value as any caller would, and say where it came from: hit, peer or load."""
+    """Get a value as a program does, and show its source: hit, peer or load."""
 
-    async def asking(asked: "Asked") -> Node:
-        return dict(await asked.call("fetch", group, key))
+    async def question(session: "Session") -> Node:
+        return dict(await session.call("fetch", group, key))
 
-    answer(settings, asking, lambda told: f"{show_value(told['value'])}\n({told['source']})")
+    answer(settings, question, lambda data: f"{show_value(data['value'])}\n({data['source']})")
 
 
 @cache.command()
 @click.argument("group")
 @click.argument("key", required=False)
-@click.option("--prefix", metavar="PREFIX", help="All keys that begin so.")
-@click.option("--all", "everything", is_flag=True, help="All keys.")
+@click.option("--prefix", metavar="PREFIX", help="Drop all keys that begin with PREFIX.")
+@click.option("--all", "everything", is_flag=True, help="Drop all keys.")
 @click.pass_obj
 def invalidate(settings: Settings, group: str, key: str | None, prefix: str | None, *, everything: bool) -> int:
-    """Forget a key, a prefix, or all, on every node of a group; exit code 1 when some do not know of it yet."""
+    """Drop a key, a prefix or all keys on every node of a group.
+
+    Exit code 1 if some nodes could not be reached; they are retried.
+    """
     if (key is not None) + (prefix is not None) + everything != 1:
-        raise usage(
-            "one of KEY, --prefix PREFIX and --all says what to forget", "for instance: cache invalidate GROUP KEY"
-        )
+        raise usage("give one of KEY, --prefix PREFIX and --all", "for example: clusterkit cache invalidate GROUP KEY")
 
-    async def asking(asked: "Asked") -> Node:
-        return dict(await asked.call("invalidate", group, key, prefix, everything))
+    async def question(session: "Session") -> Node:
+        return dict(await session.call("invalidate", group, key, prefix, everything))
 
-    told = answer(settings, asking, show_invalidated)
-    return Exit.REFUSED if told["missed"] else Exit.OK
+    result = answer(settings, question, show_invalidated)
+    return Exit.REFUSED if result["missed"] else Exit.OK
 
 
 def show_invalidated(data: Mapping[str, Any]) -> str:
-    """Show who knows of it."""
-    reached = f"{counted(len(data['reached']), 'other node')} know{'s' * (len(data['reached']) == 1)}"
+    """Format which nodes dropped the keys."""
+    reached = f"invalidated on {counted(len(data['reached']), 'other node')}"
     if not data["missed"]:
         return reached
-    return one_line(f"{reached}; not yet: {', '.join(data['missed'])}; they are told when they can be reached")
+    return one_line(f"{reached}; not yet on {', '.join(data['missed'])}, which will be retried")

@@ -1,7 +1,7 @@
-"""The commands that change the ring, with the words and the argument order of the ancestor.
+"""The commands that change the ring.
 
-Rules: what was typed is read whole before the node is asked, so that nothing is half done for a slip; an
-address typed beside a name must be that member's; the answer is what the node knows afterwards.
+Rules: all arguments are checked before a node is asked, so that an error leaves nothing half done; an address
+typed with a name must be that member's; the answer lists the members after the change.
 """
 
 import sys
@@ -19,7 +19,7 @@ from clusterkit.cli.commands.ring import Node, addressed
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Asked
+    from clusterkit.cli.ask.question import Session
     from clusterkit.cli.ask.words import Named
 
 _NODE = "NAME HOST PORT | NAME@HOST:PORT"
@@ -27,10 +27,12 @@ _MEMBER = "NAME [HOST PORT]"
 _DEFAULT_WEIGHT = 1
 _WEIGHT = click.IntRange(1, 1000)
 _force = click.option("-f", "--force", is_flag=True, help="Accepted for compatibility; has no effect.")
-_weight = click.option("-w", "--weight", type=_WEIGHT, metavar="N", help="Its part of the keys.  [default: 1]")
+_weight = click.option(
+    "-w", "--weight", type=_WEIGHT, metavar="N", help="Weight, which sets the share of the keys.  [default: 1]"
+)
 
 
-# -- of the node itself
+# -- the node itself
 
 
 @click.command()
@@ -40,24 +42,24 @@ _weight = click.option("-w", "--weight", type=_WEIGHT, metavar="N", help="Its pa
     "seeds",
     multiple=True,
     metavar="HOST:PORT",
-    help="A member to join through; may be repeated. None: a ring of one.",
+    help="Member to join through; repeatable.  [default: start a new ring]",
 )
 @click.pass_obj
 def join(settings: Settings, ring: str, seeds: tuple[str, ...]) -> None:
-    """Put the node into a ring, through a member of it, or alone."""
+    """Make the node join a ring through one of its members, or start a new ring."""
 
-    async def asking(asked: "Asked") -> Node:
-        return await _joined(asked, await asked.call("join", ring, list(seeds)))
+    async def question(session: "Session") -> Node:
+        return await _joined(session, await session.call("join", ring, list(seeds)))
 
-    answer(settings, asking, _show_joined)
-
-
-async def _joined(asked: "Asked", told: Node) -> Node:
-    return addressed(told) | {"members": len(await asked.call("nodes"))}
+    answer(settings, question, _show_joined)
 
 
-def _show_joined(told: Mapping[str, Any]) -> str:
-    return one_line(f"{told['name']} is in ring {told['ring']}: {counted(told['members'], 'member')}")
+async def _joined(session: "Session", reply: Node) -> Node:
+    return addressed(reply) | {"members": len(await session.call("nodes"))}
+
+
+def _show_joined(reply: Mapping[str, Any]) -> str:
+    return one_line(f"{reply['name']} is in ring {reply['ring']}: {counted(reply['members'], 'member')}")
 
 
 @click.command()
@@ -69,37 +71,39 @@ def meet(settings: Settings, node: tuple[str, ...]) -> None:
 
     address = read_address(node)
 
-    async def asking(asked: "Asked") -> Node:
-        return await _joined(asked, await asked.call("meet", address))
+    async def question(session: "Session") -> Node:
+        return await _joined(session, await session.call("meet", address))
 
-    answer(settings, asking, lambda told: f"met {address}: {_show_joined(told)}")
+    answer(settings, question, lambda reply: f"met {address}: {_show_joined(reply)}")
 
 
 @click.command()
-@click.option("-f", "--force", is_flag=True, help="Do not ask, and do not wait until the others know.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("-f", "--force", is_flag=True, help="Do not ask for confirmation, and do not wait for the other members.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.pass_obj
 def leave(settings: Settings, *, force: bool, yes: bool) -> None:
-    """Take the node out of its ring. Its process and its actors live on. On a terminal it asks first."""
+    """Make the node leave its ring; its process and actors keep running. On a terminal it asks for confirmation."""
     if not (force or yes):
         _confirm_leave(settings)
 
-    async def asking(asked: "Asked") -> Node:
-        return addressed(await asked.call("leave", force))
+    async def question(session: "Session") -> Node:
+        return addressed(await session.call("leave", force))
 
-    answer(settings, asking, lambda told: one_line(f"{told['name']} has left its ring"))
+    answer(settings, question, lambda reply: one_line(f"{reply['name']} has left its ring"))
 
 
 def _confirm_leave(settings: Settings) -> None:
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         return
     settings.speaks_json = wants_json(settings.output)
-    question = f"Take {settings.node or f'the node at {target_of(settings).where}'} out of its ring?"
+    target = target_of(settings)
+    settings.instance = target.instance  # of a group, another node might answer next time
+    question = f"Take {settings.node or f'the node at {target.where}'} out of its ring?"
     if not click.confirm(question, err=True):
-        raise Failure(Exit.REFUSED, "not-confirmed", "nothing was done", "--yes does it without a question")
+        raise Failure(Exit.REFUSED, "not-confirmed", "nothing was done", "--yes skips the question")
 
 
-# -- of others
+# -- other nodes
 
 
 @click.command()
@@ -108,7 +112,7 @@ def _confirm_leave(settings: Settings) -> None:
 @_weight
 @click.pass_obj
 def insert(settings: Settings, node: tuple[str, ...], *, force: bool, weight: int | None) -> None:  # noqa: ARG001 - as ever
-    """Put another node into the ring. It is dialled, and let in when it runs; of a member only the weight is set."""
+    """Add a node to the ring; it is down until it runs. If it is a member already, only its weight changes."""
     from clusterkit.cli.ask.words import read_node  # noqa: PLC0415 - so that a command costs only what it needs
 
     _insert(settings, [read_node(node)], weight)
@@ -120,17 +124,17 @@ def insert(settings: Settings, node: tuple[str, ...], *, force: bool, weight: in
 @_weight
 @click.pass_obj
 def minsert(settings: Settings, nodes: tuple[str, ...], *, force: bool, weight: int | None) -> None:  # noqa: ARG001 - as ever
-    """Put several nodes into the ring; - reads them from stdin."""
+    """Add several nodes to the ring; - reads them from stdin."""
     from clusterkit.cli.ask.words import read_nodes, with_stdin  # noqa: PLC0415 - so that a command costs only what it needs
 
     _insert(settings, read_nodes(with_stdin(nodes)), weight)
 
 
 def _insert(settings: Settings, nodes: Sequence[str], weight: int | None) -> None:
-    async def asking(asked: "Asked") -> list[Node]:
-        return [addressed(each) for each in await asked.call("insert", list(nodes), weight)]
+    async def question(session: "Session") -> list[Node]:
+        return [addressed(each) for each in await session.call("insert", list(nodes), weight)]
 
-    answer(settings, asking, show_after)
+    answer(settings, question, show_after)
 
 
 @click.command()
@@ -139,29 +143,31 @@ def _insert(settings: Settings, nodes: Sequence[str], weight: int | None) -> Non
 @_weight
 @click.pass_obj
 def update(settings: Settings, words: tuple[str, ...], *, force: bool, weight: int | None) -> None:  # noqa: ARG001 - as ever
-    """Give a member another weight: its part of the keys. Without WEIGHT the default, 1."""
+    """Change the weight of a member, which sets its share of the keys; without WEIGHT to 1."""
     from clusterkit.cli.ask.words import read_member  # noqa: PLC0415 - so that a command costs only what it needs
 
     node, typed = _split_weight(words)
     if typed is not None and weight is not None and typed != weight:
-        raise usage(f"two weights were given: {typed} and {weight}", "the last word or -w, one of them is enough")
+        raise usage(f"two weights were given: {typed} and {weight}", "give it either as the last word or with -w")
     named = read_member(node)
 
-    async def asking(asked: "Asked") -> list[Node]:
-        await _check_addresses(asked, [named])
-        return [addressed(each) for each in await asked.call("update", named.name, typed or weight or _DEFAULT_WEIGHT)]
+    async def question(session: "Session") -> list[Node]:
+        await _check_addresses(session, [named])
+        return [
+            addressed(each) for each in await session.call("update", named.name, typed or weight or _DEFAULT_WEIGHT)
+        ]
 
-    answer(settings, asking, show_after)
+    answer(settings, question, show_after)
 
 
 def _split_weight(words: Sequence[str]) -> tuple[Sequence[str], int | None]:
-    """The words of the node, and the weight behind them."""
+    """Split the words into those of the node and the weight."""
     many = 1 if len(words) < 3 or "@" in words[0] else 3
     node, rest = words[:many], words[many:]
     if not rest:
         return node, None
     if len(rest) > 1 or not rest[0].isdecimal():
-        raise usage(f"{' '.join(words)}: what it takes is {_MEMBER} [WEIGHT]", "for instance: update bar 3")
+        raise usage(f"{' '.join(words)}: expected {_MEMBER} [WEIGHT]", "for example: clusterkit update bar 3")
     if not 1 <= int(rest[0]) <= 1000:
         raise usage(f"weight {rest[0]}: it must be 1 to 1000", "one unit is 128 virtual nodes of the ring")
     return node, int(rest[0])
@@ -172,7 +178,7 @@ def _split_weight(words: Sequence[str]) -> tuple[Sequence[str], int | None]:
 @_force
 @click.pass_obj
 def remove(settings: Settings, node: tuple[str, ...], *, force: bool) -> None:  # noqa: ARG001 - as ever
-    """Take a member out of the ring, whether it runs or not. It does not come back by itself."""
+    """Remove a member from the ring, whether it runs or not. It does not rejoin by itself."""
     from clusterkit.cli.ask.words import read_member  # noqa: PLC0415 - so that a command costs only what it needs
 
     _remove(settings, [read_member(node)])
@@ -183,35 +189,35 @@ def remove(settings: Settings, node: tuple[str, ...], *, force: bool) -> None:  
 @_force
 @click.pass_obj
 def mremove(settings: Settings, nodes: tuple[str, ...], *, force: bool) -> None:  # noqa: ARG001 - as ever
-    """Take several members out of the ring: all, or none when one is not known. - reads them from stdin."""
+    """Remove several members from the ring: all of them, or none if one is unknown; - reads them from stdin."""
     from clusterkit.cli.ask.words import read_members, with_stdin  # noqa: PLC0415 - so that a command costs only what it needs
 
     _remove(settings, read_members(with_stdin(nodes)))
 
 
 def _remove(settings: Settings, named: Sequence["Named"]) -> None:
-    async def asking(asked: "Asked") -> list[Node]:
-        if any(each.name == asked.name for each in named):
-            raise usage(f"{asked.name} cannot remove itself", "`clusterkit leave` takes it out of its ring")
-        await _check_addresses(asked, named)
-        return [addressed(each) for each in await asked.call("remove", [each.name for each in named])]
+    async def question(session: "Session") -> list[Node]:
+        if any(each.name == session.name for each in named):
+            raise usage(f"{session.name} cannot remove itself", "`clusterkit leave` takes it out of its ring")
+        await _check_addresses(session, named)
+        return [addressed(each) for each in await session.call("remove", [each.name for each in named])]
 
-    answer(settings, asking, show_after)
+    answer(settings, question, show_after)
 
 
-async def _check_addresses(asked: "Asked", named: Sequence["Named"]) -> None:
-    """See that those that were typed are the members' own; raises `Failure`."""
+async def _check_addresses(session: "Session", named: Sequence["Named"]) -> None:
+    """Check that the addresses that were typed are those of the members; raises `Failure`."""
     from clusterkit.cli.ask.words import other_address  # noqa: PLC0415 - so that a command costs only what it needs
 
     if all(each.address is None for each in named):
         return
-    known = {node["name"]: addressed(node)["address"] for node in await asked.call("nodes")}
+    known = {node["name"]: addressed(node)["address"] for node in await session.call("nodes")}
     for each in named:
         if each.address is not None and each.name in known and known[each.name] != each.address:
             raise other_address(each, known[each.name])
 
 
 def show_after(data: Sequence[Mapping[str, Any]]) -> str:
-    """Show the members as they are after a change."""
+    """Format the members after a change."""
     rows = [(each["name"], each["address"], each["state"], each["weight"]) for each in data]
     return f"{table(('NAME', 'ADDRESS', 'STATE', 'WEIGHT'), rows)}\n\n{counted(len(data), 'member')} now"

@@ -1,8 +1,7 @@
-"""``clusterkit check`` and ``ring``: whether the members see the same, and who owns which keys.
+"""``clusterkit check`` and ``ring``: compare the views of the members, and find the owners of keys.
 
-Rules: agreement is that every member answers, that all have one digest of the ring, and that each sees every
-member alive over an open link; what stands in its way is named. While a member is silent nothing is "ok": what the
-others agree on is "part".
+Rules: members agree if all answer, have the same digest of the ring, and see each other alive over open links; every
+exception is named. If a member does not answer, no row is "ok": what the others agree on is "part".
 """
 
 from collections.abc import Mapping, Sequence
@@ -18,12 +17,12 @@ from clusterkit.cli.commands.ring import Node, addressed
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Asked
+    from clusterkit.cli.ask.question import Session
 
 OK, ABSENT, NO_LINK, SELF, UNKNOWN = "ok", "absent", "no link", ".", "?"
 _WELL = frozenset({OK, SELF})
 _EACH = 2.0  # seconds that each member has to answer
-_MOST_COLUMNS = 12  # members of a matrix that is shown whole
+_MOST_COLUMNS = 12  # members up to which the whole matrix is printed
 _MOST_NAMED = 8
 
 
@@ -33,19 +32,19 @@ _MOST_NAMED = 8
 @click.command()
 @click.pass_obj
 def check(settings: Settings) -> int:
-    """Ask every member what it sees: agreement, or who sees whom, and exit code 1."""
-    told = answer(settings, ask_check, show_check)
-    return Exit.OK if told["agree"] else Exit.REFUSED
+    """Check that all members agree on the ring; if not, show who sees whom, with exit code 1."""
+    result = answer(settings, ask_check, show_check)
+    return Exit.OK if result["agree"] else Exit.REFUSED
 
 
-async def ask_check(asked: "Asked") -> Node:
+async def ask_check(session: "Session") -> Node:
     """Ask all members through one."""
-    told = await asked.call("check", min(_EACH, asked.left * 0.6))
-    return judge(told["views"], told["silent"], asked.name)
+    reply = await session.call("check", min(_EACH, session.left * 0.6))
+    return judge(reply["views"], reply["silent"], session.name)
 
 
 def judge(views: Sequence[Mapping[str, Any]], silent: Mapping[str, str], name: str) -> Node:
-    """Compare what the members see; raises `Failure` when the one that asked them is in no ring."""
+    """Compare the views of the members; raises `Failure` if the node ``name`` is not in a ring."""
     here = next(view for view in views if view["name"] == name)
     if not here["ring"]:
         raise not_in_ring(name)
@@ -55,8 +54,8 @@ def judge(views: Sequence[Mapping[str, Any]], silent: Mapping[str, str], name: s
     sees = _who_sees_whom(views)
     agree = not silent and len(digests) == 1 and all(cell in _WELL for row in sees.values() for cell in row.values())
     answered = [view["name"] for view in views]
-    told = {"agree": agree, "ring": here["ring"], "answered": answered, "silent": dict(silent), "digests": digests}
-    return told | {"sees": None if agree else sees}
+    result = {"agree": agree, "ring": here["ring"], "answered": answered, "silent": dict(silent), "digests": digests}
+    return result | {"sees": None if agree else sees}
 
 
 def _who_sees_whom(views: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, str]]:
@@ -67,7 +66,7 @@ def _who_sees_whom(views: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, st
 
 
 def _seen(view: Mapping[str, Any], members: Mapping[str, Any], other: str) -> str:
-    """How one member sees another; a link that is not told of is open."""
+    """Return how one member sees another; a link that is not listed is open."""
     if other not in members:
         return ABSENT
     if other == view["name"]:
@@ -79,11 +78,11 @@ def _seen(view: Mapping[str, Any], members: Mapping[str, Any], other: str) -> st
 
 
 def show_check(data: Mapping[str, Any]) -> str:
-    """Show a verdict; the matrix if there is no agreement."""
+    """Format the verdict, with a matrix if members disagree."""
     silent, digests, answered = data["silent"], data["digests"], data["answered"]
-    asked = len(answered) + len(silent)
+    total = len(answered) + len(silent)
     whole = not silent
-    lines = [_verdict(whole, f"{len(answered)} of {asked} members of ring {data['ring']} answer")]
+    lines = [_verdict(whole, f"{len(answered)} of {total} members of ring {data['ring']} answer")]
     lines += [f"       {one_line(f'{name}: {why}')}" for name, why in sorted(silent.items())]
     if len(digests) == 1:
         answering = f"the {len(answered)} that answer" if len(answered) > 1 else "the one that answers"
@@ -93,7 +92,7 @@ def show_check(data: Mapping[str, Any]) -> str:
         lines.append(_verdict(False, f"{len(digests)} ring digests"))
         lines += [f"       {one_line(f'{digest} on {_named(names)}')}" for digest, names in digests.items()]
     if data["agree"]:
-        return "\n".join([*lines, _verdict(True, "each sees every other alive, over an open link")])
+        return "\n".join([*lines, _verdict(True, "all members see each other alive, over open links")])
     return "\n".join([*lines, *_show_faults(data["sees"], sorted(silent))])
 
 
@@ -107,13 +106,13 @@ def _named(names: Sequence[str]) -> str:
 
 
 def _show_faults(sees: Mapping[str, Mapping[str, str]], silent: Sequence[str]) -> list[str]:
-    """Say who is not seen well, and show who sees whom: a row for each that sees, a column for each that is seen."""
+    """List the members that others do not see alive, and the matrix: a row for each observer, a column for each member."""
     names = list(next(iter(sees.values())))
     unseen = [name for name in names if not all(row[name] in _WELL for row in sees.values())]
     if unseen:
-        verdict = _verdict(False, f"not all see alive, over an open link: {_named(unseen)}")
+        verdict = _verdict(False, f"not seen alive by all members, over open links: {_named(unseen)}")
     else:
-        verdict = _verdict(True, "those that answer see every member alive, over an open link", whole=not silent)
+        verdict = _verdict(True, "the members that answer see all others alive, over open links", whole=not silent)
     rows: dict[str, Mapping[str, str]] = {**sees, **{name: dict.fromkeys(names, UNKNOWN) for name in silent}}
     if len(names) > _MOST_COLUMNS:
         names = unseen
@@ -129,27 +128,35 @@ def _show_faults(sees: Mapping[str, Mapping[str, str]], silent: Sequence[str]) -
 
 @click.group()
 def ring() -> None:
-    """Who owns a key, how even the shares are, and where two members' views differ."""
+    """Find the owners of a key, and compare key shares and views of the ring."""
 
 
 @ring.command()
 @click.argument("key")
-@click.option("-n", "count", type=click.IntRange(1, 100), default=3, show_default=True, metavar="N", help="How many.")
+@click.option(
+    "-n",
+    "count",
+    type=click.IntRange(1, 100),
+    default=3,
+    show_default=True,
+    metavar="N",
+    help="List the first N members.",
+)
 @click.pass_obj
 def owner(settings: Settings, key: str, count: int) -> None:
-    """Tell the members that own a key, in the order in which they are asked."""
+    """List the members that own a key, in order of preference."""
 
-    async def asking(asked: "Asked") -> Node:
-        told: Node = await asked.call("owner", key, count)
-        available = told["available"]
-        owners = [addressed(each) for each in told["owners"]]
-        return told | {"owners": owners, "available": available and addressed(available)}
+    async def question(session: "Session") -> Node:
+        reply: Node = await session.call("owner", key, count)
+        available = reply["available"]
+        owners = [addressed(each) for each in reply["owners"]]
+        return reply | {"owners": owners, "available": available and addressed(available)}
 
-    answer(settings, asking, show_owner)
+    answer(settings, question, show_owner)
 
 
 def show_owner(data: Mapping[str, Any]) -> str:
-    """Show the owners of a key; a star is at the first that can be used now."""
+    """Format the owners of a key; a star marks the first that is available."""
     available = data["available"] and data["available"]["name"]
     rows = [
         (number, f"{each['name']}{' *' * (each['name'] == available)}", each["address"], each["state"])
@@ -157,25 +164,25 @@ def show_owner(data: Mapping[str, Any]) -> str:
     ]
     lines = [table(("#", "NAME", "ADDRESS", "STATE"), rows)]
     if available is None:
-        lines.append("\nno member can be used now")
+        lines.append("\nno member is available")
     elif data["owners"] and available != data["owners"][0]["name"]:
-        lines.append(one_line(f"* {available} stands in for {data['owners'][0]['name']} now").join(["\n", ""]))
+        lines.append(one_line(f"* {available} stands in for {data['owners'][0]['name']}").join(["\n", ""]))
     return "\n".join(lines)
 
 
 @ring.command()
 @click.pass_obj
 def balance(settings: Settings) -> None:
-    """Tell the share of the keys that each member owns, beside what its weight asks for."""
+    """Compare the key share of each member with the ideal for its weight."""
 
-    async def asking(asked: "Asked") -> Node:
-        return dict(await asked.call("balance"))
+    async def question(session: "Session") -> Node:
+        return dict(await session.call("balance"))
 
-    answer(settings, asking, show_balance)
+    answer(settings, question, show_balance)
 
 
 def show_balance(data: Mapping[str, Any]) -> str:
-    """Show shares; LOAD is the share over the ideal."""
+    """Format key shares; LOAD is the share divided by the ideal."""
     rows = [
         (
             each["name"],
@@ -186,25 +193,25 @@ def show_balance(data: Mapping[str, Any]) -> str:
         )
         for each in data["members"]
     ]
-    return f"{table(('NAME', 'WEIGHT', 'SHARE', 'IDEAL', 'LOAD'), rows)}\n\nthe most loaded has {data['worst']:.2f}x of its ideal"
+    return f"{table(('NAME', 'WEIGHT', 'SHARE', 'IDEAL', 'LOAD'), rows)}\n\nthe highest load is {data['worst']:.2f}x the ideal"
 
 
 @ring.command()
 @click.argument("name")
 @click.pass_obj
 def diff(settings: Settings, name: str) -> int:
-    """Tell where the view of a member differs from that of the node that is asked; exit code 1 when it does."""
+    """Compare a member's view of the ring with that of the node that is asked; exit code 1 if they differ."""
 
-    async def asking(asked: "Asked") -> Node:
-        told = await asked.call("diff", name)
-        return compare(told["here"], told["there"])
+    async def question(session: "Session") -> Node:
+        reply = await session.call("diff", name)
+        return compare(reply["here"], reply["there"])
 
-    told = answer(settings, asking, show_diff)
-    return Exit.OK if told["same"] else Exit.REFUSED
+    result = answer(settings, question, show_diff)
+    return Exit.OK if result["same"] else Exit.REFUSED
 
 
 def compare(here: Mapping[str, Any], there: Mapping[str, Any]) -> Node:
-    """List what two views say differently: of the ring (name None), and of each member."""
+    """List the differences of two views: about the ring (name None), and about each member."""
     found = [
         {"name": None, "what": what, "here": here[what], "there": there[what]}
         for what in ("ring", "digest")
@@ -228,7 +235,7 @@ def _compare_member(name: str, here: Node | None, there: Node | None) -> list[No
 
 
 def show_diff(data: Mapping[str, Any]) -> str:
-    """Show what differs."""
+    """Format the differences."""
     if data["same"]:
         return one_line(f"{data['here']} and {data['there']} see the same")
     rows = [(each["name"] or "the ring", each["what"], each["here"], each["there"]) for each in data["differences"]]

@@ -1,8 +1,8 @@
-"""``clusterkit doctor``: one line for each thing that may be wrong, with what to do about it.
+"""``clusterkit doctor``: check the setup, with a hint for each problem.
 
-Rules: every check runs beside the others in a thread of its own, so that one which hangs
-(a name that does not resolve, a file system that is gone) holds up nobody: what has not
-ended when the time is up has failed. No check changes anything, and none tells a cookie.
+Rules: each check runs in a thread of its own, so that a hung check (a host name that does not
+resolve, a dead network file system) does not delay the others; it fails at the timeout. No check
+changes anything or prints a cookie.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ import stat
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -25,19 +25,21 @@ from clusterkit.cli.ask.cookie import Cookies, find_cookies
 from clusterkit.cli.ask.failure import Exit, Failure, usage
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.run.configuration import package_version
+from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import format_host_port, parse_host_port
 from clusterkit.core.text import one_line
 from clusterkit.errors import ClusterError
 from clusterkit.runtime import Daemon, machine_time, wall_time
+from clusterkit.transport.secret_files import has_cookies
 from clusterkit.wire.cookies import plain
 from clusterkit.wire.proof import VERSION
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Asked
+    from clusterkit.cli.ask.question import Session
 
 State = Literal["ok", "warn", "fail"]
 
-# Of each package the least version that will do, and the extra that brings it; "" is what clusterkit cannot be without.
+# The minimum version of each package, and the extra that installs it; "" for the required ones.
 PACKAGES: Mapping[str, tuple[str, str]] = {
     "msgpack": ("1.2.3", ""),
     "sortedcontainers": ("2.4", ""),
@@ -46,18 +48,20 @@ PACKAGES: Mapping[str, tuple[str, str]] = {
     "prompt-toolkit": ("3.0.50", "cli"),
     "starlette": ("1.0", "web"),
     "uvicorn": ("0.40", "web"),
+    "protobuf": ("6.31", "portal"),
+    "psutil": ("6", "portal"),
     "uvloop": ("0.21", "uvloop"),
 }
 _FEW_DESCRIPTORS = 1024
-_MOST_APART = 2.0  # seconds between two clocks: concurrent updates of one entry are decided by them
-_EACH, _PART = 2.0, 0.6  # seconds that members have to answer, and the part of the time that is left
+_MOST_APART = 2.0  # seconds between two clocks, which decide between concurrent updates of one entry
+_EACH, _PART = 2.0, 0.6  # seconds for members to answer, and the maximum as a part of the time left
 _MOST_NAMED = 4
-_MARGIN = 0.2  # seconds that the question to the node ends before the time is up, so that it tells why itself
+_MARGIN = 0.2  # seconds that the question to the node ends before the timeout, so that its own error is printed
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What one check found."""
+    """The result of a check."""
 
     check: str
     state: State
@@ -69,7 +73,7 @@ Check = Callable[[], Iterator[Finding]]
 
 
 def examine(settings: Settings, environ: Mapping[str, str], listen: str | None) -> list[Finding]:
-    """Look at everything, within the time of the settings; raises `Failure` when ``listen`` is no address."""
+    """Run all checks within the timeout of the settings; raises `Failure` if ``listen`` is not an address."""
     sooner = replace(settings, timeout=max(settings.timeout - _MARGIN, settings.timeout / 2))
     checks: dict[str, Check] = {
         "python": _python,
@@ -87,16 +91,16 @@ def examine(settings: Settings, environ: Mapping[str, str], listen: str | None) 
 
 
 def run_checks(checks: Mapping[str, Check], timeout: float) -> list[Finding]:
-    """Run checks side by side; what has not ended within ``timeout`` seconds has failed."""
+    """Run checks concurrently; a check that takes longer than ``timeout`` seconds fails."""
     deadline = machine_time() + timeout
-    begun = [(name, _begin(name, check)) for name, check in checks.items()]
-    return [finding for name, found in begun for finding in _taken(name, found, deadline, timeout)]
+    begun = [(name, _start(name, check)) for name, check in checks.items()]
+    return [finding for name, found in begun for finding in _findings_of(name, found, deadline, timeout)]
 
 
 _Found = queue.SimpleQueue[Finding | None]
 
 
-def _begin(name: str, check: Check) -> _Found:
+def _start(name: str, check: Check) -> _Found:
     found: _Found = queue.SimpleQueue()
 
     def work(_: Callable[[float], bool]) -> None:
@@ -114,12 +118,12 @@ def _begin(name: str, check: Check) -> _Found:
     return found
 
 
-def _taken(name: str, found: _Found, deadline: float, timeout: float) -> Iterator[Finding]:
+def _findings_of(name: str, found: _Found, deadline: float, timeout: float) -> Iterator[Finding]:
     while True:
         try:
             finding = found.get(timeout=max(deadline - machine_time(), 0.001))
         except queue.Empty:
-            yield Finding(name, "fail", f"no end within {timeout:g} s", "-t SECONDS waits longer")
+            yield Finding(name, "fail", f"not finished within {timeout:g} s", "-t SECONDS waits longer")
             return
         if finding is None:
             return
@@ -141,19 +145,19 @@ def _packages() -> Iterator[Finding]:
     for name, (least, extra) in PACKAGES.items():
         label = name if not extra else f"{name} [{extra}]"
         try:
-            yield _judged(label, version(name), least, _install(name, least))
+            yield _compared(label, version(name), least, _install(name, least))
         except PackageNotFoundError:
             yield Finding(label, "warn" if extra else "fail", _missing(name), _install(name, least))
 
 
-def _judged(label: str, found: str, least: str, install: str) -> Finding:
+def _compared(label: str, found: str, least: str, install: str) -> Finding:
     if _numbers(found) >= _numbers(least):
         return Finding(label, "ok", found)
-    return Finding(label, "fail", f"{found} is too old: {least} is the least", install)
+    return Finding(label, "fail", f"{found} is too old: the minimum is {least}", install)
 
 
 def _numbers(version: str) -> list[int]:
-    """The numbers of a version, as far as they are numbers.
+    """Return the leading numbers of a version.
 
     >>> _numbers("8.2") < _numbers("8.10.1rc1")
     True
@@ -190,7 +194,7 @@ def _descriptors() -> Iterator[Finding]:
     yield Finding("descriptors", "ok", f"{'no limit' if soft == resource.RLIM_INFINITY else soft} (at most {most})")
 
 
-# -- how to be trusted
+# -- credentials
 
 
 def _contexts(settings: Settings, environ: Mapping[str, str]) -> Iterator[Finding]:
@@ -198,24 +202,31 @@ def _contexts(settings: Settings, environ: Mapping[str, str]) -> Iterator[Findin
     contexts = read(path)
     chosen = effective(settings, environ)["context"]
     if not contexts.by_name:
-        yield Finding("context", "ok", f"none; {path} is not there" if not path.exists() else f"none in {path}")
+        yield Finding("context", "ok", f"none; {path} does not exist" if not path.exists() else f"none in {path}")
         return
     which = (
-        f"{chosen.value} counts ({chosen.origin})" if chosen.value else "none counts: `context use NAME` makes one so"
+        f"{chosen.value} is selected ({chosen.origin})"
+        if chosen.value
+        else "none is selected: `context use NAME` selects one"
     )
     yield Finding("context", "ok", f"{len(contexts.by_name)} in {path}; {which}")
 
 
 def _found(settings: Settings, environ: Mapping[str, str]) -> Context:
-    """The target; when the contexts cannot be read that has a line of its own."""
+    """Find the target; an unreadable contexts file is reported by its own check."""
     try:
         return find(settings, environ)
     except Failure as failure:
-        raise Failure(failure.exit_code, failure.code, "not looked at: see `context` above") from None
+        raise Failure(failure.exit_code, failure.code, "not checked: see `context` above") from None
 
 
 def _cookie(settings: Settings, environ: Mapping[str, str]) -> Iterator[Finding]:
-    cookies = find_cookies(settings.cookie_file or _found(settings, environ).cookie_files, environ)
+    found = _found(settings, environ)
+    files = settings.cookie_file or found.cookie_files
+    if found.group is not None and not files and not has_cookies(environ):
+        yield Finding("cookie", "ok", f"that of group {found.group}")
+        return
+    cookies = find_cookies(files, environ)
     if not cookies.files:
         yield _of_environment(cookies, environ)
     for file in cookies.files:
@@ -231,7 +242,7 @@ def _cookie(settings: Settings, environ: Mapping[str, str]) -> Iterator[Finding]
 
 def _of_environment(cookies: Cookies, environ: Mapping[str, str]) -> Finding:
     cookie = plain(cookies.read()[0])
-    over = ", which comes before CLUSTERKIT_COOKIE_FILE" if environ.get("CLUSTERKIT_COOKIE_FILE") else ""
+    over = ", which overrides CLUSTERKIT_COOKIE_FILE" if environ.get("CLUSTERKIT_COOKIE_FILE") else ""
     return Finding("cookie", "ok", f"{len(cookie)} bytes in CLUSTERKIT_COOKIE{over}")
 
 
@@ -242,13 +253,13 @@ def _tls(settings: Settings, environ: Mapping[str, str]) -> Iterator[Finding]:
         yield Finding("tls", "ok", "off")
         return
     from clusterkit.cli.ask.tls import find_tls  # noqa: PLC0415
-    from clusterkit.cli.run.certificate import look_at  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.run.certificate import check_certificate  # noqa: PLC0415 - so that a command costs only what it needs
 
     tls = find_tls(*files)
-    assert tls is not None  # it fails unless all three are given
+    assert tls is not None  # it raises unless all three are given
     assert found.tls_cert is not None
     assert found.tls_key is not None
-    state, text, hint = look_at(tls, found.tls_cert, found.tls_key, asyncio.run(_unix_time()))
+    state, text, hint = check_certificate(tls, found.tls_cert, found.tls_key, asyncio.run(_unix_time()))
     yield Finding("tls", state, text, hint)
 
 
@@ -263,87 +274,89 @@ def _node(settings: Settings, environ: Mapping[str, str]) -> Iterator[Finding]:
     from clusterkit.cli.ask.question import ask  # noqa: PLC0415 - so that a command costs only what it needs
     from clusterkit.cli.ask.session import target_of  # noqa: PLC0415
 
-    where = _place(settings, environ)
+    where = _address(settings, environ)
     try:
         target = target_of(replace(settings, node=None))
     except Failure as failure:
         yield Finding("node", "fail", f"{where} was not asked: {failure.message}", failure.hint)
         return
-    with suppress(OSError, UnicodeError):  # a name that hangs does so here, in a thread that nobody waits for
+    with suppress(OSError, UnicodeError):  # a host name that hangs does so here, in this thread
         socket.getaddrinfo(target.host, target.port)
     try:
-        told, before, after = ask(target, _between)
+        reply, before, after = ask(target, _ping_and_check)
     except Failure as failure:
         nobody_meant = failure.exit_code is Exit.UNREACHABLE and _is_default(settings, environ)
         yield Finding("node", "warn" if nobody_meant else "fail", failure.message, failure.hint)
         return
-    yield from _of_node(told, before, after)
+    yield from _judge_node(reply, before, after)
 
 
-async def _between(asked: "Asked") -> tuple[Mapping[str, Any], float, float]:
-    """Ask who answers, between two looks at the clock, and then whether all members do."""
+async def _ping_and_check(session: "Session") -> tuple[Mapping[str, Any], float, float]:
+    """Ping the node between two readings of the clock, then check whether all members answer."""
     from clusterkit.cli.commands.ring import ask_ping  # noqa: PLC0415 - so that a command costs only what it needs
 
     before = wall_time()
-    told, after = await ask_ping(asked), wall_time()
-    if told["ring"]:
-        checked = await asked.call("check", min(_EACH, asked.left * _PART))
-        told |= {"answered": len(checked["views"]), "silent": checked["silent"]}
-    return told, before, after
+    reply, after = await ask_ping(session), wall_time()
+    if reply["ring"]:
+        checked = await session.call("check", min(_EACH, session.left * _PART))
+        reply |= {"answered": len(checked["views"]), "silent": checked["silent"]}
+    return reply, before, after
 
 
-def _place(settings: Settings, environ: Mapping[str, str]) -> str:
-    """Where the node that is addressed would be; raises `Failure`."""
+def _address(settings: Settings, environ: Mapping[str, str]) -> str:
+    """Return the address of the node; raises `Failure`."""
     found = _found(settings, environ)
+    if found.group is not None:
+        return f"group {found.group}"
     assert found.host is not None  # there is a default of both
     assert found.port is not None
     return format_host_port(found.host, found.port)
 
 
 def _is_default(settings: Settings, environ: Mapping[str, str]) -> bool:
-    """Whether nobody said which node."""
+    """Check whether no node was named."""
     found = effective(settings, environ)
-    return all(found[name].origin == "default" for name in ("host", "port", "context"))
+    return all(found[name].origin == "default" for name in ("host", "port", "group", "context"))
 
 
-def _of_node(told: Mapping[str, Any], before: float, after: float) -> Iterator[Finding]:
-    who = f"{told['name']}@{told['address']} answers in {told['seconds'] * 1000:.1f} ms"
-    theirs, ours = told.get("version"), package_version()
+def _judge_node(reply: Mapping[str, Any], before: float, after: float) -> Iterator[Finding]:
+    who = f"{reply['name']}@{reply['address']} answers in {reply['seconds'] * 1000:.1f} ms"
+    theirs, ours = reply.get("version"), package_version()
     if theirs and ours and theirs != ours:
-        hint = "nodes of one wire protocol understand each other; a command may be newer than the node"
+        hint = "they are compatible if the wire protocol is the same, but the node may not know every command"
         yield Finding("node", "warn", f"{who}, with clusterkit {theirs}; here it is {ours}", hint)
     else:
         yield Finding("node", "ok", f"{who}{f', with clusterkit {theirs}' if theirs else ''}")
-    if silent := told.get("silent"):
-        yield _of_silent(told["ring"], told["answered"], silent)
-    elif told["ring"]:
-        yield Finding("ring", "ok", str(told["ring"]))
+    if silent := reply.get("silent"):
+        yield _judge_members(reply["ring"], reply["answered"], silent)
+    elif reply["ring"]:
+        yield Finding("ring", "ok", str(reply["ring"]))
     else:
-        yield Finding("ring", "warn", f"{told['name']} is in no ring", "`clusterkit join RING` puts it into one")
-    if "at" in told:
-        yield _of_clock(told["at"], before, after)
+        yield Finding("ring", "warn", f"{reply['name']} is not in a ring", "`clusterkit join RING` joins one")
+    if "at" in reply:
+        yield _judge_clock(reply["at"], before, after)
 
 
-def _of_silent(ring: str, answered: int, silent: Mapping[str, str]) -> Finding:
+def _judge_members(ring: str, answered: int, silent: Mapping[str, str]) -> Finding:
     """Name the members that are down or do not answer."""
     named = "; ".join(f"{name}: {why}" for name, why in sorted(silent.items())[:_MOST_NAMED])
     more = f"; and {len(silent) - _MOST_NAMED} more" if len(silent) > _MOST_NAMED else ""
     text = f"{answered} of {answered + len(silent)} members of {ring} answer ({named}{more})"
     return Finding(
-        "ring", "fail", text, "`clusterkit status` shows more; `clusterkit remove NAME` forgets one for good"
+        "ring", "fail", text, "`clusterkit status` shows more; `clusterkit remove NAME` removes a member for good"
     )
 
 
-def _of_clock(at: float, before: float, after: float) -> Finding:
-    """Compare the node's clock with ours, which was between two times when it answered."""
+def _judge_clock(at: float, before: float, after: float) -> Finding:
+    """Compare the node's clock with the local time before and after its answer."""
     apart = max(before - at, at - after, 0.0)
     if apart <= _MOST_APART:
         return Finding(
-            "clock", "ok", "the node's and this one agree" if not apart else f"{apart:.1f} s from the node's"
+            "clock", "ok", "same time as on the node" if not apart else f"{apart:.1f} s apart from the node's clock"
         )
     way = "behind" if at < before else "ahead"
-    hint = "clocks decide between concurrent updates of one entry, and date what is logged: let NTP set both"
-    return Finding("clock", "warn", f"the node's is {apart:.1f} s {way}", hint)
+    hint = "clocks decide between concurrent updates of one entry, and date log lines: synchronize both by NTP"
+    return Finding("clock", "warn", f"the node's clock is {apart:.1f} s {way}", hint)
 
 
 # -- an address to listen at
@@ -353,7 +366,7 @@ def _read_listen(text: str) -> tuple[str, int]:
     try:
         return parse_host_port(text.rpartition("@")[2])
     except ClusterError as error:
-        raise usage(f"--listen {text}: {error}", "for instance 127.0.0.1:7022") from None
+        raise usage(f"--listen {text}: {error}", "for example 127.0.0.1:7022") from None
 
 
 def _listen(host: str, port: int) -> Iterator[Finding]:
@@ -374,16 +387,16 @@ def _bound(tried: socket.socket, address: Any, where: str) -> Finding:
     try:
         tried.bind(address)
     except OSError as error:
-        hint = "another port, or 0 for a free one; --listen takes an address of this machine"
+        hint = "choose another port, or 0 for a free one; the address must be of this machine"
         return Finding("listen", "fail", f"{where} cannot be bound: {error.strerror or error}", hint)
     return Finding("listen", "ok", f"a node can listen on {where}")
 
 
-# -- what is printed
+# -- printing
 
 
-def tell_findings(findings: Sequence[Finding]) -> dict[str, Any]:
-    """Findings, and how many of each kind there are."""
+def summarize(findings: Sequence[Finding]) -> dict[str, Any]:
+    """Return the findings as data, with a count for each state."""
     listed = [{"check": f.check, "state": f.state, "text": f.text, "hint": f.hint} for f in findings]
     return {"findings": listed} | {state: sum(f.state == state for f in findings) for state in ("ok", "warn", "fail")}
 
@@ -392,7 +405,7 @@ _COLOURS = {"ok": "green", "warn": "yellow", "fail": "red"}
 
 
 def show_findings(data: Mapping[str, Any]) -> str:
-    """Show a line for each, and below those that are not ok what to do."""
+    """Format the findings, a line each, with hints for problems."""
     width = max(len(each["check"]) for each in data["findings"])
     lines = []
     for each in data["findings"]:

@@ -1,4 +1,4 @@
-"""The commands that set things up: they look at this machine, and all but ``doctor`` ask no node."""
+"""The commands for setup. Only ``doctor`` asks a node."""
 
 import os
 from pathlib import Path
@@ -21,9 +21,9 @@ _SHELLS = {
 
 @click.command()
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path), required=False)
-@click.option("--force", is_flag=True, help="Replace the file if it is there.")
+@click.option("--force", is_flag=True, help="Replace an existing file.")
 def keygen(file: Path | None, *, force: bool) -> None:
-    """Make a new cookie: printed, or in a new FILE that only you can read."""
+    """Generate a cookie, and print it or write it to a new FILE that only you can read."""
     import asyncio  # noqa: PLC0415 - so that a command costs only what it needs
 
     from clusterkit.cli.ask.cookie import new_cookie, write_cookie_file  # noqa: PLC0415
@@ -39,9 +39,9 @@ def keygen(file: Path | None, *, force: bool) -> None:
 @click.command()
 @click.pass_obj
 def config(settings: Settings) -> None:
-    """Each setting, its value, and where it comes from: an option, the environment, a context, or the default.
+    """Show each setting, and where its value comes from: an option, the environment, a context or the default.
 
-    Of a cookie it tells where it is, never what it is.
+    It shows where the cookie is, never the cookie.
     """
     from clusterkit.cli.run.configuration import settings_in_effect, show_settings  # noqa: PLC0415 - so that a command costs only what it needs
 
@@ -50,27 +50,27 @@ def config(settings: Settings) -> None:
 
 
 @click.command()
-@click.option("--listen", metavar="HOST:PORT", help="See too whether a node started here could listen there.")
+@click.option("--listen", metavar="HOST:PORT", help="Also check that a node could listen at this address.")
 @click.pass_obj
 def doctor(settings: Settings, listen: str | None) -> int:
-    """Look for what is wrong: this installation, cookie, certificates, limits, and the node that is addressed.
+    """Check the installation, the cookie, certificates and limits, and the node at HOST and PORT.
 
-    Exit code 1 when something fails; all of it within -t SECONDS.
+    Exit code 1 if a check fails. All checks end within -t SECONDS.
     """
-    from clusterkit.cli.commands.doctor import examine, show_findings, tell_findings  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.commands.doctor import examine, show_findings, summarize  # noqa: PLC0415 - so that a command costs only what it needs
 
     settings.speaks_json = wants_json(settings.output)
     findings = examine(settings, os.environ, listen)
-    print_answer(tell_findings(findings), show_findings, settings.output)
+    print_answer(summarize(findings), show_findings, settings.output)
     return Exit.REFUSED if any(each.state == "fail" for each in findings) else Exit.OK
 
 
 @click.command()
 @click.argument("shell", type=click.Choice(list(_SHELLS)))
-@click.option("-q", "--quiet", is_flag=True, help="Do not say what to do with it.")
+@click.option("-q", "--quiet", is_flag=True, help="Omit the instructions.")
 @click.pass_context
 def completion(context: click.Context, shell: str, *, quiet: bool) -> None:
-    """Print what makes a shell complete commands and options; how to install it goes to stderr."""
+    """Print the completion script for a shell; instructions to install it go to stderr."""
     from click.shell_completion import ShellComplete, get_completion_class  # noqa: PLC0415 - so that a command costs only what it needs
 
     made = get_completion_class(shell)
@@ -84,7 +84,7 @@ def completion(context: click.Context, shell: str, *, quiet: bool) -> None:
 @click.command()
 @click.pass_obj
 def version(settings: Settings) -> None:
-    """The versions of what is in use: clusterkit, its wire protocol, Python."""
+    """Show the versions of clusterkit, its wire protocol and Python."""
     from clusterkit.cli.run.configuration import show_versions, versions  # noqa: PLC0415 - so that a command costs only what it needs
 
     settings.speaks_json = wants_json(settings.output)
@@ -97,26 +97,26 @@ def version(settings: Settings) -> None:
 @click.group(cls=SuggestingGroup)
 @click.pass_obj
 def context(settings: Settings) -> None:
-    """Names for several clusters: where each is, and which cookie file and certificates it takes.
+    """Save the address, cookie file and certificates of clusters under names.
 
-    `clusterkit -c NAME ...` or CLUSTERKIT_CONTEXT takes one; `context use NAME` makes it the one that counts
-    when nothing else is said. A cookie never stands there, only the path of its file.
+    `clusterkit -c NAME ...` or CLUSTERKIT_CONTEXT selects one, and `context use NAME` makes it the default.
+    A context never holds a cookie, only the path of its file.
     """
     settings.speaks_json = wants_json(settings.output)
 
 
 class _ContextName(click.ParamType[str]):
-    """The name of a context; a shell completes those that there are."""
+    """The name of a context, with completion."""
 
     name = "name"
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[Any]:  # noqa: ARG002
-        """Those that begin like this."""
+        """Complete the names of saved contexts."""
         from click.shell_completion import CompletionItem  # noqa: PLC0415 - so that a command costs only what it needs
 
         try:
             known = read(path_of(os.environ)).by_name
-        except Exception:  # noqa: BLE001 - a shell that completes is no place to be told
+        except Exception:  # noqa: BLE001 - completion prints no errors
             return []
         return [CompletionItem(name) for name in sorted(known) if name.startswith(incomplete)]
 
@@ -126,32 +126,35 @@ _NAME = _ContextName()
 
 @context.command()
 @click.argument("name", type=_NAME)
-@click.option("-I", "--instance", metavar="NODE", help="The name of the node that must answer there.")
-@click.option("-H", "--hostname", "host", metavar="HOST", help="Its host.")
-@click.option("-p", "--port", type=click.IntRange(1, 65535), metavar="PORT", help="Its port.")
-@click.option("--cookie-file", metavar="FILE", help="The path is kept, not the cookie.")
-@click.option("--tls-cert", metavar="FILE", help="As the global option.")
-@click.option("--tls-key", metavar="FILE", help="As the global option.")
-@click.option("--tls-ca", metavar="FILE", help="As the global option.")
-@click.option("--use", "current", is_flag=True, help="Make it the current one.")
-@click.option("--force", is_flag=True, help="Replace the one that has this name.")
+@click.option("-I", "--instance", metavar="NODE", help="Fail unless the node has this name.")
+@click.option("-H", "--hostname", "host", metavar="HOST", help="Host of the node.")
+@click.option("-p", "--port", type=click.IntRange(1, 65535), metavar="PORT", help="Port of the node.")
+@click.option("--group", metavar="GROUP", help="Ask any node of this group on this machine, in place of HOST and PORT.")
+@click.option("--cookie-file", metavar="FILE", help="File with the cookie; only its path is saved.")
+@click.option("--tls-cert", metavar="FILE", help="Use TLS with this certificate.")
+@click.option("--tls-key", metavar="FILE", help="Private key of the certificate.")
+@click.option("--tls-ca", metavar="FILE", help="CA certificate that the node's certificate must be signed by.")
+@click.option("--use", "current", is_flag=True, help="Make it the current context.")
+@click.option("--force", is_flag=True, help="Replace an existing context.")
 @click.pass_obj
 def add(settings: Settings, /, name: str, *, current: bool, force: bool, **given: Any) -> None:
-    """Name a cluster. What is not said here is taken from the global options before `context`, if typed."""
+    """Save a context. Options typed before `context` count where they are missing here."""
     added = Context(**{each: _whole(each, given[each] or _typed(settings, each)) for each in NAMES})
     if not name:
-        raise usage("a context needs a name")
+        raise usage("the name of a context must not be empty")
+    if added.group and (added.host or added.port):
+        raise usage("a context has either a group or an address", "give --group, or -H and -p")
     with changing(os.environ) as draft:
         if name in draft.contexts.by_name and not force:
-            raise usage(f"there is a context {name!r} already", "--force replaces it")
+            raise usage(f"context {name!r} exists already", "--force replaces it")
         draft.contexts = draft.contexts.put(name, added)
         if current:
             draft.contexts = draft.contexts.use(name)
-    _tell(settings, draft.contexts, name, f"added context {name}")
+    _print_context(settings, draft.contexts, name, f"added context {name}")
 
 
 def _typed(settings: Settings, name: str) -> Any:
-    """What a global option gave; what the environment gave is not meant for a file."""
+    """Return the value of a global option if it was typed; the environment is not saved in a file."""
     value = getattr(settings, name)
     if not settings.origins.get(name, "").startswith("-"):
         return None
@@ -167,55 +170,57 @@ def _whole(name: str, value: Any) -> Any:
 @context.command()
 @click.pass_obj
 def ls(settings: Settings) -> None:
-    """All of them; the current one has a star."""
-    from clusterkit.cli.run.configuration import show_contexts, tell_contexts  # noqa: PLC0415 - so that a command costs only what it needs
+    """List the contexts; a star marks the current one."""
+    from clusterkit.cli.run.configuration import contexts_data, show_contexts  # noqa: PLC0415 - so that a command costs only what it needs
 
-    print_answer(tell_contexts(read(path_of(os.environ))), show_contexts, settings.output)
+    print_answer(contexts_data(read(path_of(os.environ))), show_contexts, settings.output)
 
 
 @context.command()
 @click.argument("name", type=_NAME, required=False)
 @click.pass_obj
 def show(settings: Settings, name: str | None) -> None:
-    """What one says; without a NAME the current one."""
+    """Show a context; without NAME the current one."""
     contexts = read(path_of(os.environ))
-    _tell(settings, contexts, _named_or_current(settings, contexts, name))
+    _print_context(settings, contexts, _named_or_current(settings, contexts, name))
 
 
 def _named_or_current(settings: Settings, contexts: Contexts, name: str | None) -> str:
     if (found := name or settings.context or contexts.current) is None:
-        raise usage("no context is current", "`clusterkit context use NAME` makes one so; `context ls` lists them")
+        raise usage("no context is current", "`clusterkit context use NAME` selects one; `context ls` lists them")
     return found
 
 
 @context.command()
 @click.argument("name", type=_NAME, required=False)
-@click.option("--none", "nobody", is_flag=True, help="Have no current one.")
+@click.option("--none", "nobody", is_flag=True, help="Select none.")
 @click.pass_obj
 def use(settings: Settings, name: str | None, *, nobody: bool) -> None:
-    """Make one the current one: it counts when neither an option nor the environment says otherwise."""
+    """Select the current context, which applies unless an option or the environment overrides it."""
     if nobody == bool(name):
         raise usage("give either NAME or --none")
     with changing(os.environ) as draft:
         draft.contexts = draft.contexts.use(name)
-    _tell(settings, draft.contexts, name, f"the current context is {name}" if name else "no context is current")
+    _print_context(
+        settings, draft.contexts, name, f"the current context is {name}" if name else "no context is current"
+    )
 
 
 @context.command()
 @click.argument("name", type=_NAME)
 @click.pass_obj
 def rm(settings: Settings, name: str) -> None:
-    """Forget one; the files that it names stay."""
+    """Delete a context; the files that it names stay."""
     with changing(os.environ) as draft:
         was = draft.contexts.current
         draft.contexts = draft.contexts.without(name)
     none_left = "; no context is current now" if was == name else ""
-    _tell(settings, draft.contexts, None, f"removed context {name}{none_left}")
+    _print_context(settings, draft.contexts, None, f"removed context {name}{none_left}")
 
 
-def _tell(settings: Settings, contexts: Contexts, name: str | None, done: str = "") -> None:
-    """Print one context, or what was done for people."""
-    from clusterkit.cli.run.configuration import show_context, tell_context  # noqa: PLC0415 - so that a command costs only what it needs
+def _print_context(settings: Settings, contexts: Contexts, name: str | None, done: str = "") -> None:
+    """Print a context, or for people what was done."""
+    from clusterkit.cli.run.configuration import context_data, show_context  # noqa: PLC0415 - so that a command costs only what it needs
 
-    told = {"current": contexts.current} if name is None else tell_context(contexts, name)
-    print_answer(told, (lambda _: done) if done else show_context, settings.output)
+    data = {"current": contexts.current} if name is None else context_data(contexts, name)
+    print_answer(data, (lambda _: done) if done else show_context, settings.output)

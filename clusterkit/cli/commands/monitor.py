@@ -1,8 +1,8 @@
-"""``clusterkit monitor``: the events of a node as they come, a line each.
+"""``clusterkit monitor``: print the events of a node as they happen.
 
-Rules: on a terminal a line, in a pipe a JSON object with ``ts`` and ``type``; it goes on when the
-node is restarted, and says so; each line is out before the next event is awaited; when nobody reads the
-pipe any more it ends, and does not wait for an event to find out.
+Rules: a line for each event on a terminal, a JSON object with ``ts`` and ``type`` in a pipe; it continues after
+a restart of the node, and reports that; each line is flushed at once; it ends as soon as the reader of the
+pipe does, not at the next event.
 """
 
 import asyncio
@@ -24,16 +24,16 @@ from clusterkit.cli.ask.session import client_of
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.runtime import Tasks
 
-_OF_THE_WAY = (CONNECTED, DISCONNECTED, MISSED)
-"""What befalls the connection: no events of the node, so not counted, and never filtered out in silence."""
+_CONNECTION_EVENTS = (CONNECTED, DISCONNECTED, MISSED)
+"""Events of the connection: they are not counted, and a filter only moves them to stderr."""
 
 
 class Enough(Exception):
-    """As many events were told as were asked for."""
+    """The last of ``--count`` events was printed."""
 
 
-class Teller:
-    """Prints the events that were asked for: of these types, of these nodes, so many; ``aside`` is for what must be said."""
+class Printer:
+    """Prints the events of some types and nodes, up to a count; ``aside`` prints connection events that a filter leaves out."""
 
     def __init__(
         self,
@@ -50,18 +50,18 @@ class Teller:
         self._left = count
 
     def wants(self, event: Event) -> bool:
-        """Whether an event is one of those."""
+        """Check whether an event passes the filters."""
         of_type = not self._types or event["type"].lower() in self._types
         return of_type and (not self._nodes or event.get("node") in self._nodes)
 
     def __call__(self, event: Event) -> None:
-        """Print it, if it is; raises `Enough` after the last."""
+        """Print an event if it passes; raises `Enough` after the last."""
         if not self.wants(event):
-            if event["type"] in _OF_THE_WAY:
+            if event["type"] in _CONNECTION_EVENTS:
                 self._aside(event)
             return
         self._print(event)
-        if self._left is not None and event["type"] not in _OF_THE_WAY:
+        if self._left is not None and event["type"] not in _CONNECTION_EVENTS:
             self._left -= 1
             if not self._left:
                 raise Enough
@@ -69,15 +69,19 @@ class Teller:
 
 @click.command()
 @click.option(
-    "--type", "types", multiple=True, metavar="TYPE", help="Only events of this type, as MemberDown; may be repeated."
+    "--type",
+    "types",
+    multiple=True,
+    metavar="TYPE",
+    help="Print only events of this type, such as MemberDown; repeatable.",
 )
-@click.option("--node", "nodes", multiple=True, metavar="NAME", help="Only events of this node; may be repeated.")
-@click.option("--count", type=click.IntRange(1), metavar="N", help="End after N events.")
+@click.option("--node", "nodes", multiple=True, metavar="NAME", help="Print only events of this node; repeatable.")
+@click.option("--count", type=click.IntRange(1), metavar="N", help="Exit after N events.")
 @click.pass_obj
 def monitor(settings: Settings, /, types: tuple[str, ...], nodes: tuple[str, ...], count: int | None) -> int:
-    """Tell the events of a node as they come: members, links, services.
+    """Print the events that a node sees, as they happen: members, links, services.
 
-    Connected, Disconnected and Missed tell of the way to the node itself, which is made anew when it breaks.
+    Connected, Disconnected and Missed are about the connection to the node itself: monitor reconnects when it breaks.
     """
     settings.speaks_json = wants_json(settings.output)
 
@@ -89,17 +93,17 @@ def monitor(settings: Settings, /, types: tuple[str, ...], nodes: tuple[str, ...
 
     wire = Wire(client_of(settings), settings.timeout, settings.node)
     with suppress(Enough):
-        run_following(closing(wire, _while_read(follow(wire, Teller(printed, aside, types, nodes, count)))))
+        run_following(closing(wire, while_read(follow(wire, Printer(printed, aside, types, nodes, count)))))
     return Exit.OK
 
 
-async def _while_read(work: Coroutine[Any, Any, None]) -> None:
-    """Await ``work`` for as long as somebody reads the pipe that is written to; raises `BrokenPipeError`."""
+async def while_read(work: Coroutine[Any, Any, None]) -> None:
+    """Await ``work`` while stdout has a reader; raises `BrokenPipeError` when a pipe loses it."""
     loop, tasks = asyncio.get_running_loop(), Tasks("monitor", logged=False)
     working = tasks.spawn(work, "events")
     gone: asyncio.Future[None] = loop.create_future()
     pipe = _pipe()
-    if pipe is not None:  # the writing end of a pipe has nothing to read: it is told when the other end is closed
+    if pipe is not None:  # the writing end of a pipe becomes readable when the other end is closed
         loop.add_reader(pipe, lambda: None if gone.done() else gone.set_result(None))
     try:
         await asyncio.wait({working, gone}, return_when=asyncio.FIRST_COMPLETED)
@@ -113,7 +117,7 @@ async def _while_read(work: Coroutine[Any, Any, None]) -> None:
 
 
 def _pipe() -> int | None:
-    with suppress(OSError, ValueError):  # it may be closed, or no file at all
+    with suppress(OSError, ValueError):  # closed, or not a file
         descriptor = sys.stdout.fileno()
         if stat.S_ISFIFO(os.fstat(descriptor).st_mode):
             return descriptor

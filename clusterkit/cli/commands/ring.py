@@ -1,7 +1,6 @@
-"""The questions about the ring: who is in it, what each is worth, whether all see the same.
+"""The commands that query the ring and its members.
 
-Rules: the answer of the node is handed on as it is, with addresses as people write them; a
-table leaves nothing out that decides.
+Rule: programs get the answer of the node as it is, with an added ``address``.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,14 +15,14 @@ from clusterkit.cli.ask.tables import counted, percent, span, table
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Asked
+    from clusterkit.cli.ask.question import Session
 
 Node = dict[str, Any]
-_PINGS = 1.5  # seconds that must be left to have the round trips measured: at most one of them is used
+_PINGS = 1.5  # seconds that must be left to measure round trips, which takes up to one
 
 
 def addressed(node: Node) -> Node:
-    """The same with the address as people write it."""
+    """Add the ``address`` to a node, as ``host:port``."""
     from clusterkit.core.identity import format_host_port  # noqa: PLC0415 - so that a command costs only what it needs
 
     return node | {"address": format_host_port(node["host"], node["port"])}
@@ -35,24 +34,24 @@ def addressed(node: Node) -> Node:
 @click.command()
 @click.pass_obj
 def ping(settings: Settings) -> None:
-    """Ask a node whether it is there: which one it is, and how fast it answers."""
+    """Check that a node answers; show its name, address and ring, and how fast it answered."""
     answer(settings, ask_ping, show_ping)
 
 
-async def ask_ping(asked: "Asked") -> Node:
-    """Ask who answers, and how fast."""
-    before = asked.left
-    told = await asked.call("ping")
-    return addressed(told) | {"seconds": before - asked.left}
+async def ask_ping(session: "Session") -> Node:
+    """Ping the node, and measure the time."""
+    before = session.left
+    reply = await session.call("ping")
+    return addressed(reply) | {"seconds": before - session.left}
 
 
 def show_ping(data: Mapping[str, Any]) -> str:
-    """Show who answered.
+    """Format the answer of a node.
 
     >>> show_ping({"name": "a", "address": "127.0.0.1:7022", "ring": "demo", "seconds": 0.00123})
     'pong from a@127.0.0.1:7022, ring demo, in 1.2 ms'
     """
-    ring = f"ring {data['ring']}" if data["ring"] else "in no ring"
+    ring = f"ring {data['ring']}" if data["ring"] else "not in a ring"
     return one_line(f"pong from {data['name']}@{data['address']}, {ring}, in {data['seconds'] * 1000:.1f} ms")
 
 
@@ -60,24 +59,24 @@ def show_ping(data: Mapping[str, Any]) -> str:
 @click.argument("name")
 @click.pass_obj
 def get(settings: Settings, name: str) -> None:
-    """Tell name and address of a member; exit code 1 when there is none of that name."""
+    """Show the name and address of a member; exit code 1 if there is no such member."""
 
-    async def asking(asked: "Asked") -> Node:
-        return addressed(await asked.call("get", name))
+    async def question(session: "Session") -> Node:
+        return addressed(await session.call("get", name))
 
-    answer(settings, asking, lambda node: f"{node['name']}@{node['address']}")
+    answer(settings, question, lambda node: f"{node['name']}@{node['address']}")
 
 
 @click.command()
 @click.argument("name")
 @click.pass_obj
 def has(settings: Settings, name: str) -> int:
-    """Tell whether a node is in the ring: true or false, exit code 0 or 1."""
+    """Check whether a node is in the ring; print true or false, with exit code 0 or 1."""
 
-    async def asking(asked: "Asked") -> bool:
-        return bool(await asked.call("has", name))
+    async def question(session: "Session") -> bool:
+        return bool(await session.call("has", name))
 
-    found = answer(settings, asking, lambda there: "true" if there else "false")
+    found = answer(settings, question, lambda there: "true" if there else "false")
     return Exit.OK if found else Exit.REFUSED
 
 
@@ -85,12 +84,12 @@ def has(settings: Settings, name: str) -> int:
 @click.argument("name")
 @click.pass_obj
 def weight(settings: Settings, name: str) -> None:
-    """Tell the weight of a member: its part of the keys."""
+    """Show the weight of a member, which sets its share of the keys."""
 
-    async def asking(asked: "Asked") -> int:
-        return int(await asked.call("weight", name))
+    async def question(session: "Session") -> int:
+        return int(await session.call("weight", name))
 
-    answer(settings, asking, str)
+    answer(settings, question, str)
 
 
 # -- all of them
@@ -99,22 +98,22 @@ def weight(settings: Settings, name: str) -> None:
 @click.command()
 @click.pass_obj
 def members(settings: Settings) -> None:
-    """Tell the members of the ring, as the node that is asked sees them.
+    """List the members of the ring, as the node that is asked sees them.
 
-    RTT is its round trip to each, SINCE how long each is in its state, SHARE the part of the keys that it owns,
-    QUEUE the messages that wait for it.
+    RTT is the round-trip time from that node, SINCE the time in the present state, SHARE the share of the keys, and
+    QUEUE the number of messages queued for the member.
     """
     answer(settings, ask_members, show_members)
 
 
-async def ask_members(asked: "Asked") -> list[Node]:
-    """Ask who is in the ring; the round trips too, if there is time for it."""
-    found = await asked.call("members", asked.left >= _PINGS)
+async def ask_members(session: "Session") -> list[Node]:
+    """List the members; with round-trip times, if there is time to measure them."""
+    found = await session.call("members", session.left >= _PINGS)
     return [addressed(each) for each in found]
 
 
 def show_members(data: Sequence[Mapping[str, Any]]) -> str:
-    """Show a list of members, the one that answered with a star."""
+    """Format members; a star marks the node that answered."""
     head = ("NAME", "ADDRESS", "STATE", "RTT", "SINCE", "SHARE", "QUEUE", "INCARNATION")
     rows = [
         (
@@ -133,35 +132,35 @@ def show_members(data: Sequence[Mapping[str, Any]]) -> str:
 
 
 def starred(member: Mapping[str, Any]) -> str:
-    """The name, with a star at the one that answered."""
+    """Return the name of a member, with a star for the node that answered."""
     return f"{member['name']} *" if member["self"] else str(member["name"])
 
 
 def _summary(data: Sequence[Mapping[str, Any]]) -> str:
     name = next((each["name"] for each in data if each["self"]), "?")
     states = [str(each["state"]) for each in data]
-    told = [f"{states.count(state)} {state}" for state in dict.fromkeys(["alive", *sorted(states)])]
-    return one_line(f"{counted(len(data), 'member')}: {', '.join(told)}, as {name} sees it")
+    counts = [f"{states.count(state)} {state}" for state in dict.fromkeys(["alive", *sorted(states)])]
+    return one_line(f"{counted(len(data), 'member')}: {', '.join(counts)}, as {name} sees it")
 
 
 def _reasons(data: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Why some are not as they should be."""
+    """List why members are not alive."""
     return [one_line(f"{each['name']} is {each['state']}: {each['why']}") for each in data if each["why"]]
 
 
 @click.command()
 @click.pass_obj
 def nodes(settings: Settings) -> None:
-    """Tell name and address of each member."""
+    """List the name and address of each member."""
 
-    async def asking(asked: "Asked") -> list[Node]:
-        return [addressed(each) for each in await asked.call("nodes")]
+    async def question(session: "Session") -> list[Node]:
+        return [addressed(each) for each in await session.call("nodes")]
 
-    answer(settings, asking, show_nodes)
+    answer(settings, question, show_nodes)
 
 
 def show_nodes(data: Sequence[Mapping[str, Any]]) -> str:
-    """Show nodes, a line each."""
+    """Format nodes, a line each."""
     return table(
         ("NAME", "ADDRESS", "INCARNATION"), [(each["name"], each["address"], each["incarnation"]) for each in data]
     )
@@ -170,28 +169,28 @@ def show_nodes(data: Sequence[Mapping[str, Any]]) -> str:
 @click.command()
 @click.pass_obj
 def weights(settings: Settings) -> None:
-    """Tell the weight of each member."""
+    """List the weight of each member."""
 
-    async def asking(asked: "Asked") -> Node:
-        return dict(await asked.call("weights"))
+    async def question(session: "Session") -> Node:
+        return dict(await session.call("weights"))
 
-    answer(settings, asking, lambda data: table(("NAME", "WEIGHT"), sorted(data.items())))
+    answer(settings, question, lambda data: table(("NAME", "WEIGHT"), sorted(data.items())))
 
 
 @click.command()
-@click.option("--full", is_flag=True, help="With every token and the member that it belongs to.")
+@click.option("--full", is_flag=True, help="Include every token, and the member that owns it.")
 @click.pass_obj
 def inspect(settings: Settings, *, full: bool) -> None:
-    """Tell the ring in figures: its digest, its tokens, the share of each member."""
+    """Show the hash ring: its digest, its tokens, and the key share of each member."""
 
-    async def asking(asked: "Asked") -> Node:
-        return dict(await asked.call("inspect", full))
+    async def question(session: "Session") -> Node:
+        return dict(await session.call("inspect", full))
 
-    answer(settings, asking, show_ring)
+    answer(settings, question, show_ring)
 
 
 def show_ring(data: Mapping[str, Any]) -> str:
-    """Show a ring in figures; with its tokens, if they were asked for."""
+    """Format the figures of a ring, with its tokens if the answer has them."""
     facts = [
         ("ring", data["ring"] or "none"),
         ("members", f"{data['members']}, {data['alive']} alive"),

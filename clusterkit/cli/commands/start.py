@@ -1,7 +1,7 @@
 """``clusterkit start`` and ``demo``, and the options of every command that runs a node.
 
-Rules: an option counts before its environment variable, that before the file of ``--config``; the file
-knows the options by their own names, and one that is none is told.
+Rules: an option overrides its environment variable, and that the file of ``--config``; the file uses the names
+of the options, and an unknown name is an error.
 """
 
 import os
@@ -20,7 +20,7 @@ from clusterkit.cli.ask.toml_text import parse_toml
 
 if TYPE_CHECKING:
     from clusterkit.cli.ask.cookie import Cookies
-    from clusterkit.cli.run.node import Plan
+    from clusterkit.cli.run.node import StartPlan
     from clusterkit.transport.tls import TLS
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -33,14 +33,14 @@ _TLS = ("tls_cert", "tls_key", "tls_ca")
 
 
 def _read_options(context: click.Context, _: click.Parameter, file: Path | None) -> None:
-    """Let a file give what neither the command line nor the environment does."""
+    """Read defaults for the options from a file."""
     if file is None or context.resilient_parsing:
         return
     options = {name: each for each in context.command.params if not _is_global(each) for name in _names(each)}
     given = _read_toml(file)
     if unknown := sorted(given.keys() - options.keys()):
-        hint = f"it takes {', '.join(sorted(options))}"
-        raise usage(f"--config {file}: there is no option {unknown[0]!r}", hint)
+        hint = f"the options are {', '.join(sorted(options))}"
+        raise usage(f"--config {file}: unknown option {unknown[0]!r}", hint)
     found: dict[str, Any] = {}
     for name, value in given.items():
         _check_value(file, name, options[name], value)
@@ -49,7 +49,7 @@ def _read_options(context: click.Context, _: click.Parameter, file: Path | None)
 
 
 def _names(option: click.Parameter) -> list[str]:
-    """What a file calls an option: its own name without dashes; of an argument, what it is."""
+    """Return the names of an option in the file: its long names without dashes, or the name of an argument."""
     if isinstance(option, click.Argument):
         return [str(option.name)]
     return [
@@ -69,11 +69,11 @@ def _read_toml(file: Path) -> Mapping[str, Any]:
     except OSError as error:
         raise usage(f"cannot read --config {file}: {error.strerror or error}") from None
     except ValueError as error:
-        raise usage(f"--config {file} is not TOML: {error}", 'a line is as: ring = "demo"') from None
+        raise usage(f"--config {file} is not TOML: {error}", 'for example: ring = "demo"') from None
 
 
 def _check_value(file: Path, name: str, option: click.Parameter, value: Any) -> None:
-    """See that a value is a text, a number, or where an option may be repeated a list of texts."""
+    """Check the type of a value: text or number, a list of texts for a repeatable option, a boolean for a flag."""
     several = getattr(option, "multiple", False)
     if several and isinstance(value, list) and all(isinstance(each, str) for each in value):
         return
@@ -89,31 +89,23 @@ def _check_value(file: Path, name: str, option: click.Parameter, value: Any) -> 
 
 # -- the options of a node
 
-_NODE_OPTIONS = (
-    click.argument("address", metavar="NAME@HOST:PORT", envvar="CLUSTERKIT_ADDRESS"),
-    click.option("--ring", required=True, envvar="CLUSTERKIT_RING", metavar="ID", help="The ring to be in."),
-    click.option(
-        "--config",
-        type=click.Path(path_type=Path),
-        is_eager=True,
-        expose_value=False,
-        envvar="CLUSTERKIT_CONFIG",
-        callback=_read_options,
-        metavar="FILE",
-        help="TOML with these options by their names (address, ring, seed = [...]); what is given otherwise counts first.",
-    ),
-    click.option(
-        "--listen",
-        envvar="CLUSTERKIT_LISTEN",
-        metavar="HOST:PORT",
-        help="Bind here, when it is not what others dial (0.0.0.0).",
-    ),
+CONFIG_OPTION = click.option(
+    "--config",
+    type=click.Path(path_type=Path),
+    is_eager=True,
+    expose_value=False,
+    envvar="CLUSTERKIT_CONFIG",
+    callback=_read_options,
+    metavar="FILE",
+    help="TOML file with these options by name (address, ring, seed = [...]); the command line and the environment override it.",
+)
+MEMBER_OPTIONS = (
     click.option(
         "--seed",
         "seeds",
         multiple=True,
         metavar="HOST:PORT",
-        help="A member to join through, or dns+tcp://NAME:PORT; may be repeated. Else CLUSTERKIT_SEEDS, with commas.",
+        help="Member to join through, or dns+tcp://NAME:PORT; repeatable.  [default: CLUSTERKIT_SEEDS, comma-separated]",
     ),
     click.option(
         "--state-dir",
@@ -125,25 +117,54 @@ _NODE_OPTIONS = (
         "--cookie-file",
         multiple=True,
         metavar="FILE",
-        help="As the global option; up to four: the first to dial with, all accepted. SIGHUP: read them again.",
+        help="File with the cookie; up to four: the node dials with the first and accepts all. SIGHUP reloads them.",
     ),
-    click.option("--tls-cert", metavar="FILE", help="As the global option; it carries NAME."),
-    click.option("--tls-key", metavar="FILE", help="As the global option."),
-    click.option("--tls-ca", metavar="FILE", help="As the global option."),
+    click.option("--tls-cert", metavar="FILE", help="Use TLS with this certificate, which must be issued for NAME."),
+    click.option("--tls-key", metavar="FILE", help="Private key of the certificate."),
+    click.option("--tls-ca", metavar="FILE", help="CA certificate that other certificates must be signed by."),
 )
-_JOIN_TIMEOUT = click.option(
-    "--join-timeout",
-    type=Duration(0, 3600, min_open=True),
-    default=10.0,
-    show_default=True,
-    metavar="SECONDS",
-    help="Report a failed join after this long; the node keeps trying.",
+_NODE_OPTIONS = (
+    click.argument("address", metavar="NAME@HOST:PORT", envvar="CLUSTERKIT_ADDRESS"),
+    click.option("--ring", required=True, envvar="CLUSTERKIT_RING", metavar="ID", help="ID of the ring to join."),
+    CONFIG_OPTION,
+    click.option(
+        "--listen",
+        envvar="CLUSTERKIT_LISTEN",
+        metavar="HOST:PORT",
+        help="Listen at this address, if it is not the one that others dial (0.0.0.0:7022).",
+    ),
+    *MEMBER_OPTIONS,
+)
+LAST_OPTIONS = (
+    click.option(
+        "--metrics",
+        metavar="HOST:PORT",
+        help="Serve metrics for Prometheus over HTTP at this address (127.0.0.1:9400).",
+    ),
+    click.option(
+        "--auto-remove-after",
+        type=Duration(0, min_open=True),
+        metavar="SECONDS",
+        help="Remove members that stay down for this long; set it on all nodes.  [default: never]",
+    ),
+    click.option(
+        "--join-timeout",
+        type=Duration(0, 3600, min_open=True),
+        default=10.0,
+        show_default=True,
+        metavar="SECONDS",
+        help="Report a failed join after this long; the node keeps trying.",
+    ),
 )
 
 
-def of_a_node(*more: Callable[[Any], Any]) -> Callable[[F], F]:
-    """The options of a command that runs a node, with more of its own before the last."""
-    options: list[Callable[[Any], Any]] = [*_NODE_OPTIONS, *more, _JOIN_TIMEOUT]
+def node_options(*more: Callable[[Any], Any]) -> Callable[[F], F]:
+    """Add the options of a node to a command, and ``more`` before the last ones."""
+    return with_options(*_NODE_OPTIONS, *more, *LAST_OPTIONS)
+
+
+def with_options(*options: Callable[[Any], Any]) -> Callable[[F], F]:
+    """Add options to a command, in this order."""
 
     def decorate(command: F) -> F:
         decorated: F = command
@@ -154,24 +175,26 @@ def of_a_node(*more: Callable[[Any], Any]) -> Callable[[F], F]:
     return decorate
 
 
-def plan_of(settings: Settings, options: dict[str, Any]) -> "Plan":
-    """What to start, from the options of a node; raises `Failure`."""
-    from clusterkit.cli.run.node import Plan  # noqa: PLC0415 - so that a command costs only what it needs
+def plan_of(settings: Settings, options: dict[str, Any]) -> "StartPlan":
+    """Make the plan of a node from its options; raises `Failure`."""
+    from clusterkit.cli.run.metrics import read_metrics  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.run.node import StartPlan  # noqa: PLC0415
 
-    cookies, tls = _find_cookies(settings, options.pop("cookie_file")), _find_tls(settings, options)
+    cookies, tls = _find_cookies(settings, options.pop("cookie_file")), tls_of(settings, options)
     options["seeds"] = _find_seeds(options["seeds"])
-    return Plan(**options, cookies=cookies, tls=tls, debug=settings.debug)
+    options["metrics"] = read_metrics(options["metrics"])
+    return StartPlan(**options, cookies=cookies, tls=tls, debug=settings.debug)
 
 
-def _is_of_file(name: str) -> bool:
-    """Whether an option was given by ``--config`` alone, and so its variable counts first."""
+def _is_from_file(name: str) -> bool:
+    """Check whether only ``--config`` gave an option, so that its variable overrides it."""
     return click.get_current_context().get_parameter_source(name) is ParameterSource.DEFAULT_MAP
 
 
 def _find_seeds(given: tuple[str, ...]) -> tuple[str, ...]:
     from clusterkit.cli.run.node import seeds_of  # noqa: PLC0415 - so that a command costs only what it needs
 
-    if given and not _is_of_file("seeds"):
+    if given and not _is_from_file("seeds"):
         return given
     return seeds_of(os.environ) or given
 
@@ -179,15 +202,15 @@ def _find_seeds(given: tuple[str, ...]) -> tuple[str, ...]:
 def _find_cookies(settings: Settings, given: tuple[str, ...]) -> "Cookies":
     from clusterkit.cli.ask.cookie import find_cookies  # noqa: PLC0415 - so that a command costs only what it needs
 
-    of_file = given if _is_of_file("cookie_file") else ()
+    of_file = given if _is_from_file("cookie_file") else ()
     typed = settings.cookie_file if of_file else given or settings.cookie_file
     if of_file and not typed and not any(map(os.environ.get, _COOKIE_VARIABLES)):
         typed = of_file
     return find_cookies(typed, os.environ)
 
 
-def _find_tls(settings: Settings, options: dict[str, Any]) -> "TLS | None":
-    """The certificates, if any; loads what reads them only then."""
+def tls_of(settings: Settings, options: dict[str, Any]) -> "TLS | None":
+    """Take the certificates out of the options, and read them if there are any; loads the TLS modules only then."""
     files = [_tls_file(settings, name, options.pop(name)) for name in _TLS]
     if not any(files):
         return None
@@ -198,21 +221,25 @@ def _find_tls(settings: Settings, options: dict[str, Any]) -> "TLS | None":
 
 def _tls_file(settings: Settings, name: str, given: str | None) -> str | None:
     of_root: str | None = getattr(settings, name)
-    return of_root or given if _is_of_file(name) else given or of_root
+    return of_root or given if _is_from_file(name) else given or of_root
 
 
 # -- the commands
 
 
 @click.command()
-@of_a_node(
-    click.option("--app", metavar="MODULE:FUNCTION", help="An async function that is given the node, once it joined.")
+@node_options(
+    click.option(
+        "--app",
+        metavar="MODULE:FUNCTION",
+        help="Async function to run on the node once it has joined; its argument is the Node.",
+    )
 )
 @click.pass_obj
 def start(settings: Settings, /, app: str | None, **options: Any) -> int:
-    """Run a node here until Ctrl-C or SIGTERM; then it leaves the ring.
+    """Run a node until Ctrl-C or SIGTERM; then it leaves the ring.
 
-    NAME@HOST:PORT is what the other nodes dial; port 0 takes a free one.
+    NAME@HOST:PORT is the address that other nodes dial; port 0 chooses a free one.
     """
     from clusterkit.cli.run.node import load_app, run_node  # noqa: PLC0415 - so that a command costs only what it needs
 
@@ -221,15 +248,17 @@ def start(settings: Settings, /, app: str | None, **options: Any) -> int:
 
 
 @click.command()
-@click.option("--once", is_flag=True, help="Play it once; the exit code tells whether every step held.")
-@click.option("--nodes", type=click.IntRange(2, 20), default=5, show_default=True, help="How many processes.")
+@click.option("--once", is_flag=True, help="Run all steps once; exit code 1 if one fails.")
+@click.option(
+    "--nodes", type=click.IntRange(2, 20), default=5, show_default=True, metavar="N", help="Number of processes."
+)
 @click.option(
     "--patience",
     type=Duration(0.1, 600),
     default=20.0,
     show_default=True,
     metavar="SECONDS",
-    help="How long a step may take before it counts as failed.",
+    help="Fail if a step takes longer than this.",
 )
 @click.option(
     "--pause",
@@ -237,10 +266,10 @@ def start(settings: Settings, /, app: str | None, **options: Any) -> int:
     default=1.5,
     show_default=True,
     metavar="SECONDS",
-    help="Between two steps, so that one can look; none with --once.",
+    help="Pause between two steps; none with --once.",
 )
 def demo(*, once: bool, nodes: int, patience: float, pause: float) -> int:
-    """Start a small cluster on this machine and watch it lose and regain a node."""
+    """Run a small cluster on this machine, kill a node, and watch it recover."""
     from clusterkit.cli.demo.demo import run_demo  # noqa: PLC0415 - so that a command costs only what it needs
 
     return run_demo(nodes=nodes, once=once, patience=patience, pause=pause)

@@ -1,7 +1,7 @@
-"""``clusterkit status``: one screen that shows whether the cluster is well.
+"""``clusterkit status``: the health of the cluster on one screen.
 
-What the members report is gathered and judged in `clusterkit.cli.commands.status_reports`. Rules: "ok" stands for all members,
-so it is printed only when all answered; what a member reports is text, whatever characters are in it.
+`clusterkit.cli.commands.status_reports` gathers and judges the reports of the members. Rules: "ok" is about all members, so it
+is printed only if all answered; text from members cannot move the cursor.
 """
 
 import shutil
@@ -19,13 +19,13 @@ from clusterkit.cli.ask.tables import span
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Asked
+    from clusterkit.cli.ask.question import Session
 
 _COLOURS: Mapping[str, str] = {"ok": "green", "part": "yellow", "warn": "yellow", "fail": "red"}
 _MOST_LINES = 8  # of one row
 _MOST_WHY = 160  # characters of a reason
 _MINUTE = 60.0
-_LEAST_ROOM = 30  # columns for a problem; a narrower terminal wraps by itself
+_LEAST_ROOM = 30  # columns for a problem; on a narrower terminal the terminal wraps
 
 
 @click.command()
@@ -36,30 +36,30 @@ _LEAST_ROOM = 30  # columns for a problem; a narrower terminal wraps by itself
     default=10,
     show_default=True,
     metavar="MINUTES",
-    help="How far back to look for past problems.",
+    help="Include problems of the last MINUTES.",
 )
 @click.pass_obj
 def status(settings: Settings, minutes: int) -> int:
-    """Show whether the cluster is well: members, crashed actors, lost messages, blocked loops, versions.
+    """Show the health of the cluster: members, crashed actors, lost messages, blocked loops, versions.
 
-    Every member is asked. Exit code 0 only when all of them answer and nothing is wrong.
+    It asks every member. Exit code 0 if all answer and nothing is wrong, else 1.
     """
 
-    async def asking(asked: "Asked") -> dict[str, Any]:
+    async def question(session: "Session") -> dict[str, Any]:
         from clusterkit.cli.commands.status_reports import ask_status  # noqa: PLC0415 - so that a command costs only what it needs
 
-        return await ask_status(asked, minutes * _MINUTE)
+        return await ask_status(session, minutes * _MINUTE)
 
     columns = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
-    told = answer(settings, asking, lambda data: show_status(data, columns))
-    return Exit.OK if told["well"] else Exit.REFUSED
+    result = answer(settings, question, lambda data: show_status(data, columns))
+    return Exit.OK if result["well"] else Exit.REFUSED
 
 
 # -- showing
 
 
 def show_status(data: Mapping[str, Any], columns: int | None = None) -> str:
-    """Show a line for each row, and under it one for each problem; wrap those longer than ``columns``."""
+    """Format the rows, with a line for each problem; lines longer than ``columns`` are wrapped."""
     width = max(len(row["name"]) for row in data["rows"])
     room = columns - width - 8 if columns is not None else 0
     lines = []
@@ -94,6 +94,6 @@ def _short(text: str) -> str:
 
 def _verdict(data: Mapping[str, Any]) -> str:
     if data["well"]:
-        return one_line(f"ring {data['ring']} is well")
+        return one_line(f"ring {data['ring']} is healthy")
     ill = [row["name"] for row in data["rows"] if row["state"] == "fail"]
-    return one_line(f"not well: {', '.join(ill)}" if ill else "not known to be well: some members cannot report")
+    return one_line(f"unhealthy: {', '.join(ill)}" if ill else "health unknown: some members cannot report")

@@ -1,7 +1,7 @@
-"""What ``clusterkit status`` shows: the reports of all members, put together row by row.
+"""Gather the reports of all members for ``clusterkit status``, and merge them row by row.
 
-Every member is asked for its rows (`clusterkit.command.status`), all at once and through the node that is addressed;
-who does not answer in time is named. A row of a later release is taken as it comes.
+All members are asked concurrently, through the addressed node, for their rows (`clusterkit.command.status`); members that do not
+answer in time are named. Rows that only a later release knows are printed as they are.
 """
 
 import asyncio
@@ -11,45 +11,62 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from clusterkit.cli.ask.tables import counted, span
 from clusterkit.cli.commands.ring import addressed
+from clusterkit.cli.commands.store import judge_copies
 from clusterkit.errors import NoSuchMethod
+from clusterkit.runtime import now, until
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Asked
+    from clusterkit.cli.ask.question import Session
 
-Told = dict[str, Any]
+Fields = dict[str, Any]
 State = Literal["ok", "part", "warn", "fail"]
 
 _WELL = frozenset({"ok", "warn"})
 _EACH = 2.0  # seconds that each member has to answer
-_PART = 0.6  # of the time that is left, if that is less
+_ALL = 3.0  # seconds for a node that asks all
+_PART = 0.6  # of the time left, if that is less
 _MOST_NAMED = 8  # members of one version
-_AT_ONCE = 100  # members that are asked at a time: a node works on 128 questions of one client
+_AT_ONCE = 100  # members that are asked at a time: a node handles 128 calls of one client
 
 
-# -- asking
+# -- asking the members
 
 
-async def ask_status(asked: "Asked", period: float) -> Told:
-    """Ask one node for the members, and then each of them for its rows."""
-    ring = (await asked.call("ping"))["ring"]
-    members = [each for each in await asked.call("members") if each["state"] != "left"]
+async def ask_status(session: "Session", period: float) -> Fields:
+    """List the members, then ask each for its rows."""
+    ring = (await session.call("ping"))["ring"]
+    members = [each for each in await session.call("members") if each["state"] != "left"]
     turns = asyncio.Semaphore(_AT_ONCE)
 
-    async def report(member: Told) -> Told:
+    async def report(member: Fields) -> Fields:
         async with turns:
-            return await _report(asked, member["name"], period)
+            return await _report(session, member["name"], period)
 
-    reports = await asyncio.gather(*map(report, members))
-    return judge(ring, asked.name, [member | each for member, each in zip(members, reports, strict=True)])
+    copies, *reports = await asyncio.gather(_copies(session), *map(report, members))
+    return judge(ring, session.name, [member | each for member, each in zip(members, reports, strict=True)], copies)
 
 
-async def _report(asked: "Asked", name: str, period: float) -> Told:
-    """Get the report of a member, or why there is none."""
-    within = min(_EACH, asked.left * _PART)
+async def _copies(session: "Session") -> Fields | None:
+    """Return the state of the ring's stores, or ``silent``; None if it has none."""
+    within = min(_ALL, session.left * _PART)
     try:
-        report = await asked.member(name, "status", period, timeout=within)
+        copies: Fields = await until(now() + within, session.call("store", "status"))
     except NoSuchMethod:  # an older release
-        return await _report_of_old(asked, name, within)
+        return None
+    except TimeoutError:
+        return {"silent": f"no answer within {within:.1g} s"}
+    except Exception as error:  # noqa: BLE001 - as below
+        return {"silent": _why(error)}
+    return copies if copies["used"] else None
+
+
+async def _report(session: "Session", name: str, period: float) -> Fields:
+    """Return the report of a member, or ``silent`` with the reason."""
+    within = min(_EACH, session.left * _PART)
+    try:
+        report = await session.member(name, "status", period, timeout=within)
+    except NoSuchMethod:  # an older release
+        return await _report_of_old(session, name, within)
     except TimeoutError:
         return {"silent": f"no answer within {within:.1g} s"}
     except Exception as error:  # noqa: BLE001 - whatever it raised, it gave no report
@@ -60,11 +77,11 @@ async def _report(asked: "Asked", name: str, period: float) -> Told:
         return {"silent": "its answer cannot be read"}
 
 
-async def _report_of_old(asked: "Asked", name: str, within: float) -> Told:
-    """Get what a member of an older release can tell: its version, and what it has counted."""
+async def _report_of_old(session: "Session", name: str, within: float) -> Fields:
+    """Return the version and the counters of a member of an older release."""
     try:
         who, stats = await asyncio.gather(
-            asked.member(name, "ping", timeout=within), asked.member(name, "stats", timeout=within)
+            session.member(name, "ping", timeout=within), session.member(name, "stats", timeout=within)
         )
     except Exception as error:  # noqa: BLE001 - as above
         return {"silent": _why(error)}
@@ -76,8 +93,8 @@ def _why(error: Exception) -> str:
     return str(reason or error or type(error).__name__)
 
 
-def _checked(report: Any) -> Told:
-    """Take of a report what has the shape that it should; a later release may add to it."""
+def _checked(report: Any) -> Fields:
+    """Take the known fields of a report; raises if one is missing or wrong."""
     rows = [
         {
             "name": str(row["name"]),
@@ -103,10 +120,11 @@ def _checked(report: Any) -> Told:
 # -- judging
 
 
-def judge(ring: str, name: str, members: Sequence[Told]) -> Told:
-    """Put the reports of all members together, row by row."""
+def judge(ring: str, name: str, members: Sequence[Fields], copies: Fields | None = None) -> Fields:
+    """Merge the reports of all members, row by row; ``copies`` is the state of the ring's stores."""
     reported = [member for member in members if "rows" in member]
-    rows = [_of_members(ring, name, members), *_of_reports(reported, len(members)), _of_versions(members)]
+    stores = [] if copies is None else [_of_stores(copies)]
+    rows = [_of_members(ring, name, members), *_of_reports(reported, len(members)), *stores, _of_versions(members)]
     listed = [
         {
             "name": member["name"],
@@ -123,20 +141,18 @@ def judge(ring: str, name: str, members: Sequence[Told]) -> Told:
     return {"well": all(row["state"] in _WELL for row in rows), "ring": ring, "members": listed, "rows": rows}
 
 
-def _row(name: str, state: State, text: str, problems: Iterable[Told] = (), left_out: int = 0) -> Told:
+def _row(name: str, state: State, text: str, problems: Iterable[Fields] = (), left_out: int = 0) -> Fields:
     return {"name": name, "state": state, "text": text, "problems": list(problems), "left_out": left_out}
 
 
-def _problem(node: str, what: str, why: str = "") -> Told:
+def _problem(node: str, what: str, why: str = "") -> Fields:
     return {"node": node, "what": what, "why": why, "count": 1, "ago": None, "harmless": False}
 
 
-def _of_members(ring: str, name: str, members: Sequence[Told]) -> Told:
-    """Say who is not up, not ready, or silent."""
+def _of_members(ring: str, name: str, members: Sequence[Fields]) -> Fields:
+    """List the members that are not up, not ready, or silent."""
     if not ring:
-        return _row(
-            "members", "fail", f"{name} is in no ring", [_problem(name, "`clusterkit join RING` puts it into one")]
-        )
+        return _row("members", "fail", f"{name} is not in a ring", [_problem(name, "`clusterkit join RING` joins one")])
     problems = [problem for member in members if (problem := _of_member(member)) is not None]
     well = len(members) - len(problems)
     ill = {problem["node"] for problem in problems}
@@ -149,50 +165,57 @@ def _of_members(ring: str, name: str, members: Sequence[Told]) -> Told:
     return _row("members", "fail" if problems else "ok", f"{well} of {len(members)} are up and answer", problems)
 
 
-def _of_member(member: Told) -> Told | None:
+def _of_member(member: Fields) -> Fields | None:
     name, silent = member["name"], member.get("silent")
     if member["state"] != "alive":
         return _problem(name, f"{member['state']} for {span(member['since'])}", member["why"] or silent or "")
     if silent is not None:
         return _problem(name, "silent", silent)
     if not member["ready"]:
-        return _problem(name, "not ready", "its health check says so")
+        return _problem(name, "not ready", "its health check fails")
     return None
 
 
-def _of_reports(reported: Sequence[Told], asked: int) -> list[Told]:
-    """Merge the rows of the same name; those that a later release has come last."""
+def _of_reports(reported: Sequence[Fields], total: int) -> list[Fields]:
+    """Merge the rows of the same name; rows that only some members have come last."""
     fine: dict[str, str] = {}
-    problems: defaultdict[str, list[Told]] = defaultdict(list)
+    problems: defaultdict[str, list[Fields]] = defaultdict(list)
     left_out: defaultdict[str, int] = defaultdict(int)
     for member in reported:
         for row in member["rows"]:
             fine.setdefault(row["name"], row["fine"])
             problems[row["name"]] += [{"node": member["name"]} | each for each in row["problems"]]
             left_out[row["name"]] += row["left_out"]
-    return [_merged(name, text, problems[name], left_out[name], len(reported), asked) for name, text in fine.items()]
+    return [_merged(name, text, problems[name], left_out[name], len(reported), total) for name, text in fine.items()]
 
 
-def _merged(name: str, fine: str, problems: list[Told], left_out: int, answered: int, asked: int) -> Told:
+def _merged(name: str, fine: str, problems: list[Fields], left_out: int, answered: int, total: int) -> Fields:
     problems.sort(key=lambda each: (each["harmless"], each["ago"] or 0.0))
     text = "" if problems else fine
-    if any(not each["harmless"] for each in problems):  # a member tells these first
+    if any(not each["harmless"] for each in problems):  # members list these first
         return _row(name, "fail", text, problems, left_out)
-    if answered < asked:
+    if answered < total:
         return _row(
-            name, "part", f"{fine if not problems else 'reported'} on {answered} of {asked} members", problems, left_out
+            name, "part", f"{fine if not problems else 'reported'} on {answered} of {total} members", problems, left_out
         )
     return _row(name, "warn" if problems else "ok", text, problems, left_out)
 
 
-def _of_versions(members: Sequence[Told]) -> Told:
-    """Say which versions run, and who is too old to report."""
+def _of_stores(copies: Fields) -> Fields:
+    """Say whether all keys have their copies, and when the next member may be stopped."""
+    if "silent" in copies:
+        return _row("stores", "part", f"unknown: {copies['silent']}")
+    return _row("stores", *judge_copies(copies))
+
+
+def _of_versions(members: Sequence[Fields]) -> Fields:
+    """List the versions, and the members that are too old to report."""
     by_version: defaultdict[str, list[str]] = defaultdict(list)
     for member in members:
         if "version" in member:
             by_version[member["version"] or "unknown"].append(member["name"])
     old = [
-        _problem(member["name"], "an older release, which reports counts alone", _counts(member["counted"]))
+        _problem(member["name"], "older release, reports only counts", _counts(member["counted"]))
         for member in members
         if "counted" in member
     ]
@@ -207,8 +230,8 @@ def _of_versions(members: Sequence[Told]) -> Told:
 
 
 def _counts(stats: Mapping[str, Any]) -> str:
-    told = [counted(stats[name], noun) for name, noun in _COUNTS.items() if name in stats]
-    return f"{', '.join(told)} since its start"
+    counts = [counted(stats[name], noun) for name, noun in _COUNTS.items() if name in stats]
+    return f"{', '.join(counts)} since it started"
 
 
 _COUNTS = {"dead_letters": "dead letter", "restarts": "restart", "loop_stalls": "blocked loop"}

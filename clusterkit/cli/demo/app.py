@@ -1,4 +1,4 @@
-"""What the demo's nodes run: a greeter, which also can hold a call open for ever."""
+"""The app of the demo's nodes: a greeter that can also keep a call unanswered."""
 
 import asyncio
 import os
@@ -15,10 +15,10 @@ GREETER = "greeter"
 
 
 class Greeter(GenServer):
-    """Says hello, and by which process."""
+    """Greets, and names its process."""
 
     async def init(self) -> None:
-        """Hold nobody yet."""
+        """Start without unanswered calls."""
         self._held: list[From] = []
 
     @on("hello")
@@ -35,19 +35,19 @@ class Greeter(GenServer):
 
     @on("held")
     async def held(self, _: Any) -> int:
-        """Tell how many calls are held."""
+        """Return the number of unanswered calls."""
         return len(self._held)
 
 
 async def main(node: Node) -> None:
-    """Start the greeter; leave when the demo that started this process is gone."""
+    """Start the greeter; leave the ring when the process of the demo ends."""
     await node.start(Greeter(), name=GREETER)
     await _stdin_closed()
     signal.raise_signal(signal.SIGTERM)
 
 
 async def _stdin_closed() -> None:
-    """Wait until stdin ends, as it does with the process that holds its other end."""
+    """Wait until stdin is closed, which happens when the demo ends."""
     loop = asyncio.get_running_loop()
     ended: asyncio.Future[None] = loop.create_future()
     stdin = sys.__stdin__.fileno() if sys.__stdin__ is not None else 0

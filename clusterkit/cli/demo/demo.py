@@ -1,7 +1,7 @@
-"""``clusterkit demo``: a cluster of real processes that loses a node and gets it back.
+"""``clusterkit demo``: a cluster of real processes that loses a node and recovers.
 
-Rules: no process outlives it, however it ends; a step that does not hold ends it with
-exit code 1, and the logs are kept. The steps are in `clusterkit.cli.demo.play`.
+Rules: no process outlives the demo, however it ends; a failed step ends it with exit
+code 1, and the logs are kept. The steps are in `clusterkit.cli.demo.play`.
 """
 
 import asyncio
@@ -45,7 +45,7 @@ _NAMES = [
 
 
 def run_demo(*, nodes: int, once: bool, patience: float, pause: float) -> int:
-    """Play the demo; raises `Failure` when a step did not hold."""
+    """Run the demo; raises `Failure` if a step fails."""
     folder = Path(tempfile.mkdtemp(prefix="clusterkit-demo-"))
     try:
         code = asyncio.run(_perform(folder, nodes, once=once, patience=patience, pause=pause))
@@ -70,7 +70,7 @@ async def _perform(folder: Path, count: int, *, once: bool, patience: float, pau
         played = tasks.spawn(_caught(play, once=once, pause=pause), "play")
         try:
             await asyncio.wait({signalled, played}, return_when=asyncio.FIRST_COMPLETED)
-            signal.signal(signal.SIGINT, signal.SIG_DFL)  # the second one ends the demo, and so its processes
+            signal.signal(signal.SIGINT, signal.SIG_DFL)  # a second Ctrl-C ends the demo and its processes at once
             return _outcome(show, play, signalled, played)
         finally:
             await tasks.aclose()

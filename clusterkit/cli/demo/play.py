@@ -1,7 +1,7 @@
-"""The steps of the demo, as a play: each says what it will do, does it, shows what came of it.
+"""The steps of the demo: each announces itself, acts, and shows the result.
 
-Rules: what it says comes from the answers of other processes and from exit codes,
-never from what it did itself; times are measured; every wait has a deadline.
+Rules: results come from the answers of other processes and from exit codes, never
+from the demo's own actions; times are measured; every wait has a deadline.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ _LOOK = 0.01  # seconds between two questions whether something has begun
 
 
 class Play:
-    """The steps. Each shows what it is about to do, does it, and shows what came of it."""
+    """The steps, and the nodes that they use."""
 
     def __init__(self, nodes: Sequence[NodeProcess], watch: Watch, show: Show, patience: float) -> None:
         self.show = show
@@ -30,7 +30,7 @@ class Play:
         self._patience = patience
 
     async def once(self) -> None:
-        """Play all steps, to the end of the cluster."""
+        """Run all steps, then stop the cluster."""
         start = now()
         await self._start_all()
         await self._round(self._nodes[-1], self._nodes[1], pause=0.0)
@@ -38,7 +38,7 @@ class Play:
         self.show.say(f"\nEvery step held: {self.show.facts} facts in {now() - start:.1f} s.", "bold green")
 
     async def for_ever(self, pause: float) -> None:
-        """Play rounds, with another victim each time, until somebody has seen enough."""
+        """Run rounds, each with another node to kill, until cancelled."""
         await self._start_all()
         others = self._nodes[1:]
         while True:
@@ -68,7 +68,7 @@ class Play:
         return [node for node in self._nodes if node is not than and node.running]
 
     def tell_broken(self, why: Broken) -> None:
-        """Show what did not hold, and what the processes printed."""
+        """Show the failed step, and the logs of the processes."""
         self.show.broken(str(why))
         for node in self._nodes:
             self.show.log(node.name, node.last_words())
@@ -106,8 +106,8 @@ class Play:
         nodes = [node for node in self._nodes if node.running]
         self.show.step("Call a GenServer on every node, from every node")
         start, answers = now(), []
-        for frm in nodes:
-            answers += await asyncio.gather(*(self._greeted(frm, to) for to in nodes))
+        for caller in nodes:
+            answers += await asyncio.gather(*(self._greeted(caller, to) for to in nodes))
         took = [answer.seconds * 1000 for answer in answers]
         self.show.fact(
             now() - start, f"{len(answers)} of {len(nodes) ** 2} calls answered, by the process that was called"
@@ -115,16 +115,16 @@ class Play:
         self.show.detail(f"one takes {statistics.median(took):.1f} ms, the slowest took {max(took):.1f} ms")
         self.show.detail(f"{nodes[-1].name} told {nodes[0].name}: {answers[len(nodes) - 1].value['text']!r}")
 
-    async def _greeted(self, frm: NodeProcess, to: NodeProcess) -> Answer:
-        """Call until the greeter runs: it starts a moment after its node joined."""
+    async def _greeted(self, caller: NodeProcess, to: NodeProcess) -> Answer:
+        """Call the greeter, and retry until it runs: it starts a moment after its node has joined."""
         deadline = self._deadline()
-        answer = await self._watch.call(frm.name, to.name, "hello", frm.name)
+        answer = await self._watch.call(caller.name, to.name, "hello", caller.name)
         while answer.error == "NoSuchServer" and now() < deadline:
             await asyncio.sleep(_LOOK)
-            answer = await self._watch.call(frm.name, to.name, "hello", frm.name)
+            answer = await self._watch.call(caller.name, to.name, "hello", caller.name)
         said = answer.value
         if answer.error or (said["name"], said["pid"]) != (to.name, to.pid):
-            raise Broken(f"{frm.name} called {to.name} (process {to.pid}): {answer.error or said}")
+            raise Broken(f"{caller.name} called {to.name} (process {to.pid}): {answer.error or said}")
         return answer
 
     async def _kill(self, victim: NodeProcess) -> Listed:
@@ -175,14 +175,14 @@ class Play:
         what: str,
         holds: Callable[[Listed | None], bool],
     ) -> None:
-        """Wait until all others list a node as they should, and show when they did."""
+        """Wait until all other nodes list a node as expected, and show how long that took."""
         noticed: dict[str, float] = {}
 
         def missing() -> str:
             for each in others:
                 view = self._watch.views.get(each.name)
                 if view is not None and holds(view.get(node.name)):
-                    noticed.setdefault(each.name, self._watch.told_at[each.name] - start)
+                    noticed.setdefault(each.name, self._watch.changed_at[each.name] - start)
                 else:
                     noticed.pop(each.name, None)
             late = [each.name for each in others if each.name not in noticed]
@@ -263,7 +263,7 @@ def _who(nodes: Sequence[NodeProcess]) -> str:
 
 @asynccontextmanager
 async def _together() -> AsyncIterator[asyncio.TaskGroup]:
-    """Run tasks side by side; the first that fails ends the others, and its error goes on alone."""
+    """Run tasks concurrently; the first failure cancels the others, and is raised alone."""
     try:
         async with asyncio.TaskGroup() as group:
             yield group

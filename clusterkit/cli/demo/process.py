@@ -1,8 +1,8 @@
-"""The node processes of the demo: started, killed, asked to leave, and never left behind.
+"""The node processes of the demo.
 
-Rules: a process gets the cookie in its environment; it has a session of its own, so
-that Ctrl-C reaches the demo alone; its stdin is a pipe that ends with the demo, so
-it leaves even when the demo could not tell it to.
+Rules: a process gets the cookie in its environment; it has a session of its own, so that
+only the demo gets Ctrl-C; its stdin is a pipe from the demo, so it stops even if the demo is
+killed.
 """
 
 import asyncio
@@ -25,17 +25,17 @@ _GRACE = 3.0  # seconds that a process has to leave before it is killed
 
 
 class Broken(Exception):
-    """A step of the demo did not hold; the text says why."""
+    """A step of the demo failed; the text is the reason."""
 
 
 def child_environment(cookie: str, environ: Mapping[str, str]) -> dict[str, str]:
-    """The environment of a node: this process's own, but nothing of another cluster's."""
+    """Make the environment of a node: that of this process, without settings of other clusters."""
     kept = {key: value for key, value in environ.items() if not key.startswith("CLUSTERKIT_")}
     return kept | {"CLUSTERKIT_COOKIE": cookie}
 
 
 class NodeProcess:
-    """One node of the demo. Its address stays when it is started again; its pid does not."""
+    """One node of the demo. After a restart it has the same address and another pid."""
 
     def __init__(self, name: str, folder: Path, environment: Mapping[str, str]) -> None:
         self.name = name
@@ -53,16 +53,16 @@ class NodeProcess:
 
     @property
     def pid(self) -> int:
-        """The process, dead or alive; 0 before the first start."""
+        """The pid of the last process; 0 before the first start."""
         return self._process.pid if self._process else 0
 
     @property
     def running(self) -> bool:
-        """Whether there is a process now."""
+        """Whether the process runs."""
         return self._process is not None and self._process.returncode is None
 
     async def start(self, seed: str | None, deadline: float) -> None:
-        """Start the process, and wait until it says where it listens."""
+        """Start the process, and wait until it prints its address."""
         seeds = ["--seed", seed] if seed else []
         with self._log.open("ab") as log:
             self._log_start = log.tell()
@@ -88,30 +88,30 @@ class NodeProcess:
 
     @property
     def exit_code(self) -> int | None:
-        """How the last process ended; None while it runs."""
+        """The exit code of the last process; None while it runs."""
         return self._process.returncode if self._process else None
 
     @property
     def log(self) -> str:
-        """What the last process printed."""
+        """The output of the last process."""
         with self._log.open("rb") as file:
             file.seek(self._log_start)
             return file.read().decode(errors="replace")
 
     def last_words(self) -> list[str]:
-        """The end of what this node printed, in all its lives."""
+        """Return the last lines of the log, of all processes of this node."""
         with suppress(OSError):
             return self._log.read_text(errors="replace").splitlines()[-_LINES:]
         return []
 
     def send(self, which: signal.Signals) -> None:
-        """Send a signal, if there is a process."""
+        """Send a signal, if the process runs."""
         if self.running:
             with suppress(ProcessLookupError):
                 os.kill(self.pid, which)
 
     async def ended(self, deadline: float) -> int | None:
-        """Wait for the end of the process; its exit code, or None at ``deadline``."""
+        """Wait for the end of the process; return its exit code, or None at ``deadline``."""
         if self._process is None:
             return None
         try:
@@ -122,7 +122,7 @@ class NodeProcess:
 
 
 async def end_all(processes: Iterable[NodeProcess]) -> None:
-    """Ask all to leave; kill what is still there after some seconds."""
+    """Terminate all processes; kill those that still run after some seconds."""
     running = [each for each in processes if each.running]
     for which, grace in ((signal.SIGTERM, _GRACE), (signal.SIGKILL, _GRACE)):
         for process in running:

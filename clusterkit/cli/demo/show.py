@@ -1,4 +1,4 @@
-"""How the demo looks: lines that stay, and on a terminal a table that lives below them."""
+"""Print the demo: lines of text, and on a terminal a live table below them."""
 
 import sys
 from collections.abc import Mapping, Sequence
@@ -17,7 +17,7 @@ _WIDE = 12  # nodes; with more the table is drawn closer, to fit into 80 columns
 
 
 class Show:
-    """The stage. ``nodes`` and ``watch`` are what the table is drawn from."""
+    """The output of the demo. The table shows ``nodes``, as ``watch`` sees them."""
 
     def __init__(self, nodes: Sequence[NodeProcess], watch: Watch) -> None:
         self._console = Console(highlight=False, soft_wrap=True, emoji=False)
@@ -33,12 +33,12 @@ class Show:
 
     @property
     def alive(self) -> bool:
-        """Whether somebody looks on."""
+        """Whether the output is a terminal."""
         return self._console.is_terminal
 
     @property
     def facts(self) -> int:
-        """How many facts were shown."""
+        """The number of printed facts."""
         return self._facts
 
     def __enter__(self) -> Self:
@@ -52,7 +52,7 @@ class Show:
         self.clear()
 
     def clear(self) -> None:
-        """Take the table away: nothing lives below the lines any more."""
+        """Remove the live table."""
         if self._live is not None:
             live, self._live = self._live, None
             live.update(Text(""), refresh=True)
@@ -66,7 +66,7 @@ class Show:
         self._print(Text(text, style=style))
 
     def begin_round(self) -> None:
-        """Number the steps from 2 again: the first is played once."""
+        """Restart the numbers of the steps at 2: the first step runs only once."""
         self._steps = 1
 
     def step(self, title: str, why: str = "") -> None:
@@ -75,17 +75,17 @@ class Show:
         self._print(Text.assemble("\n", (f"{self._steps}. {title}", "bold cyan"), (f": {why}" if why else "", "dim")))
 
     def fact(self, seconds: float, text: str) -> None:
-        """Print what other processes answered, and how long it took to be so."""
+        """Print a result that other processes reported, and how long it took."""
         self._facts += 1
         mark = self._marks[0]
         self._print(Text.assemble("  ", (mark, "bold green"), (f" {seconds:6.2f} s  ", "dim"), text))
 
     def detail(self, text: str) -> None:
-        """Print what belongs to the fact above."""
+        """Print a detail of the fact above."""
         self._print(Text(f"              {text}", style="dim"))
 
     def broken(self, why: str) -> None:
-        """Print that a step did not hold."""
+        """Print that a step failed."""
         self._print(Text.assemble("  ", (self._marks[1], "bold red"), (f" {why}", "red")))
 
     def log(self, name: str, lines: Sequence[str]) -> None:
@@ -155,7 +155,7 @@ def _silent() -> Text:
 
 
 def listing(names: Sequence[str]) -> str:
-    """Write names as people do.
+    """Format a list of names.
 
     >>> listing(["alpha", "bravo", "charlie"])
     'alpha, bravo and charlie'
@@ -164,7 +164,7 @@ def listing(names: Sequence[str]) -> str:
 
 
 def differing(views: Mapping[str, View], names: Sequence[str]) -> str:
-    """Say which nodes do not list exactly these names, all alive; empty when all do."""
+    """Describe a node that does not list exactly these names, all alive; empty if there is none."""
     for name in names:
         view = views.get(name)
         if view is None:

@@ -1,22 +1,22 @@
-"""What the nodes of the demo say: each is asked for its members, again and again.
+"""Poll the nodes of the demo for their members.
 
-All that the demo claims is read off here, from answers of other processes. A node
-that does not answer has no view.
+All results that the demo prints come from these answers of other processes. A node that does
+not answer has no view.
 """
 
 import asyncio
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from clusterkit.cli.demo.app import GREETER
 from clusterkit.cli.demo.process import Broken, NodeProcess
 from clusterkit.command.client import Client
+from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ClusterError
 from clusterkit.runtime import Tasks, now
 
-_ANSWER = 2.0  # seconds that a node has to tell its members
-_PACE = 0.005  # seconds between two questions to one node, for each node that there is
+_ANSWER = 2.0  # seconds for a node to list its members
+_PACE = 0.005  # seconds between two questions to a node, times the number of nodes
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,12 +29,12 @@ class Listed:
 
     @property
     def alive(self) -> bool:
-        """Whether it is believed alive."""
+        """Whether the other node believes it alive."""
         return self.state == "alive"
 
     @property
     def run(self) -> str:
-        """The incarnation in short: its last six hex digits.
+        """The last six hex digits of the incarnation.
 
         >>> Listed(7022, 0x0C_A7_BA_AD_3F_9A_2C, "alive").run
         '3f9a2c'
@@ -47,9 +47,9 @@ View = Mapping[str, Listed]
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """How a call from one node to another went: a value, or the name of an error."""
+    """The result of a call from one node to another: a value, or the name of an error."""
 
-    frm: str
+    caller: str
     to: str
     seconds: float
     value: Any = None
@@ -58,11 +58,11 @@ class Answer:
 
 
 class Watch:
-    """The latest answer of every node, and the way to ask them more."""
+    """The latest answer of each node, and a connection to it."""
 
     def __init__(self, cookie: str, count: int) -> None:
         self.views: dict[str, View] = {}
-        self.told_at: dict[str, float] = {}  # when a node first said what it says now
+        self.changed_at: dict[str, float] = {}  # when the view of a node last changed
         self.changed: Callable[[], None] = lambda: None
         self._cookie = cookie
         self._pace = _PACE * count
@@ -71,11 +71,11 @@ class Watch:
         self._news = asyncio.Event()
 
     def follow(self, process: NodeProcess) -> None:
-        """Ask this node for its members from now on, also after it was started again."""
+        """Poll a node from now on, also after a restart."""
         self._tasks.spawn(self._follow(process), process.name)
 
     async def aclose(self) -> None:
-        """Ask no more."""
+        """Stop polling."""
         await self._tasks.aclose()
 
     async def _follow(self, process: NodeProcess) -> None:
@@ -88,29 +88,29 @@ class Watch:
                 await asyncio.sleep(self._pace)
             finally:
                 self._clients.pop(process.name, None)
-                self._tell(process.name, None)
+                self._set_view(process.name, None)
 
     async def _listen(self, name: str, client: Client) -> None:
         while True:
             listed = await client.call("members", timeout=_ANSWER)
-            self._tell(
+            self._set_view(
                 name, {each["name"]: Listed(each["port"], each["incarnation"], each["state"]) for each in listed}
             )
             await asyncio.sleep(self._pace)
 
-    def _tell(self, name: str, view: View | None) -> None:
+    def _set_view(self, name: str, view: View | None) -> None:
         if self.views.get(name) == view:
             return
         if view is None:
             self.views.pop(name, None)
         else:
             self.views[name] = view
-        self.told_at[name] = now()
+        self.changed_at[name] = now()
         self._news.set()
         self.changed()
 
     async def until(self, missing: Callable[[], str], deadline: float) -> None:
-        """Wait until nothing is ``missing``; raises `Broken` with what it says at ``deadline``."""
+        """Wait until ``missing`` returns nothing; raises `Broken` with its text at ``deadline``."""
         while why := missing():
             self._news.clear()
             try:
@@ -119,15 +119,15 @@ class Watch:
             except TimeoutError:
                 raise Broken(why) from None
 
-    async def call(self, frm: str, to: str, event: str, data: Any = None, timeout: float = 5.0) -> Answer:
-        """Let one node call the greeter of another, and tell how it went."""
-        client = self._clients.get(frm)
+    async def call(self, caller: str, to: str, event: str, data: Any = None, timeout: float = 5.0) -> Answer:
+        """Let one node call the greeter of another, and return the result."""
+        client = self._clients.get(caller)
         if client is None:
-            raise Broken(f"{frm} does not answer")
+            raise Broken(f"{caller} does not answer")
         start = now()
         try:
             said = await client.call("ask", to, GREETER, event, data, timeout, timeout=timeout + 1.0)
         except ClusterError as error:
-            raise Broken(f"{frm}, asked to call {to}, does not answer: {type(error).__name__}: {error}") from error
+            raise Broken(f"{caller}, asked to call {to}, does not answer: {type(error).__name__}: {error}") from error
         seconds = said.get("seconds", now() - start)
-        return Answer(frm, to, seconds, said.get("value"), said.get("error", ""), said.get("executed", ""))
+        return Answer(caller, to, seconds, said.get("value"), said.get("error", ""), said.get("executed", ""))

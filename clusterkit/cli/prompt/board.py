@@ -1,7 +1,7 @@
-"""What is said beside the commands: notices that appear above the prompt, or before the next one.
+"""Print notices above the prompt, or before the next one.
 
-Rules: any thread may post; a notice never stands in the middle of what a command prints, and
-none is lost but the oldest of more than a thousand.
+Rules: any thread may post; a notice never interrupts the output of a command; of more than a thousand
+waiting notices the oldest are dropped.
 """
 
 import logging
@@ -20,31 +20,32 @@ _KEPT = 1_000
 
 
 class Board:
-    """Notices, on their way to the terminal."""
+    """A queue of notices for the terminal."""
 
     def __init__(self) -> None:
         self.app: Application[Any] | None = None
-        """The editor of the line, which is asked to make room while it runs."""
+        """The line editor, which makes room for notices while it runs."""
 
         self._waiting: deque[str] = deque(maxlen=_KEPT)
 
     def post(self, text: str) -> None:
-        """Show a notice as soon as there is room for it; from any thread."""
+        """Show a notice as soon as possible; may be called from any thread."""
         self._waiting.append(one_line(text))
         loop = self.app.loop if self.app is not None else None
         if loop is None:
-            return  # a command runs: before the next prompt
+            return  # a command runs, or the next line begins: `make_room` is called when it has begun
         try:
-            loop.call_soon_threadsafe(self._make_room)
+            loop.call_soon_threadsafe(self.make_room)
         except RuntimeError:  # the line has just ended, and with it its loop
             return
 
-    def _make_room(self) -> None:
+    def make_room(self) -> None:
+        """Print the waiting notices above the line that is edited; called by its loop, also when the line begins."""
         if self.app is not None and self.app.is_running and self._waiting:
             run_in_terminal(self.flush)
 
     def flush(self) -> None:
-        """Print what waits."""
+        """Print the waiting notices."""
         while self._waiting:
             click.echo(click.style(f"* {self._waiting.popleft()}", fg="cyan"), err=not sys.stdout.isatty())
 
@@ -60,7 +61,7 @@ class _Posting(logging.Handler):
 
 @contextmanager
 def logged_on(board: Board) -> Iterator[None]:
-    """Post what the library logs as a warning or worse."""
+    """Post the warnings and errors that the library logs."""
     handler, logger = _Posting(board), logging.getLogger("clusterkit")
     logger.addHandler(handler)
     try:

@@ -1,7 +1,7 @@
 """Completion at the prompt: commands and options from the tree of commands, names from the node.
 
-Rules: what the node is asked for is kept for two seconds, and asked for one second at the most; a
-node that does not answer leaves what it said before.
+Rules: names from the node are cached for two seconds, and a query takes one second at most; if the
+node does not answer, the cached names stay.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -18,15 +18,15 @@ from clusterkit.cli.prompt.words import BUILT_IN, Place, find_place, keys_of, un
 from clusterkit.core.text import one_line
 from clusterkit.runtime import machine_time
 
-_KEPT = 2.0  # seconds that names are good for
-_LINES = 500  # of the history are looked through for keys
+_KEPT = 2.0  # seconds for which names are cached
+_LINES = 500  # of the history that are searched for keys
 
 Found = tuple[str, str]
-"""What may stand there, and what is said of it."""
+"""A completion, and its description."""
 
 
 class Names:
-    """The names that a node knows, each list kept for two seconds; ``ask`` may raise whatever it wants."""
+    """The names that a node knows, cached for two seconds; ``ask`` may raise anything."""
 
     def __init__(self, ask: Callable[..., Any], clock: Callable[[], float] = machine_time) -> None:
         self._ask = ask
@@ -34,19 +34,19 @@ class Names:
         self._kept: dict[tuple[str, ...], tuple[float, list[Found]]] = {}
 
     def forget(self) -> None:
-        """Another node is addressed from now on."""
+        """Clear the cache: another node is addressed now."""
         self._kept.clear()
 
     def nodes(self) -> list[Found]:
-        """The members, with what is believed of them."""
+        """List the members, with their states."""
         return self._known("members", "name", "state")
 
     def groups(self) -> list[Found]:
-        """The cache groups."""
+        """List the cache groups."""
         return self._known("caches", "group", "")
 
     def actors(self, node: str) -> list[Found]:
-        """The named actors of a member."""
+        """List the named actors of a member, with their classes."""
         found = self._known("through", "name", "kind", node, "actors", [], 1.0)
         return [(name, kind) for name, kind in found if not name.startswith("clusterkit.")]
 
@@ -55,7 +55,7 @@ class Names:
         at, known = self._kept.get(key, (-_KEPT, []))
         if now - at < _KEPT:
             return known
-        with suppress(Exception):  # nobody who presses Tab wants to hear of it: the line that follows tells
+        with suppress(Exception):  # Tab prints no errors; the command will
             answer = self._ask(command, *args)
             known = [(each[field], one_line(str(each.get(more, "")))) for each in answer if each.get(field)]
         self._kept[key] = self._clock(), known
@@ -65,7 +65,7 @@ class Names:
 def candidates(
     tree: click.Command, words: Sequence[str], word: str, names: Names, lines: Callable[[], Iterable[str]]
 ) -> list[Found]:
-    """All that ``word`` may become behind ``words``, in the order to show it."""
+    """List the completions of ``word`` after ``words``, sorted."""
     place = find_place(tree, words)
     if place is None:
         return []
@@ -94,7 +94,7 @@ def _of_kind(place: Place, tree: click.Command, names: Names, lines: Callable[[]
 
 
 def _of_click(tree: click.Command, words: Sequence[str], word: str, place: Place | None) -> list[Found]:
-    """What click itself knows: commands, options, choices; a file is the shell's business."""
+    """List the completions that click knows: commands, options and choices, but no files."""
     if place is not None and place.path and place.path[0] in BUILT_IN:
         return []
     items = ShellComplete(tree, {"obj": Settings()}, "clusterkit", "").get_completions(list(words), word)
@@ -102,7 +102,7 @@ def _of_click(tree: click.Command, words: Sequence[str], word: str, place: Place
 
 
 class PromptCompleter(Completer):
-    """What prompt-toolkit asks at each Tab."""
+    """The completer that prompt-toolkit calls at each Tab."""
 
     def __init__(self, tree: click.Command, names: Names, lines: Callable[[], list[str]]) -> None:
         self._tree = tree

@@ -1,10 +1,10 @@
-"""What lives behind the prompt: a loop in a thread of its own, and the node that it may host.
+"""The background of the prompt: an event loop in a thread, and the node that the prompt may run.
 
-The prompt and the commands have the main thread, so that Ctrl-C is theirs; the node answers
-and the events are followed whether somebody types or a command runs.
+The prompt and its commands run in the main thread, which gets Ctrl-C; the node and the events run in the
+background.
 
-Rules: a node that is hosted leaves its ring when the prompt ends, within two seconds; an
-address that was not given is on loopback, on port 7022 or, if that is taken, a free one.
+Rules: the node leaves its ring when the prompt ends, within two seconds; its default address is on
+loopback, with port 7022 or, if that is taken, a free one.
 """
 
 import asyncio
@@ -29,15 +29,15 @@ from clusterkit.transport.tls import TLS
 T = TypeVar("T")
 
 RING = "cluster"
-"""The ring of a node that was given none."""
+"""The default ring."""
 
 _HOST, _PORT = "127.0.0.1", 7022
 _CONFIG = Config(drain_timeout=1.5)
-_LEAVE = 2.0  # seconds that the end of the prompt waits for the node to have left
+_LEAVE = 2.0  # seconds for the node to leave when the prompt ends
 
 
-class Backstage:
-    """A loop in a thread, for what goes on while the main thread waits for a line or runs a command."""
+class BackgroundLoop:
+    """An event loop in a thread, for work beside the main thread."""
 
     def __init__(self) -> None:
         ready: Future[asyncio.AbstractEventLoop] = Future()
@@ -54,7 +54,7 @@ class Backstage:
             await self._tasks.aclose()
 
     def do(self, work: Coroutine[Any, Any, T], timeout: float | None = None) -> T:
-        """Run ``work`` on the loop and wait for it; whoever gives up, by Ctrl-C or at the time, cancels it."""
+        """Run ``work`` on the loop and wait for it; Ctrl-C and the timeout cancel it."""
         future = asyncio.run_coroutine_threadsafe(work, self._loop)
         try:
             return future.result(timeout)
@@ -63,7 +63,7 @@ class Backstage:
             raise
 
     def begin(self, work: Coroutine[Any, Any, None], name: str) -> "asyncio.Task[None]":
-        """Start what goes on by itself."""
+        """Start a task on the loop."""
 
         async def spawn() -> "asyncio.Task[None]":
             return self._tasks.spawn(work, name)
@@ -71,17 +71,17 @@ class Backstage:
         return self.do(spawn())
 
     def end(self, task: "asyncio.Task[None]") -> None:
-        """End what was begun."""
+        """Cancel a task."""
         self._loop.call_soon_threadsafe(task.cancel)
 
     def close(self) -> None:
-        """End all that goes on, and the thread."""
+        """Cancel all tasks, and end the thread."""
         self._loop.call_soon_threadsafe(self._ending.set)
         self._daemon.stop()
 
 
-class Host:
-    """The node that the prompt hosts, once there is one. Everything here runs on the loop behind."""
+class HostedNode:
+    """The node that the prompt runs, once it is started. Its methods run on the background loop."""
 
     def __init__(self, cookies: Sequence[bytes], tls: TLS | None, timeout: float) -> None:
         self.node: Node | None = None
@@ -90,9 +90,11 @@ class Host:
         self._timeout = timeout
 
     async def start(self, address: str | None, ring: str) -> Node:
-        """Start a node that is a ring of its own; raises `Failure`."""
+        """Start a node in a new ring; raises `Failure`."""
         if self.node is not None:
-            raise usage(f"this prompt hosts {self.node.id} already", "join_cluster IP PORT joins it to another's ring")
+            raise usage(
+                f"this prompt runs {self.node.id} already", "join_cluster IP PORT joins the ring of another node"
+            )
         try:
             node = self.node = await self._open(address)
             await node.ring.join(ring)
@@ -104,7 +106,7 @@ class Host:
         return node
 
     async def join(self, host: str, port: int) -> Node:
-        """Let the node join the ring of the one that is there, and host one if there is none; raises `Failure`."""
+        """Join the ring of the node at an address, and start a node first if there is none; raises `Failure`."""
         ring = await self._ring_of(host, port)
         hosted = self.node
         try:
@@ -128,7 +130,7 @@ class Host:
         if node.ring.id:
             if len(node.ring) > 1:
                 message = f"{node.id.name} is in ring {node.ring.id} with others, and the node at {seed} in ring {ring}"
-                raise Failure(Exit.REFUSED, "in-ring", message, "`leave` first")
+                raise Failure(Exit.REFUSED, "in-ring", message, "run `leave` first")
             await node.ring.leave(timeout=0.5)
         try:
             await node.ring.join(ring, [seed], timeout=self._timeout)
@@ -137,7 +139,7 @@ class Host:
             raise
 
     async def _ring_of(self, host: str, port: int) -> str:
-        """The ring of the node that is there; raises `Failure`."""
+        """Ask the node at an address for its ring; raises `Failure`."""
         where = format_host_port(host, port)
         try:
             async with asyncio.timeout(self._timeout):
@@ -147,19 +149,22 @@ class Host:
             raise of_question(error, where, self._timeout) from error
         if not told["ring"]:
             raise Failure(
-                Exit.REFUSED, "not-in-ring", f"{told['name']} at {where} is in no ring", "start_cluster there"
+                Exit.REFUSED,
+                "not-in-ring",
+                f"{told['name']} at {where} is not in a ring",
+                "run start_cluster there first",
             )
         return str(told["ring"])
 
     async def _open(self, address: str | None) -> Node:
-        """Start a node in no ring."""
+        """Start a node outside any ring."""
         for choice in addresses(address, platform.node()):
             node = Node(choice, cookie=self._cookies, tls=self._tls, config=_CONFIG)
             try:
                 return await node.__aenter__()
             except ListenError:
                 if choice.endswith(f":{_PORT}") and address != choice:
-                    continue  # not what was asked for, only what is tried first
+                    continue  # only the default port is taken
                 raise
         raise AssertionError("the last choice is tried")
 
@@ -173,7 +178,7 @@ class Host:
 
 
 def addresses(given: str | None, machine: str) -> list[str]:
-    """The addresses to try for a node: the one that was given, or what is made of its name, or of the machine's."""
+    """List the addresses to try for a node: the given one, or those made from its name or the name of the machine."""
     if given is not None and "@" in given:
         return [given]
     name = given or default_name(machine)
@@ -181,7 +186,7 @@ def addresses(given: str | None, machine: str) -> list[str]:
 
 
 def default_name(machine: str) -> str:
-    """The name of a node that was given none: that of the machine, as far as it can be one.
+    """Make the default name of a node from the name of the machine.
 
     >>> default_name("ada's laptop.local"), default_name(""), default_name("x" * 80) == "x" * 40
     ('ada-s-laptop', 'node', True)
@@ -190,8 +195,8 @@ def default_name(machine: str) -> str:
 
 
 def _check_reachable(me: NodeId, other: str) -> None:
-    """See that a member on another machine can dial this one; raises `Failure`."""
-    with suppress(ValueError):  # a host name tells nothing
+    """Check that a member on another machine can dial this one; raises `Failure`."""
+    with suppress(ValueError):  # a host name shows nothing about it
         if ip_address(me.host).is_loopback and not ip_address(other).is_loopback:
-            hint = "start_cluster NAME@HOST:PORT first, with an address of this machine that the others reach"
-            raise usage(f"{other} is another machine, and {me} is only reached from this one", hint)
+            hint = "run start_cluster NAME@HOST:PORT first, with an address of this machine that others can reach"
+            raise usage(f"{other} is another machine, which cannot reach {me}", hint)

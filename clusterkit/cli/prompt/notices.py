@@ -1,4 +1,4 @@
-"""The watch of the prompt: follows the node that is addressed, and tells who comes and goes."""
+"""Follow the addressed node, and post a notice when members join, leave or fail."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -8,11 +8,11 @@ from clusterkit.cli.ask.event_lines import Notices
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.follow import CONNECTED, DISCONNECTED, Event, Wire, follow
 
-_AGAIN = 1.0  # seconds between two tries to reach a node that was never there
+_AGAIN = 1.0  # seconds between two attempts to reach a node for the first time
 
 
 class Watch:
-    """Follows one node for as long as it runs; ``post`` takes the notices. One that is ``known`` by name needs no introduction."""
+    """Follows one node. ``post`` gets the notices; the first connection gives none if the name is ``known``."""
 
     def __init__(self, given: Mapping[str, Any], timeout: float, post: Callable[[str], None], known: str = "") -> None:
         self._events = Wire(given, timeout)
@@ -25,14 +25,14 @@ class Watch:
 
     @property
     def shown(self) -> str:
-        """The node, as the prompt names it."""
+        """The node, as the prompt shows it."""
         peer = self._events.peer
         name = peer.name if peer is not None else self._known
         name = f"{name}@{self._events.where}" if name else self._events.where
         return f"{name} (lost)" if self._is_lost else name
 
     async def run(self) -> None:
-        """Follow the node, also one that is not there yet."""
+        """Follow the node, also before it runs."""
         said = ""
         try:
             while True:

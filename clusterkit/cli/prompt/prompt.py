@@ -1,11 +1,10 @@
-"""The prompt: an interactive session over the same commands, against a running node or one that it hosts itself.
+"""The interactive prompt: the same commands, against a running node or one that the prompt runs itself.
 
-Each line runs as the command of that line would, in the main thread: Ctrl-C ends a command, and at the
-prompt clears the line. What goes on beside it (the node that is hosted, the watch for members that
-come and go) has a loop behind, and speaks above the prompt.
+Each line runs as a command, in the main thread: Ctrl-C ends a command, and at the prompt clears the line. The
+node of the prompt and the watch for members run on a background loop; their notices appear above the prompt.
 
-Rules: a connection that is lost ends no session; a failure is one line and a hint; however the prompt
-ends, a node that it hosts has left its ring before, and the terminal is as it was.
+Rules: a lost connection does not end the session; a failure is one line and a hint; however the prompt ends, its
+node leaves the ring first, and the terminal is restored.
 """
 
 import os
@@ -21,7 +20,7 @@ import click
 from prompt_toolkit import PromptSession
 from prompt_toolkit.history import FileHistory, History, InMemoryHistory
 
-from clusterkit.cli.ask.context import effective
+from clusterkit.cli.ask.context import effective, user_path
 from clusterkit.cli.ask.cookie import find_cookies
 from clusterkit.cli.ask.failure import Exit, Failure, usage
 from clusterkit.cli.ask.output import print_failure
@@ -29,12 +28,12 @@ from clusterkit.cli.ask.session import client_of, target_of
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.prompt.board import Board, logged_on
 from clusterkit.cli.prompt.completion import Names, PromptCompleter
-from clusterkit.cli.prompt.host import RING, Backstage, Host
+from clusterkit.cli.prompt.host import RING, BackgroundLoop, HostedNode
 from clusterkit.cli.prompt.notices import Watch
 from clusterkit.cli.prompt.words import BUILT_IN, split
 from clusterkit.core.text import one_line
 
-_ASKED = 1.0  # seconds that a question for completion may take
+_ASKED = 1.0  # seconds for a query for completion
 _ADDRESS = click.Argument(["address"], required=False, metavar="[NAME@HOST:PORT]")
 _RING = click.Option(["--ring"], default=RING, envvar="CLUSTERKIT_RING", metavar="ID", show_default=True)
 
@@ -42,15 +41,15 @@ _RING = click.Option(["--ring"], default=RING, envvar="CLUSTERKIT_RING", metavar
 @click.command()
 @click.pass_obj
 def shell(settings: Settings, /) -> int:
-    """Open the prompt: commands as here, one a line, with completion and history.
+    """Open an interactive prompt for the same commands, with completion and history.
 
-    Without -H, -p or a context it hosts a node itself: start_cluster, join_cluster IP PORT,
+    Without -H, -p, --group or a context it can run a node itself: start_cluster, join_cluster IP PORT,
     cluster_members.
     """
     with ExitStack() as undo:
         board = Board()
         undo.enter_context(logged_on(board))
-        backstage = Backstage()
+        backstage = BackgroundLoop()
         undo.callback(backstage.close)
         prompt = Prompt(settings, board, backstage)
         undo.callback(prompt.leave)
@@ -59,18 +58,18 @@ def shell(settings: Settings, /) -> int:
 
 
 class Prompt:
-    """The session: what its lines are run with, and by whom they are answered."""
+    """A session: its settings, the node that it addresses, and the node that it runs."""
 
-    def __init__(self, settings: Settings, board: Board, backstage: Backstage) -> None:
+    def __init__(self, settings: Settings, board: Board, backstage: BackgroundLoop) -> None:
         self.settings = settings
         self.backstage = backstage
         self.hosts = without_target(settings)
-        """Whether it may host a node: no other is addressed."""
+        """Whether the prompt may run a node: no other is addressed."""
 
         self._board = board
-        self._is_seen = _is_seen()
+        self._is_terminal = _is_terminal()
         self._watch: Watch | None = None
-        self._host: Host | None = None
+        self._host: HostedNode | None = None
         self._addressed: Callable[[], None] = lambda: None
         self._built_in: dict[str, Callable[[Sequence[str]], int]] = {
             "start_cluster": self._start_cluster,
@@ -83,7 +82,7 @@ class Prompt:
     # -- the session
 
     def run(self, read: Callable[[], str]) -> int:
-        """Run lines until there are none; returns the exit code of the last when nobody is there to see."""
+        """Run lines until the input ends; return 0, or into a pipe the exit code of the last line."""
         code: int = Exit.OK
         self._greet()
         while True:
@@ -103,10 +102,10 @@ class Prompt:
                 break
             if words:
                 code = self._run(words)
-        return Exit.OK if self._is_seen else code
+        return Exit.OK if self._is_terminal else code
 
     def _greet(self) -> None:
-        if self._is_seen:
+        if self._is_terminal:
             click.echo("clusterkit: Tab completes, `help` lists the commands, Ctrl-D ends the prompt")
         try:
             if not self.hosts:
@@ -115,8 +114,8 @@ class Prompt:
             find_cookies(self.settings.cookie_file, os.environ)
         except Failure as failure:
             self._refuse(failure)
-        if self._is_seen and self.hosts:
-            click.echo("start_cluster hosts a node here, join_cluster IP PORT joins it to the ring of another")
+        if self._is_terminal and self.hosts:
+            click.echo("start_cluster starts a node here, join_cluster IP PORT joins the ring of another node")
 
     def _run(self, words: list[str]) -> int:
         try:
@@ -129,14 +128,14 @@ class Prompt:
         except Failure as failure:
             return self._refuse(failure)
         finally:
-            _take_signals()  # a command may have had its own
+            _take_signals()  # a command may have set its own handlers
 
     def _line(self, words: Sequence[str]) -> int:
         from clusterkit.cli.main import run_line  # noqa: PLC0415 - it loads this file
 
         code = run_line(words, self.settings)
         if code == Exit.UNREACHABLE and self.hosts and self._host is None:
-            click.echo("hint: no node is hosted here yet: start_cluster, or join_cluster IP PORT", err=True)
+            click.echo("hint: no node runs in this prompt yet: start_cluster, or join_cluster IP PORT", err=True)
         return code
 
     def _help(self, words: Sequence[str]) -> int:
@@ -145,7 +144,7 @@ class Prompt:
             return Exit.OK
         code = self._line([*words, "--help"])
         if not words:
-            click.echo("\nHere:")
+            click.echo("\nOnly in the prompt:")
             click.echo("\n".join(f"  {name:<15}  {text}" for name, text in BUILT_IN.items()))
         return code
 
@@ -154,16 +153,16 @@ class Prompt:
         print_failure(failure.message, failure.hint)
         return failure.exit_code
 
-    # -- who answers
+    # -- the addressed node
 
     @property
     def shown(self) -> str:
-        """The prompt's own text."""
+        """The text of the prompt."""
         where = self._watch.shown if self._watch is not None else ""
         return f"clusterkit {one_line(where)}> " if where else "clusterkit> "
 
     def names(self, addressed: Callable[[], None]) -> Callable[..., Any]:
-        """How completion asks the node; ``addressed`` is called when another one is."""
+        """Return the function that completion asks the node with; ``addressed`` is called when the node changes."""
         self._addressed = addressed
 
         def ask(command: str, *args: Any) -> Any:
@@ -174,15 +173,15 @@ class Prompt:
         return ask
 
     def _look_at(self, settings: Settings, known: str = "") -> None:
-        """Follow the node that the settings name; raises `Failure` when they do not say how."""
+        """Address the node that the settings name, and follow it; raises `Failure`."""
         self.settings = settings
-        if not self._is_seen:  # nobody is there to be told, or to complete a name for
+        if not self._is_terminal:  # no terminal for notices and completion
             return
         self._watch = Watch(client_of(settings), settings.timeout, self._board.post, known)
         self.backstage.begin(self._watch.run(), "watch")
         self._addressed()
 
-    # -- the node that is hosted
+    # -- the node of the prompt
 
     def _start_cluster(self, words: Sequence[str]) -> int:
         given = parse("start_cluster", words, [_ADDRESS, _RING])
@@ -204,25 +203,25 @@ class Prompt:
         click.echo(f"{node.id} joined ring {node.ring.id}: {len(node.ring)} members: {names}")
         return Exit.OK
 
-    def _hosting(self) -> Host:
-        """What hosts the node, or will; raises `Failure`."""
+    def _hosting(self) -> HostedNode:
+        """Return the host of the prompt's node, also before it runs; raises `Failure`."""
         if not self.hosts:
-            hint = "`join RING HOST:PORT` and `meet` put that node into a ring; a prompt without -H, -p and context hosts one"
+            hint = "`join RING HOST:PORT` and `meet` put that node into a ring; a prompt without -H, -p and context can run its own"
             raise usage("this prompt addresses a node that runs elsewhere", hint)
         if self._host is not None:
             return self._host
         cookies = find_cookies(self.settings.cookie_file, os.environ).read()
-        return Host(cookies, target_of(self.settings).tls, self.settings.timeout)
+        return HostedNode(cookies, target_of(self.settings).tls, self.settings.timeout)
 
-    def _host_it(self, host: Host) -> None:
-        """From now on the lines address the node that is hosted."""
+    def _host_it(self, host: HostedNode) -> None:
+        """Address the node of the prompt from now on."""
         if self._host is None and host.node is not None:
             self._host, me = host, host.node.id
             origins = self.settings.origins | {"host": "this prompt", "port": "this prompt"}
             self._look_at(replace(self.settings, host=me.host, port=me.port, origins=origins), me.name)
 
     def leave(self) -> None:
-        """Take the node that is hosted out of its ring; the prompt ends."""
+        """Close the node of the prompt, which leaves its ring."""
         host, self._host = self._host, None
         if host is None or host.node is None:
             return
@@ -232,9 +231,9 @@ class Prompt:
 
 
 def without_target(settings: Settings) -> bool:
-    """Whether no option, variable or context says which node is meant; raises `Failure`."""
+    """Check whether no option, variable or context names a node; raises `Failure`."""
     found = effective(settings, os.environ)
-    return all(found[name].origin == "default" for name in ("host", "port", "context"))
+    return all(found[name].origin == "default" for name in ("host", "port", "group", "context"))
 
 
 def parse(name: str, words: Sequence[str], params: Sequence[click.Parameter]) -> dict[str, Any]:
@@ -242,20 +241,20 @@ def parse(name: str, words: Sequence[str], params: Sequence[click.Parameter]) ->
     try:
         return click.Command(name, params=list(params), help=BUILT_IN[name]).make_context(name, list(words)).params
     except click.ClickException as mistake:
-        raise usage(mistake.format_message(), f"`{name} --help` tells what it takes") from None
+        raise usage(mistake.format_message(), f"`{name} --help` shows the usage") from None
 
 
 # -- the terminal
 
 
-def _is_seen() -> bool:
-    """Whether somebody types the lines, and sees what comes of them."""
+def _is_terminal() -> bool:
+    """Check whether input and output are a terminal."""
     return sys.stdin.isatty() and sys.stdout.isatty()
 
 
 def _reader(prompt: Prompt, board: Board) -> Callable[[], str]:
-    """What reads the next line: an editor on a terminal, else the lines of stdin."""
-    if not _is_seen():
+    """Return the function that reads the next line: with an editor on a terminal, else from stdin."""
+    if not _is_terminal():
         prompt.names(lambda: None)
         return _next_line
     from clusterkit.cli.main import cli  # noqa: PLC0415 - it loads this file
@@ -271,7 +270,7 @@ def _reader(prompt: Prompt, board: Board) -> Callable[[], str]:
         enable_history_search=True,
     )
     board.app = session.app
-    return lambda: session.prompt(lambda: prompt.shown)
+    return lambda: session.prompt(lambda: prompt.shown, pre_run=board.make_room)
 
 
 def _next_line() -> str:
@@ -282,29 +281,25 @@ def _next_line() -> str:
 
 
 def _history(board: Board) -> History:
-    """The lines of earlier sessions, in a file that only its owner reads; without one those of this session."""
+    """Open the history, in a file that only its owner may read; in memory if there can be none."""
     path = history_path(os.environ)
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         with os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)) as file:
             os.fchmod(file.fileno(), 0o600)
     except OSError as error:
-        board.post(f"lines are not kept for the next session: {path}: {error.strerror or error}")
+        board.post(f"the history is not saved: {path}: {error.strerror or error}")
         return InMemoryHistory()
     return FileHistory(path)
 
 
 def history_path(environ: Mapping[str, str]) -> Path:
-    """``$XDG_STATE_HOME/clusterkit/history``; a base that is not absolute does not count, as its standard says."""
-    base = environ.get("XDG_STATE_HOME", "")
-    if not Path(base).is_absolute():
-        home = environ.get("HOME") or os.path.expanduser("~")  # noqa: PTH111 - Path.home() raises where there is none
-        base = str(Path(home, ".local", "state"))
-    return Path(base, "clusterkit", "history")
+    """Return ``$XDG_STATE_HOME/clusterkit/history``."""
+    return user_path(environ, "XDG_STATE_HOME", ".local/state", "history")
 
 
 def _end(number: int, _: object) -> NoReturn:
-    if number not in (signal.SIGTERM, signal.SIGINT):  # the terminal has gone: nobody reads, and to write is an error
+    if number not in (signal.SIGTERM, signal.SIGINT):  # the terminal is closed: writing to it would fail
         nowhere = os.open(os.devnull, os.O_WRONLY)
         for each in (1, 2):
             os.dup2(nowhere, each)
@@ -321,7 +316,7 @@ def _take_signals() -> None:
 
 
 class _signals_end_it:  # noqa: N801 - read as a verb
-    """While it is entered, SIGTERM and the end of the terminal end the prompt as Ctrl-D does."""
+    """While entered, SIGTERM and SIGHUP end the prompt as Ctrl-D does."""
 
     def __enter__(self) -> None:
         self._before = {each: signal.getsignal(each) for each in (*_ENDS, signal.SIGINT)}

@@ -1,25 +1,25 @@
-"""A line of the prompt, as words: which command it names, and what may stand where it goes on.
+"""Parse a line of the prompt: its words, its command, and what kind of word comes next.
 
-All of this is plain functions of the text, the tree of commands and the names that are known.
+Pure functions of the text and the tree of commands.
 """
 
 import shlex
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 
 import click
 
 from clusterkit.cli.ask.failure import usage
+from clusterkit.core.dataclass import dataclass
 
 BUILT_IN: Mapping[str, str] = {
-    "start_cluster": "Host a node in this prompt: start_cluster [NAME@HOST:PORT].",
-    "join_cluster": "Let it join the ring of another: join_cluster IP PORT.",
-    "cluster_members": "The members of its ring.",
-    "help": "What a command takes: help COMMAND.",
-    "exit": "End the prompt; a node that it hosts leaves the ring.",
-    "quit": "The same.",
+    "start_cluster": "Start a node in this prompt: start_cluster [NAME@HOST:PORT].",
+    "join_cluster": "Join the ring of another node: join_cluster IP PORT.",
+    "cluster_members": "List the members of the ring.",
+    "help": "Show the usage of a command: help COMMAND.",
+    "exit": "End the prompt; its node leaves the ring.",
+    "quit": "Same as exit.",
 }
-"""What the prompt has beside the commands."""
+"""The commands that only the prompt has."""
 
 _NODE, _ACTOR, _GROUP, _KEY, _COMMAND = "node", "actor", "group", "key", "command"
 _ARGUMENTS: Mapping[tuple[str, ...], tuple[str, ...]] = {
@@ -38,7 +38,7 @@ _ARGUMENTS: Mapping[tuple[str, ...], tuple[str, ...]] = {
     ("cache", "invalidate"): (_GROUP, _KEY),
     ("help",): (_COMMAND,),
 }
-"""What each argument of a command names; ``...``: the same again and again."""
+"""The kind of each argument of a command; ``...``: the last kind repeats."""
 
 _OPTIONS = {"-d": _NODE, "--node": _NODE, "-I": _NODE, "--instance": _NODE}
 
@@ -58,17 +58,17 @@ def split(line: str) -> list[str]:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where a line goes on: the command, if there is one yet, and how many arguments stand behind it."""
+    """The end of a line: its command, if any, and the arguments typed so far."""
 
     path: tuple[str, ...]
     command: click.Command
     arguments: tuple[str, ...] = ()
     value_of: str = ""
-    """The option that waits for its value."""
+    """The option whose value comes next."""
 
     @property
     def kind(self) -> str:
-        """What the next word names; empty for what is not known here."""
+        """The kind of the next word; empty if unknown."""
         if self.value_of:
             return _OPTIONS.get(self.value_of, "")
         kinds = _ARGUMENTS.get(self.path, ())
@@ -79,7 +79,7 @@ class Place:
 
 
 def find_place(tree: click.Command, words: Sequence[str]) -> Place | None:
-    """Find where words end in the tree of commands; None when they name no command."""
+    """Find the place of the next word; None if the words name no command."""
     path: list[str] = []
     arguments: list[str] = []
     command, waiting = tree, ""
@@ -109,7 +109,7 @@ def _takes_value(command: click.Command, word: str) -> bool:
 
 
 def unfinished(text: str) -> tuple[list[str], str] | None:
-    """The words before the cursor, and the one that is not ended; None where nothing can be completed.
+    """Split the text before the cursor into complete words and the unfinished one; None if it cannot be completed.
 
     >>> unfinished("get br"), unfinished("get "), unfinished(""), unfinished("get 'br")
     ((['get'], 'br'), (['get'], ''), ([], ''), None)
@@ -121,12 +121,12 @@ def unfinished(text: str) -> tuple[list[str], str] | None:
     ended = not text or text[-1].isspace()
     last = "" if ended else words.pop()
     if not ended and not text.endswith(last):
-        return None  # quoted: what stands there is not what it means
+        return None  # quoted: the text differs from the word
     return (words[1:] if words[:1] == ["clusterkit"] else words), last
 
 
 def keys_of(lines: Iterable[str], tree: click.Command) -> list[str]:
-    """The keys that lines named, each once, the latest first."""
+    """List the cache and ring keys in lines, without duplicates, the latest first."""
     found: dict[str, None] = {}
     for line in lines:
         if (parts := unfinished(f"{line} ")) is None or (place := find_place(tree, parts[0])) is None:

@@ -1,1 +1,1 @@
-"""A node of the command line's own."""
+"""Run a node: `start`, `cache serve`, and their files and certificates."""

@@ -1,21 +1,23 @@
-"""``clusterkit cache serve``: a node that holds cache groups, and answers for them over HTTP if asked to.
+"""``clusterkit cache serve``: a node with cache groups, and optionally an HTTP server for them.
 
-It is `clusterkit start` with a program of its own. Rules: what was typed is checked before
-the node starts; it ends within two seconds of its signal, whatever a request or a loader
-waits for: those who wait are told that it closes.
+It is `clusterkit start` with an app of its own. Rules: the options are checked before the node
+starts; it ends within two seconds of its signal, even if a request or a loader hangs: waiting callers
+get an error.
 """
 
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import TYPE_CHECKING, Any
 
 from clusterkit.cache.group import CacheGroup
 from clusterkit.cache.loads import Loader
-from clusterkit.cli.ask.failure import Exit, Failure, of_start, usage
+from clusterkit.cli.ask.failure import of_start, usage
 from clusterkit.cli.run.node import App, find_function, say
+from clusterkit.cli.run.packages import check_packages
 from clusterkit.config import Config
+from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import check_name, format_host_port, parse_host_port
 from clusterkit.errors import ClusterError
 from clusterkit.node import Node
@@ -24,15 +26,15 @@ from clusterkit.runtime import now, until
 if TYPE_CHECKING:
     from clusterkit.cli.run.http import HttpServer
 
-CONFIG = Config(drain_timeout=0.5)  # when the groups are closed nothing is left to drain but what is on its way
-AT_MOST = 1.5  # seconds from the signal to the end: a loader that hangs in a thread is not waited for
+CONFIG = Config(drain_timeout=0.5)  # once the groups are closed, only messages on their way are left
+AT_MOST = 1.5  # seconds from the signal to the end, even if a loader hangs in a thread
 _CLOSING = 0.6  # seconds for the groups to close, and before that
-_GRACE = 0.3  # seconds of them for requests to end by themselves
+_GRACE = 0.3  # seconds of them for running requests to finish
 
 
 @dataclass(frozen=True, slots=True)
 class Serving:
-    """What to serve: loaders by the group's name, and how all groups keep what is loaded."""
+    """The groups to serve, with their loaders, and the options of all groups."""
 
     loaders: dict[str, Loader | None]
     http: tuple[str, int] | None = None
@@ -40,7 +42,7 @@ class Serving:
 
     @property
     def app(self) -> App:
-        """What the node runs once it has joined."""
+        """The app to run once the node has joined."""
         return self._run
 
     async def _run(self, node: Node) -> None:
@@ -69,7 +71,7 @@ class Serving:
 
 
 async def _close(groups: Sequence[CacheGroup], server: "HttpServer | None") -> None:
-    """End the requests that can end, hand over what others will own, and tell those that still wait that nothing comes."""
+    """Finish running requests, hand the keys over to their next owners, and fail the requests that still wait."""
     end = now() + _CLOSING
     if server is not None:
         await server.stop(_GRACE)
@@ -79,7 +81,7 @@ async def _close(groups: Sequence[CacheGroup], server: "HttpServer | None") -> N
         await server.aclose()
 
 
-# -- what was typed
+# -- options
 
 
 def read_groups(given: Sequence[str], *, own: bool) -> dict[str, Loader | None]:
@@ -88,7 +90,7 @@ def read_groups(given: Sequence[str], *, own: bool) -> dict[str, Loader | None]:
     for text in given:
         name, equals, where = text.partition("=")
         if own and not equals:
-            hint = "a node that only asks the others needs no loader: --no-own"
+            hint = "a node that owns no keys needs no loader: --no-own"
             raise usage(f"--group {text}: it must be NAME=MODULE:LOADER", hint)
         if name in loaders:
             raise usage(f"--group {name} is given twice")
@@ -103,17 +105,12 @@ def read_groups(given: Sequence[str], *, own: bool) -> dict[str, Loader | None]:
 
 
 def read_http(text: str | None) -> tuple[str, int] | None:
-    """Read ``HOST:PORT`` of ``--http``, and see that what it needs is installed; raises `Failure`."""
+    """Read ``HOST:PORT`` of ``--http``, and check that its packages are installed; raises `Failure`."""
     if text is None:
         return None
     try:
         address = parse_host_port(text)
     except ClusterError as error:
-        raise usage(f"--http {text}: {error}", "for instance 127.0.0.1:8080; port 0 takes a free one") from None
-    try:
-        import starlette  # noqa: F401, PLC0415 - the extra may be missing
-        import uvicorn  # noqa: F401, PLC0415
-    except ModuleNotFoundError as error:
-        message = f"--http needs {error.name}, which is not installed"
-        raise Failure(Exit.REFUSED, "extra", message, "pip install starlette uvicorn") from None
+        raise usage(f"--http {text}: {error}", "for example 127.0.0.1:8080; port 0 chooses a free one") from None
+    check_packages("--http", {"starlette": "starlette", "uvicorn": "uvicorn"})
     return address

@@ -1,4 +1,4 @@
-"""What can be said of a certificate before anybody is dialled: whether its own authority takes it, until when, and whose it is."""
+"""Check a certificate without a connection: its signature, its dates and its names."""
 
 import ssl
 from datetime import UTC, datetime
@@ -6,40 +6,42 @@ from typing import Any, Literal
 
 from clusterkit.transport.tls import TLS
 
-_FLIGHTS = 4  # that TLS 1.3 needs at the most, either way
-_LAST_TENTH, _LAST_MONTH = 0.1, 30 * 86_400.0  # whichever is less: then it is time for another
-_HINT = "let its authority issue a new one"
+_FLIGHTS = 4  # maximum of TLS 1.3, in each direction
+_LAST_TENTH, _LAST_MONTH = 0.1, 30 * 86_400.0  # of its lifetime; the shorter counts as soon
+_HINT = "have a new one issued"
 
 
-def look_at(tls: TLS, certificate: str, key: str, now: float) -> tuple[Literal["ok", "warn", "fail"], str, str]:
-    """Judge it at Unix time ``now``: state, text, hint."""
+def check_certificate(
+    tls: TLS, certificate: str, key: str, now: float
+) -> tuple[Literal["ok", "warn", "fail"], str, str]:
+    """Check a certificate at Unix time ``now``; return state, text and hint."""
     try:
-        told = _shown_to(tls.server, certificate, key)
+        fields = _accepted_by(tls.server, certificate, key)
     except ssl.SSLCertVerificationError as error:
         return "fail", f"{certificate}: {error.verify_message}", f"{_HINT}, or correct --tls-ca"
     except ssl.SSLError as error:
         return "fail", f"{certificate}: {error.reason or error}", _HINT
-    begin, end = (ssl.cert_time_to_seconds(told[which]) for which in ("notBefore", "notAfter"))
-    names = ", ".join(name for kind, name in told.get("subjectAltName", ()) if kind == "DNS")
+    begin, end = (ssl.cert_time_to_seconds(fields[which]) for which in ("notBefore", "notAfter"))
+    names = ", ".join(name for kind, name in fields.get("subjectAltName", ()) if kind == "DNS")
     until = datetime.fromtimestamp(end, UTC).strftime("%Y-%m-%d %H:%M UTC")
     text = f"{certificate} is valid until {until}, for {names or 'no name: enough for a client, not for a node'}"
     if end - now < min((end - begin) * _LAST_TENTH, _LAST_MONTH):
-        return "warn", text, f"that is soon: {_HINT}"
+        return "warn", text, f"it expires soon: {_HINT}"
     return "ok", text, ""
 
 
-def _shown_to(server: ssl.SSLContext, certificate: str, key: str) -> dict[str, Any]:
-    """Show it to ourselves, in memory; returns what it says. Raises `ssl.SSLError` when we would not take it."""
+def _accepted_by(server: ssl.SSLContext, certificate: str, key: str) -> dict[str, Any]:
+    """Do a TLS handshake in memory; return the fields of the certificate. Raises `ssl.SSLError` if it is rejected."""
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False
-    client.verify_mode = ssl.CERT_NONE  # this side only shows: the other one judges
+    client.verify_mode = ssl.CERT_NONE  # this side only client_side: the other one server_side
     client.load_cert_chain(certificate, key)
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    shows, judges = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
+    client_side, server_side = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
     for _ in range(_FLIGHTS):
-        for side in (shows, judges):
+        for side in (client_side, server_side):
             try:
                 side.do_handshake()
             except ssl.SSLWantReadError:
                 continue
-    return dict(judges.getpeercert() or {})
+    return dict(server_side.getpeercert() or {})

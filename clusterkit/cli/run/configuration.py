@@ -1,6 +1,6 @@
-"""What `config`, `version` and `context` tell: settings and where they come from, versions, contexts.
+"""The output of `config`, `version` and `context`: settings with their sources, versions, contexts.
 
-Rule: a cookie is never among it, only where it is.
+Rule: a cookie is never printed, only its source.
 """
 
 import os
@@ -22,7 +22,7 @@ _NONE = "-"
 
 
 def settings_in_effect(settings: Settings, environ: Mapping[str, str]) -> dict[str, Any]:
-    """Each setting by its name, as ``{"value", "origin"}``; raises `Failure`."""
+    """List the settings by name, as ``{"value", "origin"}``; raises `Failure`."""
     found = effective(settings, environ)
     cookie = found.pop("cookie_file")
     of_options = {name: _of_option(settings, name) for name in ("node", "timeout", "output", "debug")}
@@ -38,7 +38,7 @@ def settings_in_effect(settings: Settings, environ: Mapping[str, str]) -> dict[s
 
 
 def _cookie(settings: Settings, first: Setting, environ: Mapping[str, str]) -> Setting:
-    """Where the cookie is."""
+    """Describe the source of the cookie."""
     files = settings.cookie_file
     if first.origin == "CLUSTERKIT_COOKIE_FILE":
         files = tuple(file for file in environ[first.origin].split(os.pathsep) if file)
@@ -71,12 +71,12 @@ def _origin_of_path(environ: Mapping[str, str]) -> str:
 
 
 def show_settings(data: Mapping[str, Mapping[str, Any]]) -> str:
-    """Show settings, those of `clusterkit start` under a head of their own."""
+    """Format settings; those of `clusterkit start` in a second table."""
     rows = [(name.replace("_", "-"), _shown(each["value"]), each["origin"]) for name, each in data.items()]
     of_start = {name.replace("_", "-") for name in _OF_START}
-    asked = [row for row in rows if row[0] not in of_start]
+    general = [row for row in rows if row[0] not in of_start]
     started = [row for row in rows if row[0] in of_start]
-    return "\n\n".join([table(("SETTING", "VALUE", "FROM"), asked), table(("OF START", "VALUE", "FROM"), started)])
+    return "\n\n".join([table(("SETTING", "VALUE", "FROM"), general), table(("FOR START", "VALUE", "FROM"), started)])
 
 
 def _shown(value: Any) -> str:
@@ -91,7 +91,7 @@ def _shown(value: Any) -> str:
 
 
 def package_version() -> str | None:
-    """The version that is installed; None in a checkout that is not."""
+    """Return the installed version; None in a checkout that is not installed."""
     from importlib.metadata import PackageNotFoundError, version  # noqa: PLC0415 - so that a command costs only what it needs
 
     try:
@@ -101,7 +101,7 @@ def package_version() -> str | None:
 
 
 def versions() -> dict[str, Any]:
-    """What is in use here."""
+    """List the versions in use."""
     return {
         "clusterkit": package_version(),
         "wire": VERSION,
@@ -111,30 +111,30 @@ def versions() -> dict[str, Any]:
 
 
 def show_versions(data: Mapping[str, Any]) -> str:
-    """Show versions.
+    """Format versions.
 
     >>> show_versions({"clusterkit": "1.0.2", "wire": 1, "python": "3.13.1", "platform": "linux"})
     'clusterkit 1.0.2, wire protocol 1, Python 3.13.1 on linux'
     """
-    own = data["clusterkit"] or "from a checkout that is not installed"
+    own = data["clusterkit"] or "(not installed)"
     return f"clusterkit {own}, wire protocol {data['wire']}, Python {data['python']} on {data['platform']}"
 
 
 # -- contexts
 
 
-def tell_context(contexts: Contexts, name: str) -> dict[str, Any]:
-    """One context, with its name, and whether it is the current one; raises `Failure`."""
+def context_data(contexts: Contexts, name: str) -> dict[str, Any]:
+    """Return a context as data, with its name and whether it is the current one; raises `Failure`."""
     return {"name": name, "current": contexts.current == name, **asdict(contexts.get(name))}
 
 
-def tell_contexts(contexts: Contexts) -> list[dict[str, Any]]:
-    """All of them by name."""
-    return [tell_context(contexts, name) for name in sorted(contexts.by_name)]
+def contexts_data(contexts: Contexts) -> list[dict[str, Any]]:
+    """Return all contexts as data, sorted by name."""
+    return [context_data(contexts, name) for name in sorted(contexts.by_name)]
 
 
 def show_context(data: Mapping[str, Any]) -> str:
-    """Show what one context says, and nothing else."""
+    """Format the values that a context sets."""
     said = {name: value for name, value in data.items() if name not in {"name", "current"} and value is not None}
     star = " (current)" if data["current"] else ""
     lines = [f"context {data['name']}{star}{': all defaults' if not said else ''}"]
@@ -143,9 +143,9 @@ def show_context(data: Mapping[str, Any]) -> str:
 
 
 def show_contexts(data: Sequence[Mapping[str, Any]]) -> str:
-    """Show contexts, the current one with a star."""
+    """Format contexts; a star marks the current one."""
     if not data:
-        return "no contexts yet: `clusterkit -H HOST -p PORT --cookie-file FILE context add NAME` makes one"
+        return "no contexts yet: `clusterkit -H HOST -p PORT --cookie-file FILE context add NAME` saves one"
     rows = [(_starred(each), _where(each), each["cookie_file"] or _NONE, each["tls_cert"] or _NONE) for each in data]
     return table(("NAME", "NODE", "COOKIE FILE", "CERTIFICATE"), rows)
 
@@ -155,6 +155,8 @@ def _starred(data: Mapping[str, Any]) -> str:
 
 
 def _where(data: Mapping[str, Any]) -> str:
-    """The address; what is not said counts as it does for every command."""
+    """Format the address of a context, with the defaults for missing parts."""
+    if data["group"]:
+        return f"group {data['group']}"
     at = format_host_port(data["host"] or "127.0.0.1", data["port"] or 7022)
     return f"{data['instance']}@{at}" if data["instance"] else at

@@ -1,8 +1,8 @@
-"""An HTTP server in the loop of the node: uvicorn, without its hold on the process.
+"""An HTTP server on the event loop of the node: uvicorn without its signal handlers.
 
-Rules: signals stay with whoever runs the node; a port that cannot be had is a
-`ListenError`; it stops in two steps, so that requests that wait can be told why they
-get nothing; no connection outlives it, also one whose client does not read.
+Rules: the node handles signals; a port that cannot be bound raises `ListenError`; the server stops in
+two steps, so that waiting requests get an error in between; every connection is closed, even if its client
+does not read.
 """
 
 import asyncio
@@ -19,12 +19,12 @@ from clusterkit.core.identity import format_host_port
 from clusterkit.errors import ListenError
 from clusterkit.runtime import Tasks, now, resolve, until
 
-_NOT_OURS = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)  # an address of the name that this machine does not have
-_LATE = 0.3  # seconds for those that wait to be told that it ends, and for uvicorn to end
+_NOT_OURS = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)  # the host name has an address that is not of this machine
+_LATE = 0.3  # seconds for waiting requests to get their error, and for uvicorn to end
 
 
 class HttpServer(uvicorn.Server):
-    """An ASGI app on a host and port, served from `start` to `aclose`; port 0 takes a free one."""
+    """An ASGI app on a host and port, served from `start` to `aclose`; port 0 chooses a free one."""
 
     def __init__(self, app: Any, host: str, port: int) -> None:
         super().__init__(
@@ -47,7 +47,7 @@ class HttpServer(uvicorn.Server):
 
     @contextlib.contextmanager
     def capture_signals(self) -> Generator[None, None, None]:
-        """Leave them to whoever runs the node."""
+        """Leave signals to the node."""
         yield
 
     async def start(self) -> int:
@@ -61,24 +61,24 @@ class HttpServer(uvicorn.Server):
         return int(sockets[0].getsockname()[1])
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
-        """Listen, and tell that it does."""
+        """Listen, then set the event that `start` waits for."""
         await super().startup(sockets)
         self._listening.set()
 
     async def main_loop(self) -> None:
-        """Wait for the end; once a second the date of the answers is set."""
+        """Wait until the server stops; update the date header once a second."""
         while not await self.on_tick(0):
             with contextlib.suppress(TimeoutError):
                 await until(now() + 1.0, self._ending.wait())
 
     async def stop(self, grace: float) -> None:
-        """Take no more connections, close idle ones, and give requests that run so many seconds."""
+        """Accept no more connections, close idle ones, and wait ``grace`` seconds for running requests."""
         self.should_exit = True
         self._ending.set()
         await asyncio.wait({self._serving}, timeout=grace)
 
     async def aclose(self) -> None:
-        """End what is left: requests that wait still are cancelled, then all connections aborted."""
+        """Cancel the remaining requests, then abort all connections."""
         self.force_exit = True
         await self.stop(0.0)
         for request in self.server_state.tasks:
@@ -91,7 +91,7 @@ class HttpServer(uvicorn.Server):
 
 
 async def _bind(host: str, port: int) -> list[socket.socket]:
-    """Bind every address of ``host`` that this machine has, all to one port."""
+    """Bind all addresses of ``host`` that are of this machine to the same port."""
     try:
         return _bind_each([address for address, _ in await resolve(host, port)], port)
     except OSError as error:
@@ -110,7 +110,7 @@ def _bind_each(addresses: Sequence[str], port: int) -> list[socket.socket]:
                 if error.errno not in _NOT_OURS or (address == addresses[-1] and not bound):
                     raise
             else:
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # what is accepted inherits it
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # accepted connections inherit it
                 bound.append(sock)
                 port = int(sock.getsockname()[1])
         undo.pop_all()

@@ -1,8 +1,8 @@
-"""``clusterkit start``: one node in the foreground, which says in plain words what happens to it.
+"""``clusterkit start``: run one node in the foreground, and print what happens to it.
 
-Rules: the first line that it prints tells the address (programs read it); it ends by
-a signal or when its app raises, and leaves the ring first; a second signal ends the
-process at once; stdout may go away without harm.
+Rules: the first line contains the address (programs read it); the node ends by a signal or
+when its app raises, and leaves the ring first; a second signal ends the process at once; a
+closed stdout does no harm.
 """
 
 import asyncio
@@ -14,13 +14,15 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import field, replace
 from pathlib import Path
 from typing import Any
 
 from clusterkit.cli.ask.cookie import Cookies
 from clusterkit.cli.ask.failure import Exit, Failure, of_start, usage
+from clusterkit.cli.run.metrics import serve_metrics
 from clusterkit.config import Config
+from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId, format_host_port, is_wildcard
 from clusterkit.errors import ClusterError, JoinTimeout
 from clusterkit.gossip.discovery import read_environment
@@ -33,12 +35,12 @@ from clusterkit.transport.tls import TLS
 logger = logging.getLogger("clusterkit.cli")
 
 App = Callable[[Node], Awaitable[object]]
-_APP_GRACE = 2.0  # seconds that a cancelled app has to end
+_APP_GRACE = 2.0  # seconds for a cancelled app to end
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
-    """What to start."""
+class StartPlan:
+    """The options of a node to start."""
 
     address: str
     ring: str
@@ -49,27 +51,29 @@ class Plan:
     app_name: str = ""
     join_timeout: float = 10.0
     state_dir: str | None = None
+    auto_remove_after: float | None = None
+    metrics: tuple[str, int] | None = None
     tls: TLS | None = None
-    config: Config | None = None
-    ends_within: float | None = None  # seconds after the signal; None: as long as the node takes to close
+    config: Config = field(default_factory=Config)
+    ends_within: float | None = None  # seconds after the signal; None: no limit
     debug: bool = False
 
 
 def seeds_of(environ: Mapping[str, str]) -> tuple[str, ...]:
-    """The seeds that the environment names; raises `Failure`."""
+    """Read the seeds from the environment; raises `Failure`."""
     try:
         return read_environment(environ).seeds
     except ClusterError as error:
         raise of_start(error) from None
 
 
-def run_node(plan: Plan) -> int:
-    """Run a node to its end; raises `Failure`."""
+def run_node(plan: StartPlan) -> int:
+    """Run a node until it ends; raises `Failure`."""
     _check_dialable(plan.address)
     if not plan.debug:
-        _log_warnings()
+        log_warnings()
     try:
-        asyncio.run(_host(plan, plan.cookies.read()))
+        asyncio.run(_run(plan, plan.cookies.read()))
     except ClusterError as error:
         raise of_start(error) from error
     return Exit.OK
@@ -86,21 +90,22 @@ def _check_dialable(address: str) -> None:
 
 
 class _OneLine(logging.Formatter):
-    """A log line is a line; the traceback is for ``--debug``."""
+    """Formats a record as one line, without the traceback."""
 
     def format(self, record: logging.LogRecord) -> str:
         text = f"{record.levelname.lower()}: {record.getMessage()}"
-        return f"{text} (--debug shows where)" if record.exc_info else text
+        return f"{text} (--debug shows the traceback)" if record.exc_info else text
 
 
-def _log_warnings() -> None:
+def log_warnings() -> None:
+    """Print warnings and errors, a line each."""
     handler = logging.StreamHandler()
     handler.setFormatter(_OneLine())
     logging.basicConfig(level=logging.WARNING, handlers=[handler])
 
 
 def say(text: str) -> None:
-    """Print a line, if anybody listens."""
+    """Print a line; a closed stdout is ignored."""
     with suppress(OSError, ValueError):
         print(text, flush=True)
 
@@ -109,16 +114,18 @@ def say(text: str) -> None:
 
 
 def find_function(option: str, name: str, example: str) -> Any:
-    """Find ``module:function``, here or among what is installed; raises `Failure` that names the option."""
+    """Import ``module:function``, from this directory or installed packages; raises `Failure` that names the option."""
     module_name, colon, function = name.partition(":")
     if not (colon and module_name and function):
-        raise usage(f"{option} {name}: it must be MODULE:FUNCTION", f"for instance {example}")
+        raise usage(f"{option} {name}: it must be MODULE:FUNCTION", f"for example {example}")
     if (here := str(Path.cwd())) not in sys.path:
         sys.path.insert(0, here)
     try:
         found = getattr(importlib.import_module(module_name), function, None)
     except Exception as error:
-        raise usage(f"{option} {name}: cannot import {module_name}: {error!r}", "--debug shows where") from error
+        raise usage(
+            f"{option} {name}: cannot import {module_name}: {error!r}", "--debug shows the traceback"
+        ) from error
     if found is None:
         raise usage(f"{option} {name}: module {module_name} has no {function!r}")
     return found
@@ -132,7 +139,7 @@ def load_app(name: str) -> App:
     return app
 
 
-async def _run_app(node: Node, plan: Plan) -> None:
+async def _run_app(node: Node, plan: StartPlan) -> None:
     assert plan.app is not None
     try:
         await plan.app(node)
@@ -140,35 +147,38 @@ async def _run_app(node: Node, plan: Plan) -> None:
         raise
     except Exception as error:
         message = f"the app {plan.app_name} ended in {type(error).__name__}: {error}"
-        raise Failure(Exit.REFUSED, "app", message, "the node has left the ring; --debug shows where") from error
+        raise Failure(
+            Exit.REFUSED, "app", message, "the node has left the ring; --debug shows the traceback"
+        ) from error
 
 
 # -- the node
 
 
-async def _host(plan: Plan, cookies: list[bytes]) -> None:
+async def _run(plan: StartPlan, cookies: list[bytes]) -> None:
     async with _node(plan, cookies) as node:
-        with _cookies_read_again(node, plan.cookies):
+        with _reloading_cookies(node, plan.cookies):
             say(f"{node.id.name} listens on {node.id.address}")
+            if plan.metrics is not None:
+                say(f"serves its metrics at {serve_metrics(node, *plan.metrics)}")
             which = await _until_signal(node, plan)
-        say(f"{which}: leaving ring {plan.ring}, once what runs has ended (a second signal ends it at once)")
+        say(f"{which}: leaving ring {plan.ring}, once running work has finished (a second signal ends it at once)")
         start = now()
     say(f"left after {now() - start:.2f} s")
 
 
-def _node(plan: Plan, cookies: list[bytes]) -> Node:
-    return Node(
-        plan.address, listen=plan.listen, cookie=cookies, tls=plan.tls, config=plan.config, state_dir=plan.state_dir
-    )
+def _node(plan: StartPlan, cookies: list[bytes]) -> Node:
+    config = replace(plan.config, auto_remove_after=plan.auto_remove_after)
+    return Node(plan.address, listen=plan.listen, cookie=cookies, tls=plan.tls, config=config, state_dir=plan.state_dir)
 
 
 @contextmanager
-def _cookies_read_again(node: Node, cookies: Cookies) -> Iterator[None]:
-    """Take what the cookie files hold at each SIGHUP, where there are files."""
+def _reloading_cookies(node: Node, cookies: Cookies) -> Iterator[None]:
+    """Reload the cookie files at each SIGHUP, if there are any."""
     hangup = getattr(signal, "SIGHUP", None) if cookies.files else None
     loop = asyncio.get_running_loop()
     if hangup is not None:
-        loop.add_signal_handler(hangup, _read_again, node, cookies)
+        loop.add_signal_handler(hangup, _reload_cookies, node, cookies)
     try:
         yield
     finally:
@@ -176,25 +186,25 @@ def _cookies_read_again(node: Node, cookies: Cookies) -> Iterator[None]:
             loop.remove_signal_handler(hangup)
 
 
-def _read_again(node: Node, cookies: Cookies) -> None:
+def _reload_cookies(node: Node, cookies: Cookies) -> None:
     try:
         found = cookies.read()
     except Failure as failure:
-        logger.error("the cookies stay as they are: %s", failure)
+        logger.error("cookies not reloaded: %s", failure)
         return
     node.set_cookies(found)
     say(f"SIGHUP: read {len(found)} {'cookie' if len(found) == 1 else 'cookies'} again; dials with the first")
 
 
-async def _until_signal(node: Node, plan: Plan) -> str:
-    """Live until a signal comes; raises what ended the life earlier."""
+async def _until_signal(node: Node, plan: StartPlan) -> str:
+    """Run the node until a signal; raises the error that ended it earlier."""
     tasks = Tasks("start")
     before = signal.getsignal(signal.SIGTERM)
     failed: asyncio.Future[Failure | ClusterError] = asyncio.get_running_loop().create_future()
     signalled = tasks.spawn(_signal(node, failed), "signal")
     while signal.getsignal(signal.SIGTERM) is before and not signalled.done():  # noqa: ASYNC110 - a turn or two
-        await asyncio.sleep(0)  # a signal that comes while it joins must find its handler
-    living = tasks.spawn(_live(node, plan, failed), "life")
+        await asyncio.sleep(0)  # the handler must be set before the node joins
+    living = tasks.spawn(_join_and_run(node, plan, failed), "life")
     try:
         ends: set[asyncio.Future[Any]] = {signalled, failed, living}
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
@@ -207,7 +217,7 @@ async def _until_signal(node: Node, plan: Plan) -> str:
         if failed.done():
             raise failed.result()
         if living.done() and not living.cancelled():
-            await living  # it never returns, so it raised what nobody foresaw
+            await living  # it never returns, so it raised an unexpected error
         return await signalled
     finally:
         signalled.cancel()
@@ -215,7 +225,7 @@ async def _until_signal(node: Node, plan: Plan) -> str:
 
 
 async def _signal(node: Node, failed: "asyncio.Future[Failure | ClusterError]") -> str:
-    """Wait for a signal, or for the end of an actor that the app cannot live without."""
+    """Wait for a signal, or for the end of an essential actor."""
     try:
         return await node.run_until_signal()
     except ClusterError as error:
@@ -225,7 +235,7 @@ async def _signal(node: Node, failed: "asyncio.Future[Failure | ClusterError]") 
 
 
 def _end_within(seconds: float) -> None:
-    """End the process then, whatever it still waits for: a node that does not answer, a thread that hangs."""
+    """End the process after some seconds, even if a node or a thread hangs."""
 
     def end(waited: Callable[[float], bool]) -> None:
         waited(seconds)
@@ -235,13 +245,13 @@ def _end_within(seconds: float) -> None:
     Daemon("the end", end)
 
 
-async def _live(node: Node, plan: Plan, failed: "asyncio.Future[Failure | ClusterError]") -> None:
+async def _join_and_run(node: Node, plan: StartPlan, failed: "asyncio.Future[Failure | ClusterError]") -> None:
     tasks = Tasks("start")
     try:
         await _join(node, plan)
         if plan.app is not None:
             tasks.spawn(_guarded(_run_app(node, plan), failed), "app")
-        await _tell_members(node)
+        await _print_changes(node)
     except (Failure, ClusterError) as error:
         failed.set_result(error)
     finally:
@@ -256,19 +266,19 @@ async def _guarded(work: Awaitable[None], failed: "asyncio.Future[Failure | Clus
             failed.set_result(error)
 
 
-async def _join(node: Node, plan: Plan) -> None:
+async def _join(node: Node, plan: StartPlan) -> None:
     if plan.seeds:
         say(f"joining ring {plan.ring} through {', '.join(plan.seeds)}")
     try:
         await node.ring.join(plan.ring, plan.seeds, timeout=plan.join_timeout)
     except JoinTimeout as error:
         say(f"not joined: {error}")
-        say("it waits for a seed, alone in its ring; Ctrl-C ends it")
+        say("waiting for a seed, alone in the ring; Ctrl-C stops the node")
         return
-    _tell_joined(node, plan)
+    _print_joined(node, plan)
 
 
-def _tell_joined(node: Node, plan: Plan) -> None:
+def _print_joined(node: Node, plan: StartPlan) -> None:
     names = ", ".join(each.name for each in node.ring.nodes)
     me = node.id
     if len(node.ring) > 1:
@@ -279,18 +289,18 @@ def _tell_joined(node: Node, plan: Plan) -> None:
     say(f"  look: clusterkit -I {me.name} -H {me.host} -p {me.port} members")
 
 
-async def _tell_members(node: Node) -> None:
-    """Tell who comes, goes, falls and returns, for as long as the node lives."""
+async def _print_changes(node: Node) -> None:
+    """Print when members join, leave, fail and return, until cancelled."""
     known = {member.node.name: member for member in node.ring.members}
     async for _ in node.ring.events():
         seen = {member.node.name: member for member in node.ring.members}
         for name in known.keys() | seen.keys():
-            if name != node.id.name and (news := _news(known.get(name), seen.get(name))):
+            if name != node.id.name and (news := _change_of(known.get(name), seen.get(name))):
                 say(f"{name} {news}")
         known = seen
 
 
-def _news(before: Member | None, after: Member | None) -> str:
+def _change_of(before: Member | None, after: Member | None) -> str:
     if before == after:
         return ""
     if before is None or after is None:

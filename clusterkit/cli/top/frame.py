@@ -1,15 +1,17 @@
-"""What `clusterkit top` shows: a frame is made of two looks at a node, and is drawn into the lines that there are.
+"""The data of `clusterkit top`: a frame is made of two snapshots of a node.
 
-Rules: a rate is a difference of two counts over the time between them, and unknown when there is no
-earlier count or it was higher (another run); what does not fit is counted, not cut in silence.
+Rules: a rate is the difference of two counts over the time between them, and unknown if there is no earlier
+count or it was higher (before a restart); a table that does not fit shows how many rows it has.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
 from clusterkit.cli.ask.event_lines import as_json
 from clusterkit.cli.ask.follow import Event
+from clusterkit.cli.ask.tables import span
+from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import format_host_port
 
 SORTS = ("rate", "depth", "busy", "name")
@@ -17,8 +19,8 @@ Row = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
-    """What a node answered at ``at``, in seconds on a monotonic axis."""
+class Snapshot:
+    """The answers of a node at the monotonic time ``at``."""
 
     at: float
     ping: Mapping[str, Any]
@@ -29,7 +31,7 @@ class Look:
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """One picture: rows that are sorted and counted, not yet cut to a size."""
+    """The sorted rows of one picture, not yet cut to the screen."""
 
     node: Mapping[str, Any]
     sort: str
@@ -51,8 +53,8 @@ class Frame:
         }
 
 
-def make_frame(before: Look | None, after: Look, events: Iterable[Event] = (), sort: str = "rate") -> Frame:
-    """Make a frame of two looks: the later, and how its counts grew since the earlier."""
+def make_frame(before: Snapshot | None, after: Snapshot, events: Iterable[Event] = (), sort: str = "rate") -> Frame:
+    """Make a frame of the later snapshot, with rates since the earlier one."""
     if before is not None and before.ping["incarnation"] != after.ping["incarnation"]:
         before = None
     seconds = after.at - before.at if before is not None else 0.0
@@ -96,7 +98,7 @@ def _with_rates(
 
 
 def rate(before: float | None, after: float | None, seconds: float) -> float | None:
-    """How fast a count grew, a second; None when that cannot be known.
+    """Return the growth of a count per second; None if unknown.
 
     >>> rate(100, 150, 2.0), rate(None, 150, 2.0), rate(200, 150, 2.0), rate(1, 1, 0.0)
     (25.0, None, None, None)
@@ -129,7 +131,7 @@ def _actor_order(row: Row, sort: str) -> tuple[float, float, str]:
 
 
 def next_sort(sort: str) -> str:
-    """The order that follows, round and round.
+    """Return the next sort order, cyclically.
 
     >>> next_sort("rate"), next_sort("name")
     ('depth', 'rate')
@@ -138,7 +140,7 @@ def next_sort(sort: str) -> str:
 
 
 def allot(lines: int, wanted: Sequence[int]) -> list[int]:
-    """Share out lines: who wants few gets them all, and the others share the rest evenly, the first before the last.
+    """Divide lines among tables: small tables get all they need, the others equal parts, the first ones more.
 
     >>> allot(10, [3, 2, 2]), allot(10, [20, 2, 20]), allot(5, [9, 9]), allot(0, [1])
     ([3, 2, 2], [4, 2, 4], [3, 2], [0])
@@ -151,11 +153,11 @@ def allot(lines: int, wanted: Sequence[int]) -> list[int]:
     return given
 
 
-# -- what stands in a cell
+# -- cells
 
 
 def short(value: float | None) -> str:
-    """A number in at most five characters.
+    """Format a number in at most five characters.
 
     >>> [short(each) for each in (None, 0.0, 3, 3.25, 42.4, 1234, 12_345, 1_500_000, 2.5e9)]
     ['-', '0', '3', '3.2', '42', '1234', '12k', '1.5M', '2.5G']
@@ -174,16 +176,13 @@ def short(value: float | None) -> str:
 
 
 def lasting(seconds: float | None) -> str:
-    """A duration in at most five characters.
+    """Format a duration in at most five characters.
 
     >>> [lasting(each) for each in (None, 0.0004, 0.25, 3.14, 61, 7300, 90_000 * 4)]
     ['-', '0.4ms', '250ms', '3.1s', '1m', '2h', '4d']
     """
-    if seconds is None:
-        return "-"
-    if seconds < 1:
-        milliseconds = seconds * 1000
-        return f"{milliseconds:.1f}ms" if milliseconds < 10 else f"{milliseconds:.0f}ms"
+    if seconds is None or seconds < 1:
+        return span(seconds)
     for unit, size in (("d", 86_400), ("h", 3_600), ("m", 60)):
         if seconds >= size:
             return f"{seconds / size:.0f}{unit}"

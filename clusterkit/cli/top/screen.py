@@ -1,4 +1,4 @@
-"""How a frame of `clusterkit top` is drawn: tables one below the other, as many rows of each as there is room for."""
+"""Draw a frame of `clusterkit top`: tables one below the other, cut to the height of the screen."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -18,7 +18,7 @@ Cells = Callable[[Row], tuple[Text, ...]]
 
 
 def draw(frame: Frame, height: int | None, note: str = "") -> Group:
-    """Draw a frame into so many lines, or with None into as many as it takes; ``note`` says what is wrong."""
+    """Draw a frame into ``height`` lines, or without a limit; ``note`` is an error to show."""
     tables: list[tuple[Sequence[Any], tuple[str, ...], Cells]] = [
         (frame.members, ("MEMBER", "ADDRESS", "STATE", "SHARE", "RTT", "SINCE", "QUEUE"), _member),
         (frame.links, ("LINK", "ROLE", "STATE", "OUT/S", "IN/S", "QUEUE", "UNACKED"), _link),

@@ -1,8 +1,8 @@
 """``clusterkit top``: a live view of a node: its members, links, busiest actors, last events.
 
-Rules: the first look is taken before the screen is, so a node that cannot be reached fails as with every
-command; a node that is lost later is said to be, over the last picture; the terminal is as it
-was when it ends, however it ends. What is not a terminal gets one frame.
+Rules: the first snapshot is taken before the screen is cleared, so an unreachable node fails as with every
+command; if the connection is lost later, a note appears above the last picture; the terminal is always
+restored. A pipe gets one frame.
 """
 
 import asyncio
@@ -25,17 +25,17 @@ from clusterkit.cli.ask.follow import Event, Wire, closing, follow, recent, run_
 from clusterkit.cli.ask.output import wants_json
 from clusterkit.cli.ask.session import answer, client_of
 from clusterkit.cli.ask.settings import Settings
-from clusterkit.cli.top.frame import Frame, Look, make_frame, next_sort
+from clusterkit.cli.top.frame import Frame, Snapshot, make_frame, next_sort
 from clusterkit.cli.top.screen import draw
 from clusterkit.runtime import Tasks, now
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Asked
+    from clusterkit.cli.ask.question import Session
 
 _ENDS = [getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)]
 _KEPT = 100  # events
 _TOLD = 10  # of them in a single frame
-_RTT = 1.5  # seconds that the node may take to ping its members
+_RTT = 1.5  # seconds for the node to ping its members
 
 
 @click.command()
@@ -45,14 +45,14 @@ _RTT = 1.5  # seconds that the node may take to ping its members
     default=1.0,
     show_default=True,
     metavar="SECONDS",
-    help="Between two looks.",
+    help="Time between two updates.",
 )
-@click.option("--once", is_flag=True, help="Show one frame and end; so does what is no terminal.")
+@click.option("--once", is_flag=True, help="Print one frame and exit; the default in a pipe.")
 @click.pass_obj
 def top(settings: Settings, /, interval: float, *, once: bool) -> int:
-    """Watch a node live: members, links, busiest actors, events.
+    """Show a live view of a node: members, links, busiest actors, events.
 
-    q quits, s sorts by another column.
+    q quits, s changes the sort order.
     """
     settings.speaks_json = wants_json(settings.output)
     if once or settings.speaks_json or not sys.stdout.isatty():
@@ -70,11 +70,11 @@ def _one_frame(settings: Settings, interval: float) -> int:
 
 
 def _question(between: float) -> Any:
-    async def question(asked: "Asked") -> dict[str, Any]:
-        before = await _look(asked.call, rtt=False)
+    async def question(session: "Session") -> dict[str, Any]:
+        before = await _take_snapshot(session.call, rtt=False)
         await asyncio.sleep(between)
-        after = await _look(asked.call, rtt=asked.left > _RTT)
-        events, _ = await recent(asked.call)
+        after = await _take_snapshot(session.call, rtt=session.left > _RTT)
+        events, _ = await recent(session.call)
         return make_frame(before, after, events[-_TOLD:]).data
 
     return question
@@ -89,24 +89,24 @@ def _shown(data: dict[str, Any]) -> str:
     return captured.get().rstrip()
 
 
-async def _look(call: Callable[..., Any], *, rtt: bool) -> Look:
+async def _take_snapshot(call: Callable[..., Any], *, rtt: bool) -> Snapshot:
     ping, members, links, actors = await asyncio.gather(
         call("ping"), call("members", rtt), call("links"), call("actors")
     )
-    return Look(now(), ping, members, links, actors)
+    return Snapshot(now(), ping, members, links, actors)
 
 
 # -- live
 
 
 class _Live:
-    """The screen, and what is drawn on it."""
+    """The live screen and its data."""
 
     def __init__(self, given: dict[str, Any], settings: Settings) -> None:
         self._wire = Wire(given, settings.timeout, settings.node)
-        self._ears = Wire(given, settings.timeout, settings.node)
+        self._event_wire = Wire(given, settings.timeout, settings.node)
         self._events: deque[Event] = deque(maxlen=_KEPT)
-        self._looks: tuple[Look | None, Look]
+        self._snapshots: tuple[Snapshot | None, Snapshot]
         self._no_color = bool(settings.no_color)
         self._sort = "rate"
         self._note = ""
@@ -118,15 +118,15 @@ class _Live:
         return await closing(self._wire, self._run(interval))
 
     async def _run(self, interval: float) -> int:
-        self._looks = None, await self._look()
+        self._snapshots = None, await self._take_snapshot()
         events, cursor = await recent(self._wire.call)
         self._events.extend(events)
         tasks = Tasks("top")
         try:
             with _signals() as signalled, self._screen(), _keys(self._pressed):
                 over = tasks.spawn(self._over.wait(), "over")
-                seen = self._looks[1].ping, cursor
-                tasks.spawn(closing(self._ears, follow(self._ears, self._told, seen)), "events")
+                seen = self._snapshots[1].ping, cursor
+                tasks.spawn(closing(self._event_wire, follow(self._event_wire, self._add_event, seen)), "events")
                 tasks.spawn(self._watch(interval), "looks")
                 ends: set[asyncio.Future[Any]] = {signalled, over}
                 await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
@@ -137,22 +137,22 @@ class _Live:
     async def _watch(self, interval: float) -> None:
         while True:
             await asyncio.sleep(interval)
-            await self._look_again()
+            await self._update()
 
-    async def _look(self) -> Look:
+    async def _take_snapshot(self) -> Snapshot:
         async def call(command: str, *args: Any) -> Any:
             return await self._wire.call(command, *args, wait=_RTT)
 
-        return await _look(call, rtt=True)
+        return await _take_snapshot(call, rtt=True)
 
-    async def _look_again(self) -> None:
+    async def _update(self) -> None:
         try:
-            self._looks, self._note = (self._looks[1], await self._look()), ""
+            self._snapshots, self._note = (self._snapshots[1], await self._take_snapshot()), ""
         except Failure as failure:
             self._note = f"{failure.message}; trying again"
         self._draw()
 
-    def _told(self, event: Event) -> None:
+    def _add_event(self, event: Event) -> None:
         self._events.append(event)
         self._draw()
 
@@ -168,7 +168,7 @@ class _Live:
         console = Console(highlight=False, emoji=False, no_color=self._no_color or None)
 
         def picture() -> Any:
-            return draw(make_frame(*self._looks, self._events, self._sort), console.height, self._note)
+            return draw(make_frame(*self._snapshots, self._events, self._sort), console.height, self._note)
 
         with Live(picture(), console=console, screen=True, auto_refresh=False) as live:
             self._draw = lambda: live.update(picture(), refresh=True)
@@ -180,9 +180,9 @@ class _Live:
 
 @contextmanager
 def _signals() -> Iterator["asyncio.Future[int]"]:
-    """Take the signals that end the process until the terminal is as it was; the first is the result.
+    """Catch the signals that end the process, so that the terminal can be restored; the first is the result.
 
-    Ctrl-Z, which would leave the terminal as it is now, does nothing.
+    Ctrl-Z is ignored, because it would leave the terminal in its present mode.
     """
     loop = asyncio.get_running_loop()
     came: asyncio.Future[int] = loop.create_future()
@@ -206,7 +206,7 @@ def _signals() -> Iterator["asyncio.Future[int]"]:
 
 @contextmanager
 def _keys(pressed: Callable[[str], None]) -> Iterator[None]:
-    """Call ``pressed`` with each key, as it is pressed; where there is no keyboard, with none."""
+    """Call ``pressed`` with each key; does nothing if stdin is not a terminal."""
     import termios  # noqa: PLC0415 - not on every system; the rest of this file is
     import tty  # noqa: PLC0415
 

@@ -1,27 +1,31 @@
-"""Who is alive: a failure detector of SWIM's kind, for links that last.
+"""Which members are alive: a failure detector in the style of SWIM, for links that stay open.
 
-Each member probes the others in turn over their links; who does not answer is asked
-through others; who does not answer them either is *suspect*, is told so, and is *down*
-unless it refutes in time. Two signs are quicker than a probe: a link that ended makes us
-probe at once, and a dial that two observers found refused is proof, without suspicion.
+Each member probes the others in turn. If a member does not answer, others are asked to probe
+it (indirect probes). If they get no answer either, the member is *suspect*: it is notified, and declared *down*
+unless it refutes in time. Two signs are faster than a probe in turn: a link that ends is followed by a
+probe at once, and a dial that two observers found refused is proof without suspicion.
 
 Rules:
 
-- An accusation names (boot, inc) and is void against any other: only a member itself raises
-  its ``inc``, when it refutes, and its boot, when it restarts.
-- Nobody is declared down within 3.2 s of its last sign of life, unless its machine refuses dials
-  for it. See `Timers`.
-- Who is in trouble itself does not judge: a late tick voids the probes under way, a
-  stall silences us for a while, and local health stretches our timeouts.
-- When all observers must come to the same verdict at the same moment, a few speak first, by an order
-  that all share, and the others only if those did not.
-- What others claim counts at every moment; this machine holds no claims, but reads them
-  through `Beliefs`.
+- An accusation names (boot, inc) and is void for any other. Only the member itself raises its
+  ``inc``, to refute, and its boot, when it restarts.
+- A member is never declared down within 3.2 s of its last sign of life, unless its machine refuses
+  dials for it. See `Timers`.
+- A member in trouble does not accuse others: a late tick voids its probes in flight, a
+  stall silences it for a while, and local health stretches its timeouts.
+- When all observers reach the same verdict at the same moment, a few speak first, in an order
+  that all can compute, and the others only if those did not.
+- Claims of other members count at every moment. The detector does not store claims, but reads them
+  through `ClaimSource`.
 
-Not promised: that a process which the kernel keeps alive and which answers probes is of any
-use; that a member under a loss of every second message is never suspected.
+Not promised: that a process whose event loop still answers probes is of any use; that a member
+which loses every second message is never suspected.
 
 Reference: SWIM (2002) and Lifeguard (2018), see `Rotation` and `LocalHealth`.
+
+A broken link alone is not enough to declare a member down: a bad path, a firewall or a wrong address
+between two members would remove a live one for everybody. No majority has to agree, as it would with Raft:
+the smaller side of a partition could do nothing.
 """
 
 from __future__ import annotations
@@ -29,49 +33,44 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import islice
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from clusterkit.core.liveness_timers import LivenessSafeguards, Timers
+from clusterkit.config import Timers
+from clusterkit.core.rng import Rng
 from clusterkit.gossip.liveness.events import (
     Accuse,
     Accused,
-    AccusedMe,
-    Answered,
-    AnswerProbe,
-    AskedToProbe,
-    AskProbe,
-    AskToProbe,
-    Believed,
+    ClaimChanged,
     DialRefused,
     Effect,
     Event,
-    IndirectAnswered,
+    IndirectProbeAnswered,
     LinkLost,
     LinkOpened,
-    Probe,
+    ProbeAnswered,
     ProbeRequested,
-    RefusedElsewhere,
+    ProbeUrged,
+    RefusalReported,
     Refute,
+    ReportProbe,
+    ReportRefusal,
+    RequestProbe,
+    SelfAccused,
+    SendProbe,
     SignOfLife,
-    TellRefused,
     Tick,
     Unwatch,
+    UrgeProbe,
     Watch,
 )
-from clusterkit.gossip.liveness.evidence import Suspicion
-from clusterkit.gossip.liveness.health import LocalHealth
-from clusterkit.gossip.liveness.loop_lag import LoopLag
-from clusterkit.gossip.liveness.probes import Probes, Running
-from clusterkit.gossip.liveness.refusals import Refusals
-from clusterkit.gossip.liveness.rotation import Rotation
-from clusterkit.gossip.liveness.witnesses import Beliefs, Witnesses
+from clusterkit.gossip.liveness.evidence import ClaimSource, Refusals, Suspicion, Witnesses
+from clusterkit.gossip.liveness.health import LocalHealth, LoopLag
+from clusterkit.gossip.liveness.probes import ActiveProbe, Probes, Rotation
+from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
 from clusterkit.gossip.replication.entry import Claim, Rank
 
-if TYPE_CHECKING:
-    from random import Random  # noqa: TID251 - only the name of the argument's type
 
-
-class Liveness:
+class FailureDetector:
     """The failure detector of the member ``me``.
 
     >>> from random import Random
@@ -79,20 +78,20 @@ class Liveness:
     ...     def claim(self, name: str) -> Claim:
     ...         return self[name]
     >>> beliefs = Believing(a=Claim(7, 0, Rank.ALIVE, True), b=Claim(9, 0, Rank.ALIVE, True))
-    >>> liveness = Liveness("a", beliefs, Random(1))
+    >>> liveness = FailureDetector("a", beliefs, Random(1))
     >>> liveness.step(Watch("b"), now=1.0)
     []
     >>> liveness.step(Tick(), now=liveness.next_deadline)
-    [Probe(to='b', number=1)]
-    >>> liveness.step(AccusedMe(Claim(7, 0, Rank.SUSPECT, True)), now=1.5)
+    [SendProbe(to='b', number=1)]
+    >>> liveness.step(SelfAccused(Claim(7, 0, Rank.SUSPECT, True)), now=1.5)
     [Refute(inc=1)]
     """
 
     def __init__(
         self,
         me: str,
-        beliefs: Beliefs,
-        rng: Random,
+        beliefs: ClaimSource,
+        rng: Rng,
         timers: Timers | None = None,
         safeguards: LivenessSafeguards | None = None,
     ) -> None:
@@ -119,32 +118,32 @@ class Liveness:
             LinkLost: self._link_lost,
             DialRefused: self._dial_refused,
             SignOfLife: self._sign_of_life,
-            RefusedElsewhere: self._refused_elsewhere,
-            Answered: self._answered,
-            IndirectAnswered: self._indirect_answered,
+            RefusalReported: self._refusal_reported,
+            ProbeAnswered: self._probe_answered,
+            IndirectProbeAnswered: self._indirect_probe_answered,
             ProbeRequested: self._probe_requested,
-            AskedToProbe: self._asked_to_probe,
+            ProbeUrged: self._probe_urged,
             Accused: self._accused,
-            AccusedMe: self._accused_me,
-            Believed: self._believed,
+            SelfAccused: self._self_accused,
+            ClaimChanged: self._claim_changed,
             Tick: self._tick,
         }
 
     @property
     def health(self) -> int:
-        """The local health, from 0, healthy, to 8."""
+        """The local health, from 0 (healthy) to 8."""
         return self._health.score
 
     @property
     def awaited(self) -> list[str]:
-        """The members that are probed or suspected: look for a sign of life of each before the next `Tick`."""
+        """The members that are probed or suspected: report the last sign of life of each before the next `Tick`."""
         return [*self._probes.targets, *(name for name in self._suspicions if self._probes.to(name) is None)]
 
     def step(self, event: Event, now: float) -> list[Effect]:
-        """Take one event. Claims are stored before their event comes, and effects are carried out before the next."""
+        """Take one event. Store a claim before its event, and carry out the effects before the next event."""
         self._notice_lag(now)
         effects = self._handlers[type(event)](event, now)
-        soonest = self._soonest(now)  # a confirmation may put it into the past: that is no lag
+        soonest = self._earliest_deadline(now)  # a confirmation may put the deadline into the past, which is not lag
         self.next_deadline = None if soonest is None else max(soonest, now)
         return effects
 
@@ -152,19 +151,19 @@ class Liveness:
 
     def _notice_lag(self, now: float) -> None:
         late = 0.0 if self.next_deadline is None else now - self.next_deadline
-        lag = self._lag.notice(late, self._health.scale, now)
+        lag = self._lag.measure(late, self._health.scale, now)
         if lag.stalled:
             for suspicion in self._suspicions.values():
-                suspicion.begin_anew(now)
+                suspicion.restart(now)
         if lag.voids or (lag.felt and self._probes):
             self._health.worsen()
         if lag.voids:
-            self._probes.void()
+            self._probes.clear()
 
-    def _soonest(self, now: float) -> float | None:
+    def _earliest_deadline(self, now: float) -> float | None:
         dues = [due for due in (self._probes.deadline, self._refusals.deadline) if due is not None]
         dues += [max(each.deadline, self._lag.quiet_until) for each in self._suspicions.values()]
-        judged = self._lag.soonest(dues, now)
+        judged = self._lag.next_deadline(dues, now)
         if not self._members:
             return judged
         return self._next_probe if judged is None else min(judged, self._next_probe)
@@ -182,12 +181,12 @@ class Liveness:
     def _judge(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
         for probe in self._probes.due(now):
-            effects += self._overdue(probe, now)
+            effects += self._probe_overdue(probe, now)
         if self._lag.may_accuse(now):
             for name, suspicion in list(self._suspicions.items()):
                 if suspicion.deadline <= now:
                     effects += self._verdict(name, suspicion, now)
-        effects += [TellRefused(name, boot) for name, boot in self._refusals.due(now)]
+        effects += [ReportRefusal(name, boot) for name, boot in self._refusals.take_due(now)]
         return effects
 
     # -- members and links
@@ -196,7 +195,7 @@ class Liveness:
         if not self._members:
             self._next_probe = now + self._rng.uniform(0.0, self._timers.probe_interval)
         self._members.add(event.name)
-        return self._believed(Believed(event.name), now)
+        return self._claim_changed(ClaimChanged(event.name), now)
 
     def _unwatch(self, event: Unwatch, _: float) -> list[Effect]:
         self._members.discard(event.name)
@@ -204,7 +203,7 @@ class Liveness:
         return []
 
     def _forget(self, name: str) -> None:
-        """Nothing is to be found out about a member, now."""
+        """Drop probe, suspicion and refused dials of a member."""
         self._probes.forget(name)
         self._suspicions.pop(name, None)
         self._refusals.drop(name)
@@ -212,19 +211,19 @@ class Liveness:
     def _link_opened(self, event: LinkOpened, now: float) -> list[Effect]:
         self._open[event.name] = None
         self._refusals.retract(event.name, self._me)
-        self._proved_alive(event.name, now)
+        self._void_evidence(event.name, now)
         is_accused = event.name in self._members and self._rank(event.name) in (Rank.SUSPECT, Rank.DOWN)
         return self._probe(event.name, now) if is_accused else []
 
-    def _proved_alive(self, name: str, now: float) -> None:
-        """Who opens a link has just proved that it runs: no older probe or suspicion says anything of it."""
+    def _void_evidence(self, name: str, now: float) -> None:
+        """Void probe and suspicion of a member that has just opened a link: it runs."""
         self._probes.forget(name)
         if (suspicion := self._suspicions.get(name)) is not None and self._guards.proof_of_life:
-            suspicion.begin_anew(now)
+            suspicion.restart(now)
 
     def _link_lost(self, event: LinkLost, now: float) -> list[Effect]:
         self._open.pop(event.name, None)
-        return self._asked_to_probe(AskedToProbe(event.name), now)
+        return self._probe_urged(ProbeUrged(event.name), now)
 
     def _rank(self, name: str) -> Rank:
         return self._beliefs.claim(name).rank
@@ -232,7 +231,7 @@ class Liveness:
     # -- probes
 
     def _is_worth_a_probe(self, name: str) -> bool:
-        """Whether to probe it in turn: one believed down whose link is open may only have slept."""
+        """Return whether to probe a member in turn. If it is believed down but linked, it may only have slept."""
         rank = self._rank(name)
         return (rank < Rank.DOWN or (rank is Rank.DOWN and name in self._open)) and not self._probes.is_probing(name)
 
@@ -242,68 +241,68 @@ class Liveness:
         claim = self._beliefs.claim(target)
         due = now + self._timers.probe_timeout * self._health.scale
         probe = self._probes.begin(target, (claim.boot, claim.inc), now, due, accuses=claim.rank < Rank.DOWN)
-        return [Probe(target, probe.number)]
+        return [SendProbe(target, probe.number)]
 
-    def _asked_to_probe(self, event: AskedToProbe, now: float) -> list[Effect]:
+    def _probe_urged(self, event: ProbeUrged, now: float) -> list[Effect]:
         is_in_doubt = event.target in self._members and self._rank(event.target) < Rank.DOWN
         return self._probe(event.target, now) if is_in_doubt else []
 
     def _probe_requested(self, event: ProbeRequested, now: float) -> list[Effect]:
         if event.target not in self._members or self._probes.is_full:
-            return [AnswerProbe(event.by, event.number, event.target, ok=event.target == self._me)]
+            return [ReportProbe(event.by, event.number, event.target, ok=event.target == self._me)]
         due = now + self._timers.probe_timeout
-        return [Probe(event.target, self._probes.relay(event.target, (event.by, event.number), now, due).number)]
+        return [SendProbe(event.target, self._probes.relay(event.target, (event.by, event.number), now, due).number)]
 
-    def _answered(self, event: Answered, now: float) -> list[Effect]:
+    def _probe_answered(self, event: ProbeAnswered, now: float) -> list[Effect]:
         probe = self._probes.take(event.number, event.name)
         if probe is None:
             return []
         if probe.asker is not None:
-            return [AnswerProbe(*probe.asker, event.name, ok=True)]
+            return [ReportProbe(*probe.asker, event.name, ok=True)]
         if probe.helpers is None:
-            self._health.mend()
-        self._saw_alive(probe, now)
+            self._health.improve()
+        self._note_answer(probe, now)
         return []
 
     def _sign_of_life(self, event: SignOfLife, now: float) -> list[Effect]:
         suspicion, probe = self._suspicions.get(event.name), self._probes.to(event.name)
         if suspicion is not None and event.at > suspicion.begun and self._guards.proof_of_life:
-            suspicion.begin_anew(now)
+            suspicion.restart(now)
         if probe is None or event.at <= probe.sent:
             return []
-        return self._answered(Answered(probe.number, event.name), now)
+        return self._probe_answered(ProbeAnswered(probe.number, event.name), now)
 
-    def _indirect_answered(self, event: IndirectAnswered, now: float) -> list[Effect]:
+    def _indirect_probe_answered(self, event: IndirectProbeAnswered, now: float) -> list[Effect]:
         probe = self._probes.own(event.number)
         if probe is None or event.via not in (probe.helpers or ()):
             return []
         if event.ok:
             self._probes.end(probe)
-            self._saw_alive(probe, now)
+            self._note_answer(probe, now)
         else:
             probe.noes[event.via] = None
         return []
 
-    def _saw_alive(self, probe: Running, now: float) -> None:
-        """Who answers what was asked after it was accused is alive, though its refutation is not here yet."""
+    def _note_answer(self, probe: ActiveProbe, now: float) -> None:
+        """Restart a suspicion if the member answered a probe sent after it began: its refutation is on the way."""
         suspicion = self._suspicions.get(probe.target)
         if suspicion is not None and probe.sent >= suspicion.begun and self._guards.proof_of_life:
-            suspicion.begin_anew(now)
+            suspicion.restart(now)
 
-    def _overdue(self, probe: Running, now: float) -> list[Effect]:
+    def _probe_overdue(self, probe: ActiveProbe, now: float) -> list[Effect]:
         if probe.asker is not None:
             self._probes.end(probe)
-            return [AnswerProbe(*probe.asker, probe.target, ok=False)]
+            return [ReportProbe(*probe.asker, probe.target, ok=False)]
         if not probe.accuses or probe.helpers is not None:
             self._probes.end(probe)
-            return self._failed(probe, now) if probe.accuses else []
-        helpers = self._witnesses.some(self._timers.indirect, probe.target) if self._guards.indirect_probes else []
+            return self._probe_failed(probe, now) if probe.accuses else []
+        helpers = self._witnesses.sample(self._timers.indirect, probe.target) if self._guards.indirect_probes else []
         probe.helpers = tuple(helpers)
         probe.due = now + self._timers.indirect_timeout * self._health.scale
-        return [AskProbe(helper, probe.target, probe.number) for helper in helpers]
+        return [RequestProbe(helper, probe.target, probe.number) for helper in helpers]
 
-    def _failed(self, probe: Running, now: float) -> list[Effect]:
-        """Accuse, or confirm the accusation, unless we are in trouble or the member has spoken since."""
+    def _probe_failed(self, probe: ActiveProbe, now: float) -> list[Effect]:
+        """Accuse the member or confirm an accusation, unless this node is in trouble or the member has refuted."""
         if any(self._rank(helper) is Rank.ALIVE for helper in probe.silent_helpers):
             self._health.worsen()
         claim = self._beliefs.claim(probe.target)
@@ -317,13 +316,13 @@ class Liveness:
         if not suspicion.confirm(self._me) or was_confirmed:
             return []
         accusation = Accuse(probe.target, claim._replace(rank=Rank.SUSPECT), push=True)
-        others = self._witnesses.some(self._timers.ask, probe.target) if claim.rank is Rank.ALIVE else []
-        return [accusation, *(AskToProbe(via, probe.target) for via in others)]
+        others = self._witnesses.sample(self._timers.ask, probe.target) if claim.rank is Rank.ALIVE else []
+        return [accusation, *(UrgeProbe(via, probe.target) for via in others)]
 
     # -- suspicions
 
     def _suspect(self, name: str, claim: Claim, now: float) -> Suspicion:
-        """The suspicion of a member at its (boot, inc); begun, if it is new."""
+        """Return the suspicion of a member at its (boot, inc); begin it if there is none."""
         suspicion = self._suspicions.get(name)
         if suspicion is None or suspicion.of != (claim.boot, claim.inc):
             timers = self._timers
@@ -335,15 +334,15 @@ class Liveness:
 
     def _accused(self, event: Accused, now: float) -> list[Effect]:
         if event.name == self._me:
-            return self._accused_me(AccusedMe(event.claim), now)
+            return self._self_accused(SelfAccused(event.claim), now)
         claim = self._beliefs.claim(event.name) if event.name in self._members else None
         if claim is not None and claim.rank is Rank.SUSPECT and claim[:3] == event.claim[:3]:
             self._suspect(event.name, claim, now).confirm(event.by)
         return []
 
-    def _believed(self, event: Believed, now: float) -> list[Effect]:
+    def _claim_changed(self, event: ClaimChanged, now: float) -> list[Effect]:
         if event.name == self._me:
-            return self._accused_me(AccusedMe(self._beliefs.claim(self._me)), now)
+            return self._self_accused(SelfAccused(self._beliefs.claim(self._me)), now)
         if event.name not in self._members:
             return []
         claim = self._beliefs.claim(event.name)
@@ -364,7 +363,7 @@ class Liveness:
         return [Accuse(name, self._beliefs.claim(name)._replace(rank=Rank.DOWN), push=True)]
 
     def _delay(self, target: str) -> float:
-        """How long we leave it to others to speak."""
+        """Return for how many seconds to leave a verdict to others."""
         place, of = self._witnesses.turn(self._me, target) if self._guards.tellers else (0, 1)
         return 0.0 if place < self._timers.tellers else self._timers.tell_after * (1 + place / of)
 
@@ -373,13 +372,15 @@ class Liveness:
     def _dial_refused(self, event: DialRefused, now: float) -> list[Effect]:
         if not self._lag.may_accuse(now) or not self._note_refusal(event.name, event.boot, self._me, now):
             return []
-        effects = self._convict(self._refusals.names, now)  # this one may have been the last that could confirm another
+        effects = self._convict(
+            self._refusals.names, now
+        )  # this member may have been the last one that could confirm another refusal
         if event.name in self._refusals.names:
-            self._refusals.plan(event.name, now + self._delay(event.name), now)
-            effects += [TellRefused(name, boot) for name, boot in self._refusals.due(now)]
+            self._refusals.schedule(event.name, now + self._delay(event.name), now)
+            effects += [ReportRefusal(name, boot) for name, boot in self._refusals.take_due(now)]
         return effects
 
-    def _refused_elsewhere(self, event: RefusedElsewhere, now: float) -> list[Effect]:
+    def _refusal_reported(self, event: RefusalReported, now: float) -> list[Effect]:
         is_news = self._note_refusal(event.name, event.boot, event.by, now)
         return self._convict([event.name], now) if is_news and self._lag.may_accuse(now) else []
 
@@ -387,12 +388,12 @@ class Liveness:
         claim = self._beliefs.claim(name) if name in self._members else None
         if claim is None or claim.rank >= Rank.DOWN or (claim.boot != boot and self._guards.boots):
             return False
-        self._refusals.note(name, claim.boot, by, now)
+        self._refusals.add(name, claim.boot, by, now)
         return True
 
     def _convict(self, names: list[str], now: float) -> list[Effect]:
-        """Declare down whom two observers found gone; or one, when no other could be asked."""
-        gone = [name for name in names if self._is_gone(name, now)]  # all, before any of the cases is closed
+        """Declare down the members that two observers found gone; one observer is enough if no other could be asked."""
+        gone = [name for name in names if self._is_gone(name, now)]  # all, before any of them is forgotten
         effects: list[Effect] = []
         for name in gone:
             claim = self._beliefs.claim(name)
@@ -405,13 +406,13 @@ class Liveness:
         return len(self._refusals.observers(name, now)) >= needed
 
     def _has_witness(self, name: str, now: float) -> bool:
-        """Whether another member is believed alive that did not refuse us itself."""
+        """Return whether a member could confirm a refused dial: one that is alive and did not refuse this node."""
         return any(self._me not in self._refusals.observers(other, now) for other in self._witnesses.alive(name))
 
     # -- accusations of ourselves
 
-    def _accused_me(self, event: AccusedMe, _: float) -> list[Effect]:
-        """Refute once what accuses this boot; leaving is final, and a later boot is another's affair."""
+    def _self_accused(self, event: SelfAccused, _: float) -> list[Effect]:
+        """Refute an accusation of this boot once. A leave is final, and a later boot refutes for itself."""
         claim, own = event.claim, self._beliefs.claim(self._me)
         is_ours = claim.boot == own.boot and claim.rank in (Rank.SUSPECT, Rank.DOWN) and own.rank is not Rank.LEFT
         refutation = (claim.boot, claim.inc + self._guards.refutation_raises)

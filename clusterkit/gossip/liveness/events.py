@@ -1,12 +1,10 @@
-"""What happens to a failure detector, and what it asks for: the words of `Liveness`.
+"""The events and effects of `FailureDetector`.
 
-Events are past tense, effects imperative. Members are named by name; the boot of a
-member is in its `Claim`, and whatever could outlive a boot (a refused dial, an
-accusation) says which one it is about.
+Events are in the past tense, effects are imperatives. The boot of a member is in its `Claim`; events
+that can outlive a boot (a refused dial, an accusation) name the boot that they are about.
 """
 
-from dataclasses import dataclass
-
+from clusterkit.core.dataclass import dataclass
 from clusterkit.gossip.replication.entry import Claim
 
 # -- events: members and links
@@ -14,38 +12,37 @@ from clusterkit.gossip.replication.entry import Claim
 
 @dataclass(frozen=True, slots=True)
 class Watch:
-    """There is a visible member of that name, other than this one."""
+    """Another member is in the ring: probe it from now on."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
 class Unwatch:
-    """The member left or was removed."""
+    """A member has left or was removed."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
 class LinkOpened:
-    """A link to a member opened, whoever dialled."""
+    """A link to a member opened, whichever side dialled."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
 class LinkLost:
-    """The link to a member ended without goodbye."""
+    """The link to a member ended without a goodbye."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
 class DialRefused:
-    """Nobody listens at a member's address; no other failure of a dial is evidence.
+    """Nothing listens at a member's address. Other failed dials prove nothing.
 
-    ``boot`` is that of the ring entry whose address was dialled: a refusal says nothing
-    of a later boot, which may listen elsewhere.
+    ``boot`` is that of the ring entry whose address was dialled: a later boot may listen elsewhere.
     """
 
     name: str
@@ -54,10 +51,9 @@ class DialRefused:
 
 @dataclass(frozen=True, slots=True)
 class SignOfLife:
-    """A record came from a member, last ``at`` then: only a loop that runs can have sent it.
+    """A record came from a member, the last one at ``at``: its event loop runs.
 
-    A probe may stand behind megabytes, or be lost with one connection after the other; what
-    comes meanwhile answers it as well.
+    It counts as an answer to a probe, which may wait behind megabytes or be lost with its connection.
     """
 
     name: str
@@ -68,16 +64,16 @@ class SignOfLife:
 
 
 @dataclass(frozen=True, slots=True)
-class Answered:
-    """A member answered our own probe ``number``."""
+class ProbeAnswered:
+    """A member answered probe ``number`` of this node."""
 
     number: int
     name: str
 
 
 @dataclass(frozen=True, slots=True)
-class IndirectAnswered:
-    """A helper told what came of probe ``number``: the target answered it, or not in time."""
+class IndirectProbeAnswered:
+    """A helper reported the result of probe ``number``: ``ok`` if the target answered in time."""
 
     number: int
     via: str
@@ -86,7 +82,7 @@ class IndirectAnswered:
 
 @dataclass(frozen=True, slots=True)
 class ProbeRequested:
-    """A member asks for a probe of ``target`` in its stead; ``number`` is its own."""
+    """A member asks this node to probe ``target`` for it; ``number`` is the member's own."""
 
     number: int
     by: str
@@ -94,17 +90,17 @@ class ProbeRequested:
 
 
 @dataclass(frozen=True, slots=True)
-class AskedToProbe:
-    """A member that suspects ``target`` wants our own judgement of it."""
+class ProbeUrged:
+    """A member that suspects ``target`` asks this node to probe it too."""
 
     target: str
 
 
 @dataclass(frozen=True, slots=True)
 class Accused:
-    """A claim of SUSPECT or DOWN was received from its observer ``by``, stored already or not.
+    """The observer ``by`` claims that a member is SUSPECT or DOWN.
 
-    The claim is stored before; whether `Believed` comes before or after makes no difference.
+    The claim is stored before this event; whether `ClaimChanged` comes before or after does not matter.
     """
 
     name: str
@@ -113,22 +109,22 @@ class Accused:
 
 
 @dataclass(frozen=True, slots=True)
-class AccusedMe:
-    """Somebody claims that this member is SUSPECT or DOWN."""
+class SelfAccused:
+    """Another member claims that this one is SUSPECT or DOWN."""
 
     claim: Claim
 
 
 @dataclass(frozen=True, slots=True)
-class Believed:
-    """The stored claim about a member changed, whoever changed it."""
+class ClaimChanged:
+    """The stored claim about a member changed."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
-class RefusedElsewhere:
-    """The dial of another observer was refused; see `DialRefused`."""
+class RefusalReported:
+    """Another observer's dial was refused; see `DialRefused`."""
 
     name: str
     boot: int
@@ -137,7 +133,7 @@ class RefusedElsewhere:
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """``next_deadline`` has come."""
+    """A deadline has passed."""
 
 
 Event = (
@@ -147,14 +143,14 @@ Event = (
     | LinkLost
     | DialRefused
     | SignOfLife
-    | Answered
-    | IndirectAnswered
+    | ProbeAnswered
+    | IndirectProbeAnswered
     | ProbeRequested
-    | AskedToProbe
+    | ProbeUrged
     | Accused
-    | AccusedMe
-    | Believed
-    | RefusedElsewhere
+    | SelfAccused
+    | ClaimChanged
+    | RefusalReported
     | Tick
 )
 
@@ -162,11 +158,11 @@ Event = (
 
 
 @dataclass(frozen=True, slots=True)
-class Probe:
-    """Ask a member for an answer with that number; without an open link to it, do nothing.
+class SendProbe:
+    """Send a probe with this number, if there is a link to the member.
 
-    The frame, or a digest in it, must let the member see when it is accused: it may have
-    missed that.
+    The message, or a digest in it, must show the member that it is accused: it may have missed
+    the accusation.
     """
 
     to: str
@@ -174,8 +170,8 @@ class Probe:
 
 
 @dataclass(frozen=True, slots=True)
-class AskProbe:
-    """Ask the member ``via`` to probe ``target`` for us."""
+class RequestProbe:
+    """Ask the member ``via`` to probe ``target`` for this node."""
 
     via: str
     target: str
@@ -183,8 +179,8 @@ class AskProbe:
 
 
 @dataclass(frozen=True, slots=True)
-class AnswerProbe:
-    """Tell the member that asked what came of its probe ``number`` of ``target``."""
+class ReportProbe:
+    """Report the result of probe ``number`` of ``target`` to the member that asked for it."""
 
     to: str
     number: int
@@ -194,7 +190,7 @@ class AnswerProbe:
 
 @dataclass(frozen=True, slots=True)
 class Accuse:
-    """Store this claim; with ``push`` also tell all members, the accused one first."""
+    """Store this claim; with ``push`` also send it to all members, the accused one first."""
 
     name: str
     claim: Claim
@@ -202,16 +198,16 @@ class Accuse:
 
 
 @dataclass(frozen=True, slots=True)
-class AskToProbe:
-    """Ask the member ``via`` for its own judgement of ``target``."""
+class UrgeProbe:
+    """Ask the member ``via`` to probe ``target`` too, and judge for itself."""
 
     via: str
     target: str
 
 
 @dataclass(frozen=True, slots=True)
-class TellRefused:
-    """Tell all members that a dial was refused here."""
+class ReportRefusal:
+    """Report a refused dial to all members."""
 
     name: str
     boot: int
@@ -219,9 +215,9 @@ class TellRefused:
 
 @dataclass(frozen=True, slots=True)
 class Refute:
-    """Make (own boot, ``inc``, ALIVE, ready) the claim about this member, and tell all."""
+    """Claim that this member is alive, with this ``inc``, and tell all members."""
 
     inc: int
 
 
-Effect = Probe | AskProbe | AnswerProbe | Accuse | AskToProbe | TellRefused | Refute
+Effect = SendProbe | RequestProbe | ReportProbe | Accuse | UrgeProbe | ReportRefusal | Refute

@@ -1,18 +1,36 @@
-"""A suspicion: how long a member may refute before it is declared down.
+"""Evidence against a member: suspicions, refused dials, and the members that can confirm them.
 
-It runs from ``most`` seconds when nobody confirms it down to ``least`` when ``enough``
-others do, by Lifeguard's formula: the first confirmation shortens it most::
+A *suspicion* gives a member time to refute before it is declared down: ``most`` seconds if
+nobody confirms the suspicion, ``least`` once ``enough`` others do. The first confirmation shortens it
+most, by Lifeguard's formula::
 
     most - (most - least) * log(confirmations + 1) / log(enough + 1)
 
-A member alone with the accused one has nobody to confirm, and waits ``least``.
+If no other member could confirm, the member gets ``least``.
+
+A *refused dial* is stronger: the machine of a process refuses connections when the process is gone.
+But one observer may have dialled the wrong machine, or a firewall. So it reports the refusal to the others,
+and two refusals within ``window`` seconds are proof.
+
+All observers reach a verdict at the same moment, and would send N * N messages. So they take
+turns in an order that all of them can compute, by a hash of target and speaker: each target has another
+order, so that no member speaks more often than others.
 """
 
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from hashlib import blake2b
 from math import log
+from typing import Protocol
+
+from clusterkit.core.rng import Rng
+from clusterkit.gossip.replication.entry import Claim, Rank
 
 
 class Suspicion:
-    """One member under suspicion, at one (boot, inc).
+    """The suspicion of one member at one (boot, inc).
 
     >>> suspicion = Suspicion((7, 0), now=10.0, least=2.5, most=6.0, enough=3)
     >>> suspicion.deadline
@@ -35,24 +53,24 @@ class Suspicion:
 
     @property
     def begun(self) -> float:
-        """When it began, for the last time."""
+        """When it began, or last restarted."""
         return self._begun
 
     @property
     def is_confirmed(self) -> bool:
-        """Whether more accusers change nothing."""
+        """Whether further accusers change nothing."""
         return len(self.accusers) > self._enough
 
     def confirm(self, by: str) -> bool:
-        """Count an accuser; the first is no confirmation. False for one that is counted already."""
+        """Count an accuser, of which the first confirms nothing; return False if it is counted already."""
         if by in self.accusers:
             return False
         self.accusers[by] = None
         self.deadline = self._compute()
         return True
 
-    def begin_anew(self, now: float) -> None:
-        """Forget who accused, and wait all over again."""
+    def restart(self, now: float) -> None:
+        """Forget the accusers, and wait the full time again."""
         self.accusers.clear()
         self._begun = now
         self._held = 0.0
@@ -72,3 +90,121 @@ class Suspicion:
         confirmations = min(self._enough, max(0, len(self.accusers) - 1))
         share = log(confirmations + 1) / log(self._enough + 1) if self._enough else 1.0
         return max(self._held, self._begun + self._most - (self._most - self._least) * share)
+
+
+@dataclass(slots=True)
+class _Case:
+    """The refused dials of one boot of a member."""
+
+    boot: int
+    at: dict[str, float] = field(default_factory=dict)
+    reported_at: float | None = None
+    report_at: float | None = None
+
+
+class Refusals:
+    """Refused dials, by the member that was dialled.
+
+    >>> refusals = Refusals(window=1.0)
+    >>> refusals.add("b", 7, by="a", now=5.0)
+    >>> refusals.add("b", 7, by="c", now=5.5)
+    >>> refusals.observers("b", 5.9), refusals.observers("b", 6.1)
+    (['a', 'c'], ['c'])
+    """
+
+    def __init__(self, window: float) -> None:
+        self._window = window
+        self._cases: dict[str, _Case] = {}
+
+    @property
+    def names(self) -> list[str]:
+        """The members whose dials were refused."""
+        return list(self._cases)
+
+    @property
+    def deadline(self) -> float | None:
+        """When the first refusal is to be reported. O(n)."""
+        return min((case.report_at for case in self._cases.values() if case.report_at is not None), default=None)
+
+    def add(self, name: str, boot: int, by: str, now: float) -> None:
+        """Store a refusal. One of a later boot replaces those of earlier boots."""
+        case = self._cases.get(name)
+        if case is None or case.boot < boot:
+            case = self._cases[name] = _Case(boot)
+        if case.boot == boot:
+            case.at[by] = now
+
+    def observers(self, name: str, now: float) -> list[str]:
+        """Return the observers whose refusal is recent enough to count."""
+        case = self._cases.get(name)
+        return [by for by, at in case.at.items() if now - at <= self._window] if case is not None else []
+
+    def retract(self, name: str, by: str) -> None:
+        """Forget the refusal of an observer that has reached the member after all."""
+        if (case := self._cases.get(name)) is not None:
+            case.at.pop(by, None)
+            case.report_at = None
+
+    def drop(self, name: str) -> None:
+        """Forget all refusals of a member."""
+        self._cases.pop(name, None)
+
+    def schedule(self, name: str, at: float, now: float) -> None:
+        """Report the refusals of a member at ``at``, unless that is planned already, or was done within the window."""
+        case = self._cases[name]
+        if case.report_at is None and (case.reported_at is None or now - case.reported_at > self._window):
+            case.report_at = at
+
+    def take_due(self, now: float) -> list[tuple[str, int]]:
+        """Take out the members, with their boots, whose refusals are to be reported now."""
+        due = [
+            (name, case) for name, case in self._cases.items() if case.report_at is not None and case.report_at <= now
+        ]
+        for _, case in due:
+            case.report_at, case.reported_at = None, now
+        return [(name, case.boot) for name, case in due]
+
+
+class ClaimSource(Protocol):
+    """Where the failure detector reads claims."""
+
+    def claim(self, name: str) -> Claim:
+        """Return the current claim about a member, or about this node."""
+        ...
+
+
+class Witnesses:
+    """The other members that are believed alive. Everything here is O(n).
+
+    >>> from random import Random
+    >>> class Believing(dict[str, Claim]):
+    ...     def claim(self, name: str) -> Claim:
+    ...         return self[name]
+    >>> claims = Believing(b=Claim(7, 0, Rank.ALIVE, True), c=Claim(7, 0, Rank.DOWN, True))
+    >>> list(Witnesses(["b", "c"], claims, Random(1)).alive(but="x"))
+    ['b']
+    """
+
+    def __init__(self, members: Iterable[str], beliefs: ClaimSource, rng: Rng) -> None:
+        self._members = members
+        self._beliefs = beliefs
+        self._rng = rng
+
+    def alive(self, but: str) -> Iterator[str]:
+        """Yield all of them but one, in the order in which they were added."""
+        return (name for name in self._members if name != but and self._beliefs.claim(name).rank is Rank.ALIVE)
+
+    def sample(self, most: int, but: str) -> list[str]:
+        """Return a random sample of up to ``most`` of them."""
+        alive = list(self.alive(but))
+        return self._rng.sample(alive, min(most, len(alive)))
+
+    def turn(self, speaker: str, target: str) -> tuple[int, int]:
+        """Return how many members speak about ``target`` before ``speaker``, and how many speak in all."""
+        own = _place(target, speaker)
+        places = [_place(target, other) for other in self.alive(target)]
+        return sum(place < own for place in places), len(places) + 1
+
+
+def _place(target: str, speaker: str) -> bytes:
+    return blake2b(f"{target}\n{speaker}".encode(), digest_size=8).digest()

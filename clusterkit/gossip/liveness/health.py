@@ -1,18 +1,34 @@
-"""How far a member trusts its own judgement: Lifeguard's local health.
+"""Whether this member can trust its own failure detector: Lifeguard's local health, and the lag of its event loop.
 
-A member that has trouble itself (a late loop, helpers that do not even say no,
-accusations it must refute) sees others fail. It counts these signs from 0, healthy, to 8,
-and multiplies its probe interval and timeouts by one more than that.
+A member in trouble itself sees others fail. Signs of trouble are a late event loop, helpers
+that do not even report a timeout, and accusations that it must refute. `LocalHealth` counts them from 0
+(healthy) to 8; probe interval and timeouts are multiplied by one more than that.
+
+`LoopLag` measures how late a deadline is met:
+
+- a little late: the verdict waits a moment, until the bytes in the sockets are read;
+- later than half a probe timeout: the probes in flight prove nothing;
+- later than a second: the process was stopped or the machine overwhelmed, and it does
+  not accuse others for a while.
+
+While a verdict is pending, a *pulse* keeps deadlines close together: a stall between two distant
+deadlines would go unnoticed.
 
 Reference: A. Dadgar, J. Phillips, J. Currey, "Lifeguard: Local Health Awareness for
 More Accurate Failure Detection" (2018).
 """
 
+from collections.abc import Sequence
+
+from clusterkit.config import Timers
+from clusterkit.core.dataclass import dataclass
+from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
+
 _WORST = 8
 
 
 class LocalHealth:
-    """The score of one member.
+    """The health score of one member.
 
     >>> health = LocalHealth()
     >>> health.worsen()
@@ -28,14 +44,81 @@ class LocalHealth:
 
     @property
     def scale(self) -> int:
-        """By what intervals and timeouts are multiplied."""
+        """The factor for intervals and timeouts."""
         return 1 + self.score
 
     def worsen(self) -> None:
-        """Take a sign of trouble of our own."""
+        """Count a sign that this node itself is in trouble."""
         if self._counts:
             self.score = min(_WORST, self.score + 1)
 
-    def mend(self) -> None:
-        """Take a sign that all is well: a probe was answered in time."""
+    def improve(self) -> None:
+        """Count a sign of health: a probe was answered in time."""
         self.score = max(0, self.score - 1)
+
+
+@dataclass(frozen=True, slots=True)
+class Lag:
+    """What a late deadline means."""
+
+    stalled: bool = False
+    voids: bool = False
+    """The probes in flight are void."""
+    felt: bool = False
+    """It is a sign of trouble, if a probe was in flight."""
+
+
+class LoopLag:
+    """The lag of one member's event loop.
+
+    >>> lag = LoopLag(Timers(), LivenessSafeguards())
+    >>> lag.measure(late=0.3, scale=1, now=5.0)
+    Lag(stalled=False, voids=True, felt=True)
+    >>> lag.may_judge(5.04), lag.may_judge(5.05), lag.may_accuse(5.05)
+    (False, True, True)
+    """
+
+    def __init__(self, timers: Timers, guards: LivenessSafeguards) -> None:
+        self._timers = timers
+        self._guards = guards
+        self._hold = 0.0
+        self._is_held = False
+        self._pulse = 0.0
+        self.quiet_until = 0.0
+        """Until then this member does not accuse others."""
+
+    def measure(self, late: float, scale: int, now: float) -> Lag:
+        """Record how many seconds a deadline was late; ``scale`` is `LocalHealth.scale`."""
+        timers, guards = self._timers, self._guards
+        if late <= timers.late:
+            return Lag()
+        stalled = late > timers.stall and guards.stall_protection
+        voids = late > timers.probe_timeout * scale / 2 and guards.lag_voids
+        if stalled:
+            self.quiet_until = now + timers.quiet
+        if guards.grace and (
+            voids or not self._is_held
+        ):  # only once, so that a loop which is always a little late still reaches verdicts
+            self._is_held = True
+            self._hold = now + timers.grace
+        return Lag(stalled, voids, late > timers.felt)
+
+    def may_judge(self, now: float) -> bool:
+        """Return whether overdue answers are really missing. Call it once per tick: it ends the grace period."""
+        if now < self._hold:
+            return False
+        self._is_held = False
+        return True
+
+    def may_accuse(self, now: float) -> bool:
+        """Return whether this node's last stall is long enough ago."""
+        return now >= self.quiet_until
+
+    def next_deadline(self, dues: Sequence[float], now: float) -> float | None:
+        """Return when to tick if verdicts are due at these times."""
+        if self._pulse <= now:
+            self._pulse = now + self._timers.pulse
+        if not dues:
+            return None
+        soonest = max(min(dues), self._hold)
+        return min(soonest, self._pulse) if self._guards.pulse else soonest

@@ -1,42 +1,53 @@
-"""The probes under way: our own, and those for others.
+"""Which member to probe next, and the probes in flight.
 
-A probe of our own has two stages: first the member itself is asked, then helpers are
-asked to ask it. A *relay* is a probe for another member, which wants to know what came
-of it: an answer, or no answer in time.
+`Rotation` is a shuffled round robin: each member is chosen once per round, so the wait for
+its turn is bounded, and each round has another order, so that members do not probe in step. A
+new member gets a random place in the current round.
+
+A probe of this node has two stages: first it asks the target itself, then helpers that probe the
+target in its place (indirect probes). A *relay* is such a probe, made for another member, which
+gets the result: answered, or timed out.
+
+Reference: A. Das, I. Gupta, A. Motivala, "SWIM" (2002), section 4.3.
 """
 
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
-_MOST = 1024  # under way at once; who asks for more is not served
+from clusterkit.core.rng import Rng
+
+_MOST = 1024  # in flight at once; further requests for a relay are refused
 
 
 @dataclass(slots=True)
-class Running:
-    """One probe under way."""
+class ActiveProbe:
+    """A probe in flight."""
 
     number: int
     target: str
     of: tuple[int, int]
-    """The (boot, inc) that was believed when it began: it says nothing of a later one."""
+    """The (boot, inc) of the target when the probe began: a failure says nothing about a later one."""
     sent: float
     due: float
     accuses: bool = True
-    """False for a member that is believed down already: only its answer would be news."""
+    """False for a target that is believed down already: only its answer matters."""
     asker: tuple[str, int] | None = None
-    """Of a relay: who asked, and its number there."""
+    """For a relay: the member that asked, and its number there."""
     helpers: tuple[str, ...] | None = None
     """None in the first stage."""
     noes: dict[str, None] = field(default_factory=dict)
-    """The helpers that said that they had no answer either."""
+    """The helpers that reported a timeout."""
 
     @property
     def silent_helpers(self) -> list[str]:
-        """The helpers that did not even say no: if they are well, the trouble may be ours."""
+        """The helpers that did not even report a timeout: if they are well, this node may be in trouble."""
         return [helper for helper in self.helpers or () if helper not in self.noes]
 
 
 class Probes:
-    """All of them, by number. Numbers are never used again.
+    """The probes in flight, by number. Numbers are never reused.
 
     >>> probes = Probes()
     >>> probe = probes.begin("b", (7, 0), now=1.0, due=1.3)
@@ -47,7 +58,7 @@ class Probes:
     """
 
     def __init__(self) -> None:
-        self._running: dict[int, Running] = {}
+        self._running: dict[int, ActiveProbe] = {}
         self._own: dict[str, int] = {}
         self._last = 0
 
@@ -56,76 +67,128 @@ class Probes:
 
     @property
     def is_full(self) -> bool:
-        """Whether no more can begin."""
+        """Whether no further probe can begin."""
         return len(self._running) >= _MOST
 
     @property
     def deadline(self) -> float | None:
-        """When the first of them is due. O(n)."""
+        """When the first probe is due. O(n)."""
         return min((each.due for each in self._running.values()), default=None)
 
     def is_probing(self, target: str) -> bool:
-        """Whether a probe of our own is under way to it."""
+        """Return whether a probe of this node to the target is in flight."""
         return target in self._own
 
     @property
     def targets(self) -> list[str]:
-        """Whom probes of our own wait for."""
+        """The targets of this node's own probes."""
         return list(self._own)
 
-    def to(self, target: str) -> Running | None:
-        """Our own probe of a member, if one is under way."""
+    def to(self, target: str) -> ActiveProbe | None:
+        """Return this node's own probe of a member, if one is in flight."""
         number = self._own.get(target)
         return None if number is None else self._running[number]
 
-    def begin(self, target: str, of: tuple[int, int], now: float, due: float, *, accuses: bool = True) -> Running:
-        """Begin one of our own; there is none to that target."""
-        probe = self._add(Running(self._next(), target, of, now, due, accuses))
+    def begin(self, target: str, of: tuple[int, int], now: float, due: float, *, accuses: bool = True) -> ActiveProbe:
+        """Begin a probe of this node; there must be none to that target."""
+        probe = self._add(ActiveProbe(self._next(), target, of, now, due, accuses))
         self._own[target] = probe.number
         return probe
 
-    def relay(self, target: str, asker: tuple[str, int], now: float, due: float) -> Running:
-        """Begin one for another member."""
-        return self._add(Running(self._next(), target, (0, 0), now, due, asker=asker))
+    def relay(self, target: str, asker: tuple[str, int], now: float, due: float) -> ActiveProbe:
+        """Begin a probe for another member."""
+        return self._add(ActiveProbe(self._next(), target, (0, 0), now, due, asker=asker))
 
     def _next(self) -> int:
         self._last += 1
         return self._last
 
-    def _add(self, probe: Running) -> Running:
+    def _add(self, probe: ActiveProbe) -> ActiveProbe:
         self._running[probe.number] = probe
         return probe
 
-    def own(self, number: int) -> Running | None:
-        """Our own probe of that number, if it is under way."""
+    def own(self, number: int) -> ActiveProbe | None:
+        """Return this node's own probe with that number, if it is in flight."""
         probe = self._running.get(number)
         return probe if probe is not None and probe.asker is None else None
 
-    def take(self, number: int, target: str) -> Running | None:
-        """End the probe of that number and target."""
+    def take(self, number: int, target: str) -> ActiveProbe | None:
+        """End and return the probe with that number and target, if there is one."""
         probe = self._running.get(number)
         if probe is None or probe.target != target:
             return None
         self.end(probe)
         return probe
 
-    def end(self, probe: Running) -> None:
-        """End a probe that is under way."""
+    def end(self, probe: ActiveProbe) -> None:
+        """End a probe."""
         del self._running[probe.number]
         if probe.asker is None:
             del self._own[probe.target]
 
-    def due(self, now: float) -> list[Running]:
-        """Those whose time is over."""
+    def due(self, now: float) -> list[ActiveProbe]:
+        """Return the probes whose deadline has passed."""
         return [each for each in self._running.values() if each.due <= now]
 
     def forget(self, target: str) -> None:
-        """End our own probe of a member that needs none any more."""
+        """End this node's own probe of a member, if there is one."""
         number = self._own.pop(target, None)
         if number is not None:
             del self._running[number]
 
-    def void(self) -> None:
-        """End all, and nothing was learnt."""
+    def clear(self) -> None:
+        """End all probes without a result."""
         self._running.clear()
         self._own.clear()
+
+
+class Rotation:
+    """The members to probe, in turn.
+
+    >>> from random import Random
+    >>> rotation = Rotation(Random(1))
+    >>> for name in "abc":
+    ...     rotation.add(name)
+    >>> sorted(rotation.next(lambda name: True) for _ in range(3))
+    ['a', 'b', 'c']
+    """
+
+    def __init__(self, rng: Rng) -> None:
+        self._rng = rng
+        self._order: list[str] = []
+        self._at = 0  # the index of the next member
+        self._names: dict[str, None] = {}  # a dict, for a stable order
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._names
+
+    def __len__(self) -> int:
+        return len(self._names)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._names)
+
+    def add(self, name: str) -> None:
+        """Add a member, if it is not there yet. O(n)."""
+        if name not in self._names:
+            self._names[name] = None
+            self._order.insert(self._rng.randint(self._at, len(self._order)), name)
+
+    def discard(self, name: str) -> None:
+        """Remove a member, if it is there. O(n)."""
+        if name in self._names:
+            del self._names[name]
+            at = self._order.index(name)
+            del self._order[at]
+            self._at -= at < self._at
+
+    def next(self, wanted: Callable[[str], bool]) -> str | None:
+        """Return the next member for which ``wanted`` is true; None if a whole round has none."""
+        for _ in range(len(self._order)):
+            if self._at >= len(self._order):
+                self._at = 0
+                self._rng.shuffle(self._order)
+            self._at += 1
+            if wanted(name := self._order[self._at - 1]):
+                return name
+        return None

@@ -1,1 +1,1 @@
-"""The ring's state, as every member holds it."""
+"""The replicated state of the ring."""

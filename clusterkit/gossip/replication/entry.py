@@ -1,20 +1,22 @@
-"""The values of the gossip ring: who wrote what about a member, and what is believed of it.
+"""The values of the replicated ring: entries about members, and claims about their liveness.
 
-Two layers, never mixed. An `Entry` is what an administrator or a join decided; a
-`Claim` is what detectors believe. Every change of an entry has a `Dot`, the n-th
-event of one run of one process, and no dot is ever used twice: each boot is an
+The two are separate. An `Entry` is what an administrator or a join decided; a
+`Claim` is what failure detectors believe. Each change of an entry has a `Dot`, the n-th
+event of one run of one process. No dot is used twice, because each boot is an
 `Actor` of its own.
 
-An entry has two parts: the member itself owns its address, administrators own its
-weight. Concurrent entries stay *siblings* and are resolved when read, each part by
-itself: the address of the highest boot, the weight of the highest stamp. A winner of
-whole entries would lose a weight to an address that moved, or the address to a weight.
+An entry has two parts: the member itself writes its address, administrators write its
+weight. Concurrent entries stay *siblings* and are resolved when they are read, each part
+separately: the address of the highest boot, the weight with the highest stamp. If whole entries
+competed, a new address could lose to a new weight, or the other way round.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import IntEnum
 from typing import NamedTuple
+
+from clusterkit.core.dataclass import dataclass
 
 
 class Actor(NamedTuple):
@@ -31,10 +33,10 @@ class Dot(NamedTuple):
     n: int
 
 
-class Stamp(NamedTuple):
+class WriteStamp(NamedTuple):
     """When and by whom a part of an entry was written: a hybrid time of 64 bits, then the writer.
 
-    >>> Stamp(5, "a", 1) < Stamp(5, "b", 1) < Stamp(6, "a", 1)
+    >>> WriteStamp(5, "a", 1) < WriteStamp(5, "b", 1) < WriteStamp(6, "a", 1)
     True
     """
 
@@ -45,26 +47,26 @@ class Stamp(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """What the ring says of a member.
+    """What the ring stores about a member.
 
-    ``boot``, ``announced``, ``host``, ``port`` and ``meta`` (a packed map, or nothing)
-    are the member's own part; ``weighed`` and ``weight`` (1 to 1,000) the administrators'.
+    The member writes ``boot``, ``announced``, ``host``, ``port`` and ``meta`` (a packed map, or
+    empty); administrators write ``weighed`` and ``weight`` (1 to 1,000).
 
-    >>> Entry(7, Stamp(1, "a", 7), "127.0.0.1", 7022, b"", Stamp(1, "a", 7), 1).port
+    >>> Entry(7, WriteStamp(1, "a", 7), "127.0.0.1", 7022, b"", WriteStamp(1, "a", 7), 1).port
     7022
     """
 
     boot: int
-    announced: Stamp
+    announced: WriteStamp
     host: str
     port: int
     meta: bytes
-    weighed: Stamp
+    weighed: WriteStamp
     weight: int
 
 
 class Rank(IntEnum):
-    """How far an accusation has gone: of two claims about one boot and number the higher holds."""
+    """How far an accusation has gone. Of two claims with the same boot and ``inc``, the higher rank wins."""
 
     ALIVE = 0
     SUSPECT = 1
@@ -73,7 +75,7 @@ class Rank(IntEnum):
 
 
 class Claim(NamedTuple):
-    """What is said of a member's liveness; the greatest claim holds.
+    """A claim about a member's liveness; the greatest claim wins.
 
     Only the member itself raises ``inc``: to refute an accusation, and when ``ready``
     changes. An accusation raises the rank and repeats the rest.
@@ -89,13 +91,13 @@ class Claim(NamedTuple):
 
 
 def resolve(siblings: Mapping[Dot, Entry]) -> Entry:
-    """Read concurrent entries as one: the newest address of the highest boot, and the newest weight.
+    """Resolve concurrent entries: the newest address of the highest boot, and the newest weight.
 
-    No local clock plays a part, so equal siblings read the same everywhere. There is
+    No local clock is involved, so all replicas read equal siblings the same way. There must be
     at least one sibling.
 
-    >>> moved = Entry(7, Stamp(5, "a", 7), "10.0.0.2", 7022, b"", Stamp(1, "a", 7), 1)
-    >>> weighed = Entry(7, Stamp(1, "a", 7), "10.0.0.1", 7022, b"", Stamp(4, "b", 3), 9)
+    >>> moved = Entry(7, WriteStamp(5, "a", 7), "10.0.0.2", 7022, b"", WriteStamp(1, "a", 7), 1)
+    >>> weighed = Entry(7, WriteStamp(1, "a", 7), "10.0.0.1", 7022, b"", WriteStamp(4, "b", 3), 9)
     >>> read = resolve({Dot(Actor("a", 7), 2): moved, Dot(Actor("b", 3), 1): weighed})
     >>> read.host, read.weight
     ('10.0.0.2', 9)
@@ -106,9 +108,9 @@ def resolve(siblings: Mapping[Dot, Entry]) -> Entry:
     return node if node.weighed == weight.weighed else replace(node, weighed=weight.weighed, weight=weight.weight)
 
 
-def _newest_node(entry: Entry) -> tuple[int, Stamp]:
+def _newest_node(entry: Entry) -> tuple[int, WriteStamp]:
     return entry.boot, entry.announced
 
 
-def _newest_weight(entry: Entry) -> Stamp:
+def _newest_weight(entry: Entry) -> WriteStamp:
     return entry.weighed

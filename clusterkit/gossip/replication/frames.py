@@ -1,24 +1,24 @@
-"""What replicas of the ring tell each other: one change, a delta, or everything.
+"""What replicas of the ring send each other: a change, a delta, or the full state.
 
-A `Clock` says which events a replica has. Counts are contiguous: a count of n means
-that the events 1 to n of that actor are known. A *floor* stands for all older boots
-of a name: their events count as known, and their counts are gone.
+A `Clock` says which events a replica knows. Counts are contiguous: a count of n means
+that events 1 to n of that actor are known. A *floor* replaces the counts of all older boots
+of a name: their events count as known.
 
-A `Change` is one event with all it depends on. A `Delta` is exact for the one clock
-that it answers, its base. A `Full` is a whole state, also what a file keeps.
+A `Change` is one event with everything that it depends on. A `Delta` is exact for one clock,
+its base. A `Full` is a whole state, which is also saved to the state file.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
+from clusterkit.core.dataclass import dataclass
 from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry
 
 
 @dataclass(frozen=True, slots=True)
 class Clock:
-    """Which events are known: counts of actors, and per name the boot below which all are.
+    """The known events: counts by actor, and by name the boot below which all events are known.
 
     >>> clock = Clock({Actor("a", 7): 3}, {"a": 7})
     >>> clock.covers(Actor("a", 7), 3), clock.covers(Actor("a", 7), 4), clock.covers(Actor("a", 6), 99)
@@ -29,17 +29,17 @@ class Clock:
     floors: Mapping[str, int]
 
     def covers(self, actor: Actor, n: int) -> bool:
-        """Tell whether the n-th event of the actor is known."""
+        """Return whether the n-th event of the actor is known."""
         return self.counts.get(actor, 0) >= n or actor.boot < self.floors.get(actor.name, 0)
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One event: what stands of the name after it, and what it knew.
+    """One event: the entries of a name after it, and the events that it knew.
 
-    ``context`` has the newest known event about the name of every actor, this one and
-    all that it replaced included. ``fence`` is the highest removed boot of the name,
-    ``floor`` its retired one.
+    ``context`` has the newest known event of each actor about the name, including this one and
+    those that it replaced. ``fence`` is the highest removed boot of the name,
+    ``floor`` the boot below which its counts are retired.
     """
 
     dot: Dot
@@ -52,8 +52,8 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True)
-class Item:
-    """A name that changed, in a delta: all its siblings, and who changed it last."""
+class DeltaItem:
+    """One changed name in a delta: its siblings, and the last event of each actor about it."""
 
     name: str
     siblings: Mapping[Dot, Entry]
@@ -64,16 +64,16 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class Delta:
-    """What a replica with the clock ``base`` lacks of the one with ``clock``."""
+    """What a replica with the clock ``base`` lacks, compared with one that has ``clock``."""
 
     base: Clock
     clock: Clock
-    items: tuple[Item, ...]
+    items: tuple[DeltaItem, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Full:
-    """A whole state. ``forgotten`` is up to where records of removals were dropped."""
+    """A whole state. ``forgotten`` says up to which events removal records were dropped."""
 
     clock: Clock
     entries: Mapping[str, Mapping[Dot, Entry]]
@@ -84,14 +84,14 @@ class Full:
 
 
 class Known(NamedTuple):
-    """The highest boot of a name that a state has heard of, and the highest removed one; 0 for none."""
+    """The highest known boot of a name, and the highest removed one; 0 for none."""
 
     boot: int
     fence: int
 
 
 def known_in(full: Full, name: str) -> Known:
-    """Read what a received state alone knows of a name: a joiner is judged by its seed's, not by its own."""
+    """Return what a received state knows of a name, without what this node knows itself."""
     fence = full.fences.get(name, 0)
     boots = [fence, full.clock.floors.get(name, 0) - 1]
     boots += [entry.boot for entry in full.entries.get(name, {}).values()]
@@ -101,31 +101,31 @@ def known_in(full: Full, name: str) -> Known:
     return Known(max(*boots, 0), fence)
 
 
-class Delivery(Enum):
-    """What became of a change."""
+class ChangeOutcome(Enum):
+    """What happened to a change."""
 
-    NEW = "new"  # incorporated, and parked ones with it that waited for it
+    NEW = "new"  # incorporated, with the parked changes that waited for it
     KNOWN = "known"  # incorporated before
-    PARKED = "parked"  # something that it depends on is missing
-    CLOSED = "closed"  # of a boot that was removed or superseded: dropped
+    PARKED = "parked"  # depends on a missing change
+    CLOSED = "closed"  # dropped: its boot was removed or superseded
 
 
 class Verdict(Enum):
-    """How this process stands in its ring, after everything received."""
+    """The state of this process in its ring, after everything received."""
 
     IN = "in"
     REMOVED = "removed"  # stops writing, accusing and probing
-    SUPERSEDED = "superseded"  # the same: a later boot of this name is known
+    SUPERSEDED = "superseded"  # a later boot of this name is known; stops as well
     UNANNOUNCED = "unannounced"  # announces itself again
 
 
 @dataclass(frozen=True, slots=True)
 class Safeguards:
-    """Each is a rule that keeps the ring right; an ablation turns one off to see it missed."""
+    """The rules that keep the ring correct. Tests turn off one at a time, to show that it is needed."""
 
-    causal_wait: bool = True  # a change waits for what it depends on
-    removal_frontier: bool = True  # who lacks a forgotten removal is sent everything
-    delta_base: bool = True  # a delta is applied to the clock it was made for, or a later one
-    fences: bool = True  # what has a removed boot is deleted wherever it is seen
-    closed_boots: bool = True  # a change by a removed or superseded boot is dropped
-    full_reports: bool = True  # old counts retire only when every member has said that it knows them
+    causal_wait: bool = True  # a change waits for those that it depends on
+    removal_frontier: bool = True  # a replica that lacks a forgotten removal gets the full state
+    delta_base: bool = True  # a delta is applied only if its base clock is covered
+    fences: bool = True  # entries of removed boots are deleted wherever they appear
+    closed_boots: bool = True  # changes by removed or superseded boots are dropped
+    full_reports: bool = True  # old counts are retired only when all members have confirmed that they know them

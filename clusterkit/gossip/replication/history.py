@@ -1,12 +1,12 @@
-"""Which events a replica of the ring has, and which of them was each actor's last about a name.
+"""The events that a replica knows, and each actor's last event about each name.
 
-V, W, log and Vgc of the rules (docs/membership.md): counts of actors; per name the
-floor, a boot below which every event counts as known; the log, an index for deltas
-and contexts; the frontier of removal records that were forgotten.
+The terms are those of docs/wire.md, "Ring messages": the counts of actors; the floor of each name,
+a boot below which all events count as known; the log, an index for deltas
+and contexts; and the frontier up to which removal records were forgotten.
 
-Rules: counts only grow, by one event or by a join with what another replica has;
-a floor only rises, and drops the older boots' counts and log entries; the frontier
-is local and never compared. The digest covers counts and floors and changes in O(1).
+Counts only grow, by one event or by a join with another replica. A floor only rises, and drops the
+counts and log entries of older boots. The frontier is local and never compared. The digest covers counts and
+floors; updating it is O(1).
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -19,7 +19,7 @@ _NOTHING: Mapping[Actor, int] = {}
 
 
 def hash64(kind: str, *parts: object) -> int:
-    """Hash names and numbers to 64 bits, the same in every process; a name has no space in it.
+    """Hash names and numbers to 64 bits, the same in every process. Names contain no spaces.
 
     >>> hex(hash64("count", "a", 7, 1))
     '0x2d9051bcf19cd4a2'
@@ -27,10 +27,10 @@ def hash64(kind: str, *parts: object) -> int:
     return int.from_bytes(blake2b(" ".join((kind, *map(str, parts))).encode(), digest_size=8).digest(), "big")
 
 
-class History:
-    """The events of one replica.
+class ReplicaHistory:
+    """The known events of one replica.
 
-    >>> history = History()
+    >>> history = ReplicaHistory()
     >>> history.record(Dot(Actor("a", 7), 1), "b")
     >>> history.covers(Actor("a", 7), 1), history.context("b")
     (True, {Actor(name='a', boot=7): 1})
@@ -42,41 +42,41 @@ class History:
         self.log: dict[Actor, dict[str, int]] = {}
         self.forgotten: dict[Actor, int] = {}
         self.digest = 0
-        self._about: dict[str, dict[Actor, int]] = {}  # the log by name
+        self._about: dict[str, dict[Actor, int]] = {}  # the log, by name
         self._boots: dict[str, set[int]] = {}
 
     # -- reading
 
     def clock(self) -> Clock:
-        """A copy of counts and floors."""
+        """Return a copy of counts and floors."""
         return Clock(dict(self.counts), dict(self.floors))
 
     def covers(self, actor: Actor, n: int) -> bool:
-        """Tell whether the n-th event of the actor is known."""
+        """Return whether the n-th event of the actor is known."""
         return self.counts.get(actor, 0) >= n or actor.boot < self.floors.get(actor.name, 0)
 
     def covers_clock(self, clock: Clock) -> bool:
-        """Tell whether all that ``clock`` covers is known here."""
+        """Return whether everything that ``clock`` covers is known."""
         return all(self.covers(actor, n) for actor, n in clock.counts.items()) and all(
             self.floors.get(name, 0) >= boot for name, boot in clock.floors.items()
         )
 
     def context(self, name: str) -> dict[Actor, int]:
-        """Each actor's newest event about the name, as far as it is logged."""
+        """Return each actor's last logged event about the name."""
         return dict(self._about.get(name, _NOTHING))
 
     def boots(self, name: str) -> Iterable[int]:
-        """The boots of the name that have a count."""
+        """Return the boots of the name that have a count."""
         return self._boots.get(name, ())
 
     def logged(self) -> Collection[str]:
-        """The names that have log entries."""
+        """Return the names that have log entries."""
         return self._about
 
     def unknown_to(self, clock: Clock) -> list[str]:
-        """The names with a logged event that ``clock`` does not cover, in order.
+        """Return the names with a logged event that ``clock`` does not cover, in order.
 
-        O(log entries of the actors that it lacks something of).
+        O(log entries of the actors with such events).
         """
         names: set[str] = set()
         for actor, n in self.counts.items():
@@ -88,12 +88,12 @@ class History:
     # -- growing
 
     def record(self, dot: Dot, name: str) -> None:
-        """Incorporate an event about a name, the next one of its actor."""
+        """Add the next event of an actor, about a name."""
         self._count(dot.actor, dot.n)
         self._note(dot.actor, name, dot.n)
 
     def join(self, clock: Clock, log: Mapping[Actor, Mapping[str, int]], forgotten: Mapping[Actor, int]) -> None:
-        """Incorporate all that another replica's clock covers."""
+        """Add all events that another replica knows."""
         for name, boot in clock.floors.items():
             self.raise_floor(name, boot)
         for actor, n in clock.counts.items():
@@ -106,7 +106,7 @@ class History:
             self._forget_to(actor, n)
 
     def raise_floor(self, name: str, boot: int) -> None:
-        """Take all events of older boots of the name as known, and drop what is kept of them."""
+        """Count all events of older boots of the name as known, and drop their counts."""
         old = self.floors.get(name, 0)
         if boot <= old:
             return
@@ -116,7 +116,7 @@ class History:
             self._drop(Actor(name, each))
 
     def forget(self, name: str) -> None:
-        """Drop the log entries of a name; the frontier remembers up to where."""
+        """Drop the log entries of a name, and record in the frontier up to where."""
         for actor, n in self._about.pop(name, _NOTHING).items():
             del self.log[actor][name]
             self._forget_to(actor, n)

@@ -1,12 +1,12 @@
-"""The members that one replica sees: entries with their siblings, fences, claims.
+"""The members as one replica stores them: entries with their siblings, fences, and claims.
 
-M, F and L of the rules (docs/membership.md). A name is *visible* while it has an
-entry. A fence is the highest removed boot of a name, and is kept for ever: an entry
-with that boot or a lower one is deleted wherever it is seen. Claims are read for the
-boot of the entry: one of an older boot counts for nothing.
+The terms are those of docs/wire.md, "Ring messages". A name is *visible* while it has an
+entry. A fence is the highest removed boot of a name, and is kept forever: entries
+with that boot or a lower one are deleted wherever they appear. A claim counts only if its boot is
+not older than the boot of the entry.
 
-Digests, the view and the resolved entries are kept up to date with every change, in
-O(1) and O(siblings); listings are in order of name.
+Digests, the view hash and the resolved entries are updated with every change, in
+O(1) and O(siblings); names are listed in order.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,7 +17,7 @@ from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Rank, resolve
 from clusterkit.gossip.replication.history import hash64
 
 STRANGERS = 1_024
-"""So many claims are kept about names that are not visible."""
+"""The maximum number of claims about names that are not visible."""
 _NONE: Mapping[Dot, Entry] = {}
 _NO_CLAIM = Claim(0, 0, Rank.ALIVE, ready=False)
 
@@ -25,8 +25,8 @@ _NO_CLAIM = Claim(0, 0, Rank.ALIVE, ready=False)
 class RingMap:
     """Entries, fences and claims of all names.
 
-    ``view`` is a hash over the boots of the visible names and all fences: what an
-    agreement on retirement is about.
+    ``view`` is a hash of the boots of visible names and of all fences. Members must agree on it to
+    retire old counts.
     """
 
     def __init__(self, *, fenced: bool = True) -> None:
@@ -37,7 +37,7 @@ class RingMap:
         self._siblings: SortedDict[str, Mapping[Dot, Entry]] = SortedDict()
         self._entries: dict[str, Entry] = {}
         self._claims: dict[str, Claim] = {}
-        self._counted: dict[str, Claim] = {}  # the claims as read, of visible names: what the digest is over
+        self._counted: dict[str, Claim] = {}  # the claims in the digest, as `claim` returns them, of visible names
         self._strangers: dict[str, None] = {}  # names with a claim that are not visible, the oldest first
         self._changed: dict[str, None] = {}
         self._fenced = fenced
@@ -51,45 +51,45 @@ class RingMap:
         return len(self._siblings)
 
     def names(self) -> Iterable[str]:
-        """The visible names, in order."""
+        """Return the visible names, in order."""
         return self._siblings.keys()
 
     def entry(self, name: str) -> Entry | None:
-        """The siblings of a name read as one; None if it is not visible."""
+        """Return the resolved entry of a name; None if it is not visible."""
         return self._entries.get(name)
 
     def siblings(self, name: str) -> Mapping[Dot, Entry]:
-        """The concurrent entries of a name, by their dots; none if it is not visible."""
+        """Return the concurrent entries of a name by their dots; empty if it is not visible."""
         return self._siblings.get(name, _NONE)
 
     def claim(self, name: str) -> Claim:
-        """What holds of a name's liveness: alive and not ready until something is said of its boot."""
+        """Return the current claim about a name: alive and not ready, if there is none about its boot."""
         stored, entry = self._claims.get(name, _NO_CLAIM), self._entries.get(name)
         return stored if entry is None or stored.boot >= entry.boot else Claim(entry.boot, 0, Rank.ALIVE, ready=False)
 
-    def said(self, name: str) -> Claim | None:
-        """The claim that was heard of a name, if it is of no older boot than the entry; of one that left it says so."""
+    def stored_claim(self, name: str) -> Claim | None:
+        """Return the stored claim about a name; None if its boot is older than that of the entry."""
         entry, stored = self._entries.get(name), self._claims.get(name)
         return None if stored is None or (entry is not None and stored.boot < entry.boot) else stored
 
     def boot(self, name: str) -> int:
-        """The highest boot of a name among its fence, entries and claim; 0 for none."""
+        """Return the highest boot of a name in its fence, entries and claim; 0 for none."""
         boots = [entry.boot for entry in self.siblings(name).values()]
         return max(self.fences.get(name, 0), self._claims.get(name, _NO_CLAIM).boot, *boots, 0)
 
     def take_changed(self) -> list[str]:
-        """The names that changed since the last call, in the order of their first change."""
+        """Take out the names that changed since the last call, in the order of their first change."""
         changed, self._changed = list(self._changed), {}
         return changed
 
     # -- writing
 
-    def note(self, names: Iterable[str]) -> None:
+    def mark_changed(self, names: Iterable[str]) -> None:
         """Count names as changed."""
         self._changed.update(dict.fromkeys(names))
 
-    def settle(self, name: str, siblings: Mapping[Dot, Entry]) -> None:
-        """Set what stands of a name; fenced entries fall away."""
+    def set_siblings(self, name: str, siblings: Mapping[Dot, Entry]) -> None:
+        """Replace the entries of a name; entries of removed boots are dropped."""
         fence = self.fences.get(name, 0) if self._fenced else 0
         live = {dot: entry for dot, entry in siblings.items() if entry.boot > fence}
         before = self.siblings(name)
@@ -105,7 +105,7 @@ class RingMap:
         self._changed[name] = None
 
     def raise_fence(self, name: str, boot: int) -> None:
-        """Take the boots of the name up to this one as removed."""
+        """Count the boots of the name up to this one as removed."""
         old = self.fences.get(name, 0)
         if boot <= old:
             return
@@ -114,10 +114,10 @@ class RingMap:
         self.digest ^= turn
         self.view ^= turn
         self._changed[name] = None
-        self.settle(name, self.siblings(name))
+        self.set_siblings(name, self.siblings(name))
 
-    def hear(self, name: str, claim: Claim) -> bool:
-        """Store a claim if it is higher than the one stored; tell whether it was."""
+    def merge_claim(self, name: str, claim: Claim) -> bool:
+        """Store a claim if it is higher than the stored one; return whether it is."""
         if claim <= self._claims.get(name, _NO_CLAIM):
             return False
         self._claims[name] = claim
@@ -126,7 +126,7 @@ class RingMap:
         return True
 
     def _show(self, name: str, entry: Entry | None) -> None:
-        """Set the resolved entry, and all that follows from it."""
+        """Set the resolved entry, and update what depends on it."""
         before = self._entries.pop(name, None)
         if entry is not None:
             self._entries[name] = entry
@@ -136,7 +136,7 @@ class RingMap:
         self._read_claim(name)
 
     def _read_claim(self, name: str) -> None:
-        """Bring the claims' digest up to date with what is read now, and bound what is kept of strangers."""
+        """Update the digest of claims, and drop the oldest claim about invisible names if there are too many."""
         counted = self._counted.pop(name, None)
         if counted is not None:
             self.claims_digest ^= hash64("claim", name, *map(int, counted))

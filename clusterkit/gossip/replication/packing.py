@@ -1,14 +1,14 @@
-"""The ring's frames as plain lists of numbers, text and bytes, for msgpack; and back, from anybody.
+"""Pack the ring's frames into plain lists for msgpack, and unpack them from untrusted input.
 
-A frame opens with its *table*: every name that occurs in it, in order, and with each
-the boots that occur. Names and actors are named once, there; the rest has their
-numbers, so that a full state costs about 90 bytes per member.
+A frame begins with its *table*: the names that occur in it, in order, each with its
+boots. The rest of the frame refers to names and actors by number, so that a full state
+takes about 90 bytes per member.
 
 ::
 
     table    [names, boots]           boots: per name 0 for none, one, or a list of them
     clock    [counts, floors]         counts: per actor of the table, 0 for none
-    pairs    [key, n, key, n ...]     numbers of names or actors, and what belongs to them
+    pairs    [key, n, key, n ...]     numbers of names or actors, with their values
     sibling  [actor, n, boot, time, actor, host, port, meta, time, actor, weight]
     claim    nil or [boot, inc, rank, ready]
 
@@ -17,8 +17,8 @@ numbers, so that a full state costs about 90 bytes per member.
     Delta    [table, base, clock, [[name, siblings, log, fence, claim] ...]]
     Full     [table, clock, [[name, siblings] ...], fences, [pairs per actor], forgotten, [[name, claim] ...]]
 
-Unpacking takes any object and trusts nothing: `ValueError` or `TypeError` for all that
-is malformed, work linear in its size, and every list bounded.
+Unpacking accepts any object. It raises `ValueError` or `TypeError` for malformed input, does work
+linear in its size, and limits every list.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -26,14 +26,14 @@ from itertools import chain
 from typing import Any, TypeVar
 
 from clusterkit.core.identity import check_name, format_host_port, parse_host_port
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, Stamp
-from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full, Item
+from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
+from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
 
 MOST_META = 4_096
 MOST_WEIGHT = 1_000
 _MOST_ITEMS = 65_536
 _U64 = (1 << 64) - 1
-_MOST_TIME = (1 << 64) - (1 << 32)  # a write is stamped above what it replaces: that has to be possible
+_MOST_TIME = (1 << 64) - (1 << 32)  # leaves room above, since a write is stamped above what it replaces
 _Key = TypeVar("_Key")
 _Siblings = Mapping[Dot, Entry]
 
@@ -41,7 +41,7 @@ _Siblings = Mapping[Dot, Entry]
 
 
 class _Table:
-    """The numbers of the names and actors of one frame."""
+    """The numbers of the names and actors in a frame to pack."""
 
     def __init__(self, names: Iterable[str], actors: Iterable[Actor]) -> None:
         boots: dict[str, list[int]] = {name: [] for name in names}
@@ -72,7 +72,7 @@ class _Table:
         own = (entry.boot, *announced, entry.host, entry.port, entry.meta)
         return [self.actor[dot.actor], dot.n, *own, *weighed, entry.weight]
 
-    def _stamp(self, stamp: Stamp) -> tuple[int, int]:
+    def _stamp(self, stamp: WriteStamp) -> tuple[int, int]:
         return stamp.time, self.actor[Actor(stamp.name, stamp.boot)]
 
 
@@ -84,7 +84,7 @@ def _actors_of(siblings: _Siblings) -> Iterator[Actor]:
 
 
 def pack_claim(claim: Claim | None) -> list[Any] | None:
-    """Pack a claim, or that there is none.
+    """Pack a claim, or None.
 
     >>> pack_claim(Claim(7, 1, Rank.DOWN, False))
     [7, 1, 2, False]
@@ -103,7 +103,7 @@ def pack_clock(clock: Clock) -> list[Any]:
 
 
 def pack_change(change: Change) -> list[Any]:
-    """Pack a change: about 110 bytes with names and host of the usual length."""
+    """Pack a change: about 110 bytes with names and hosts of common length."""
     table = _Table([change.name], [change.dot.actor, *change.context, *_actors_of(change.siblings)])
     return [
         table.pack(),
@@ -132,13 +132,13 @@ def pack_delta(delta: Delta) -> list[Any]:
     ]
 
 
-def _pack_item(item: Item, table: _Table) -> list[Any]:
+def _pack_item(item: DeltaItem, table: _Table) -> list[Any]:
     siblings, log = table.siblings(item.siblings), table.by_actor(item.log)
     return [table.name[item.name], siblings, log, item.fence, pack_claim(item.claim)]
 
 
 def pack_full(full: Full) -> list[Any]:
-    """Pack a whole state."""
+    """Pack a full state."""
     names = [*full.clock.floors, *full.entries, *full.fences, *full.claims, *chain.from_iterable(full.log.values())]
     used = [*full.clock.counts, *full.log, *full.forgotten]
     table = _Table(names, [*used, *chain.from_iterable(map(_actors_of, full.entries.values()))])
@@ -158,25 +158,25 @@ def pack_full(full: Full) -> list[Any]:
 
 def _list(value: Any, most: int = _MOST_ITEMS) -> list[Any]:
     if type(value) is not list or len(value) > most:
-        raise TypeError(f"no list of at most {most}: {type(value).__name__}")
+        raise TypeError(f"expected a list of at most {most} items, not {type(value).__name__}")
     return value
 
 
 def _fields(value: Any, count: int) -> list[Any]:
     fields = _list(value)
     if len(fields) != count:
-        raise ValueError(f"{count} fields are meant, here are {len(fields)}")
+        raise ValueError(f"expected {count} fields, not {len(fields)}")
     return fields
 
 
 def _int(value: Any, least: int = 0, most: int = _U64) -> int:
     if type(value) is not int or not least <= value <= most:
-        raise ValueError(f"no number from {least} to {most}: {value!r:.80}")
+        raise ValueError(f"expected a number from {least} to {most}, not {value!r:.80}")
     return value
 
 
 class _Tables:
-    """The names and actors of a frame that is read, by their numbers."""
+    """The names and actors of a frame to unpack, by their numbers."""
 
     def __init__(self, body: Any) -> None:
         names, boots = _fields(body, 2)
@@ -187,7 +187,7 @@ class _Tables:
             for boot in (_list(its) if type(its) is list else [its] if its else [])
         ]
         if len(self.actors) > _MOST_ITEMS or len(set(self.names)) < len(names):
-            raise ValueError("a table with too many actors, or with a name twice")
+            raise ValueError("the table has too many actors, or a name twice")
 
     def name(self, number: Any) -> str:
         return self.names[_int(number, 0, len(self.names) - 1)]
@@ -212,18 +212,18 @@ class _Tables:
     def _sibling(self, actor: Any, n: Any, boot: Any, *parts: Any) -> tuple[Dot, Entry]:
         time, writer, host, port, meta, weighed, weigher, weight = parts
         if type(host) is not str or type(meta) is not bytes or len(meta) > MOST_META:
-            raise TypeError("no host and meta of an entry")
+            raise TypeError("invalid host or metadata of an entry")
         parse_host_port(format_host_port(host, _int(port, 1, 65_535)))
         own = (_int(boot, 1), self._stamp(time, writer), host, port, meta)
         entry = Entry(*own, self._stamp(weighed, weigher), _int(weight, 1, MOST_WEIGHT))
         return Dot(self.actor(actor), _int(n, 1)), entry
 
-    def _stamp(self, time: Any, writer: Any) -> Stamp:
-        return Stamp(_int(time, 0, _MOST_TIME), *self.actor(writer))
+    def _stamp(self, time: Any, writer: Any) -> WriteStamp:
+        return WriteStamp(_int(time, 0, _MOST_TIME), *self.actor(writer))
 
-    def item(self, name: Any, siblings: Any, log: Any, fence: Any, claim: Any) -> Item:
+    def item(self, name: Any, siblings: Any, log: Any, fence: Any, claim: Any) -> DeltaItem:
         stands, known = self.siblings(siblings), self.by_actor(log)
-        return Item(self.name(name), stands, known, _int(fence), unpack_claim(claim))
+        return DeltaItem(self.name(name), stands, known, _int(fence), unpack_claim(claim))
 
 
 def _pairs(body: Any, key: Callable[[Any], _Key]) -> dict[_Key, int]:
@@ -232,23 +232,23 @@ def _pairs(body: Any, key: Callable[[Any], _Key]) -> dict[_Key, int]:
 
 
 def unpack_claim(body: Any) -> Claim | None:
-    """Read what `pack_claim` wrote."""
+    """Unpack a claim."""
     if body is None:
         return None
     boot, inc, rank, ready = _fields(body, 4)
     if type(ready) is not bool:
-        raise TypeError("ready is true or false")
+        raise TypeError("ready must be true or false")
     return Claim(_int(boot, 1), _int(inc), Rank(_int(rank)), ready)
 
 
 def unpack_clock(body: Any) -> Clock:
-    """Read what `pack_clock` wrote."""
+    """Unpack a clock."""
     table, clock = _fields(body, 2)
     return _Tables(table).clock(clock)
 
 
 def unpack_change(body: Any) -> Change:
-    """Read what `pack_change` wrote."""
+    """Unpack a change."""
     table, actor, n, name, siblings, context, fence, floor, claim = _fields(body, 9)
     read = _Tables(table)
     return Change(
@@ -263,14 +263,14 @@ def unpack_change(body: Any) -> Change:
 
 
 def unpack_delta(body: Any) -> Delta:
-    """Read what `pack_delta` wrote."""
+    """Unpack a delta."""
     table, base, clock, items = _fields(body, 4)
     read = _Tables(table)
     return Delta(read.clock(base), read.clock(clock), tuple(read.item(*_fields(each, 5)) for each in _list(items)))
 
 
 def unpack_full(body: Any) -> Full:
-    """Read what `pack_full` wrote."""
+    """Unpack a full state."""
     table, clock, entries, fences, log, forgotten, claims = _fields(body, 7)
     read = _Tables(table)
     stands = (_fields(each, 2) for each in _list(entries))

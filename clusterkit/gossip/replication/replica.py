@@ -1,13 +1,17 @@
-"""One copy of the ring's state, and what copies tell each other to become equal.
+"""One copy of the ring's state, and how copies become equal.
 
-An observed-remove map (Bieniusa et al., 2012) with one vector clock for all of it and
-exact deltas (Almeida et al., 2018). What is incorporated here is a change, when all
-that it depends on is; a delta, at the clock that it was made for or a later one; or a
-full state. Rules R1, R3, R4, R6, R8 and R10 of docs/membership.md.
+An observed-remove map (Bieniusa et al., 2012) with one vector clock for the whole map and
+exact deltas (Almeida et al., 2018). A replica incorporates a change once it has all changes
+that it depends on; a delta if it has the base clock of the delta; a full state at any time. Rules R1,
+R3, R4, R6, R8 and R10 of docs/wire.md, "Merging states".
 
-The rule of every join: an entry that both have stays, and so does one that the other
-side's clock does not cover. A covered dot that the other does not hold was replaced
-there. Nothing is judged here: concurrent entries stay siblings.
+The rule of every join: an entry stays if both sides have it, or if the other side's clock does
+not cover it. An entry whose dot is covered but missing on the other side was replaced there.
+Concurrent entries stay siblings.
+
+A change that arrives too early is *parked* until the actor that it waits for grows, so that each
+event retries only the changes that wait for its actor. When too much is parked, the oldest is
+dropped: anti-entropy fetches it again.
 """
 
 from collections import deque
@@ -15,32 +19,83 @@ from collections.abc import Callable, Iterable, Mapping
 
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.gossip.replication.entry import Actor, Dot, Entry
-from clusterkit.gossip.replication.frames import Change, Clock, Delivery, Delta, Full, Item, Safeguards
-from clusterkit.gossip.replication.history import History
+from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Clock, Delta, DeltaItem, Full, Safeguards
+from clusterkit.gossip.replication.history import ReplicaHistory
 from clusterkit.gossip.replication.map import RingMap
-from clusterkit.gossip.replication.parking import Parking
+
+PARKED = 1_024
+_MOST_PARTS = 65_536  # siblings and context entries of all parked changes
+
+
+class Parking:
+    """The parked changes of one replica, by their dots."""
+
+    def __init__(self) -> None:
+        self._waits_for: dict[Dot, Actor] = {}  # the oldest first
+        self._waiting: dict[Actor, dict[Dot, Change]] = {}
+        self._parts = 0
+
+    def __len__(self) -> int:
+        return len(self._waits_for)
+
+    def park(self, change: Change, actor: Actor) -> None:
+        """Park a change until an event of the actor arrives."""
+        self._drop(change.dot)
+        self._waits_for[change.dot] = actor
+        self._waiting.setdefault(actor, {})[change.dot] = change
+        self._parts += _parts(change)
+        while len(self._waits_for) > PARKED or self._parts > _MOST_PARTS:
+            self._drop(next(iter(self._waits_for)))
+
+    def take(self, actor: Actor) -> list[Change]:
+        """Take out the changes that wait for the actor, in the order parked."""
+        changes = self._waiting.pop(actor, {})
+        for dot, change in changes.items():
+            del self._waits_for[dot]
+            self._parts -= _parts(change)
+        return list(changes.values())
+
+    def take_all(self) -> list[Change]:
+        """Take out all changes, in the order parked."""
+        changes = [self._waiting[actor][dot] for dot, actor in self._waits_for.items()]
+        self._waits_for.clear()
+        self._waiting.clear()
+        self._parts = 0
+        return changes
+
+    def _drop(self, dot: Dot) -> None:
+        actor = self._waits_for.pop(dot, None)
+        if actor is not None:
+            self._parts -= _parts(self._waiting[actor].pop(dot))
+            if not self._waiting[actor]:
+                del self._waiting[actor]
+
+
+def _parts(change: Change) -> int:
+    return len(change.siblings) + len(change.context)
+
 
 _NONE: Mapping[Dot, Entry] = {}
 
 
 class Replica:
-    """Entries, claims and history of one member.
+    """The entries, claims and known events of one member.
 
-    ``skew`` is by how many seconds a stamp was ahead of the wall clock, the worst
-    beyond what the hybrid clock follows.
+    ``skew`` is by how many seconds a received stamp was ahead of the wall clock at most, if the
+    hybrid clock did not follow it.
 
-    >>> from clusterkit.gossip.replication.entry import Stamp
+    >>> from clusterkit.gossip.replication.entry import WriteStamp
     >>> one, two = (Replica(HybridClock(), Safeguards()) for _ in range(2))
-    >>> dot, stamp = Dot(Actor("a", 7), 1), Stamp(5, "a", 7)
+    >>> dot, stamp = Dot(Actor("a", 7), 1), WriteStamp(5, "a", 7)
     >>> entry = Entry(7, stamp, "10.0.0.1", 7022, b"", stamp, 1)
     >>> one.deliver(Change(dot, "a", {dot: entry}, {dot.actor: 1}, 0, 0, None), wall=0.0)
-    <Delivery.NEW: 'new'>
+    <ChangeOutcome.NEW: 'new'>
     >>> two.apply(one.answer(two.history.clock()), wall=0.0), two.digest == one.digest
     (True, True)
     """
 
     def __init__(self, hlc: HybridClock, safeguards: Safeguards) -> None:
-        self.history = History()
+        self.history = ReplicaHistory()
         self.map = RingMap(fenced=safeguards.fences)
         self.parking = Parking()
         self._delivered: list[Change] = []
@@ -50,26 +105,26 @@ class Replica:
 
     @property
     def digest(self) -> int:
-        """64 bits over clock, fences and live dots."""
+        """64 bits over clock, fences and the dots of entries."""
         return self.history.digest ^ self.map.digest
 
     def known(self, name: str) -> int:
-        """The highest boot of the name that is known in any way; 0 for none."""
+        """Return the highest boot of the name that is known in any way; 0 for none."""
         return max(self.map.boot(name), self.history.floors.get(name, 0) - 1, *self.history.boots(name))
 
     def closed(self, name: str, boot: int) -> bool:
-        """Tell whether that boot was removed or superseded."""
+        """Return whether that boot was removed or superseded."""
         return boot <= self.map.fences.get(name, 0) or boot < self.known(name)
 
     def take_delivered(self) -> list[Change]:
-        """The changes that `deliver` incorporated since the last call, in order."""
+        """Take out the changes that `deliver` has incorporated since the last call, in order."""
         delivered, self._delivered = self._delivered, []
         return delivered
 
     # -- one change
 
-    def deliver(self, change: Change, wall: float) -> Delivery:
-        """Incorporate a change, or park it; one that makes others ready incorporates them too."""
+    def deliver(self, change: Change, wall: float) -> ChangeOutcome:
+        """Incorporate or park a change, and then the parked changes that waited for it."""
         ready: deque[Change] = deque()
         delivery = self._take(change, wall, ready)
         self._take_all(ready, wall)
@@ -79,24 +134,24 @@ class Replica:
         while ready:
             self._take(ready.popleft(), wall, ready)
 
-    def _take(self, change: Change, wall: float, ready: deque[Change]) -> Delivery:
-        """Judge one change (R3, R10); what it makes ready is added to ``ready``."""
+    def _take(self, change: Change, wall: float, ready: deque[Change]) -> ChangeOutcome:
+        """Incorporate, park or drop one change (R3, R10); add to ``ready`` the changes that can follow."""
         if self.history.covers(*change.dot):
-            return Delivery.KNOWN
+            return ChangeOutcome.KNOWN
         if self._safe.closed_boots and self.closed(*change.dot.actor):
-            return Delivery.CLOSED
+            return ChangeOutcome.CLOSED
         blocker = self._blocker(change) if self._safe.causal_wait else None
         if blocker is not None:
             self.parking.park(change, blocker)
-            return Delivery.PARKED
+            return ChangeOutcome.PARKED
         ready.extend(self._incorporate(change, wall))
-        return Delivery.NEW
+        return ChangeOutcome.NEW
 
     def _blocker(self, change: Change) -> Actor | None:
-        """An actor that the change waits for.
+        """Return an actor whose event the change waits for, or None.
 
-        A floor is taken only from the retirement itself, whose context has all that
-        it retires: a later change may come without, when the log forgot.
+        Only the retirement itself raises a floor, because its context has everything that
+        it retires; a later change may lack that, if the log was forgotten.
         """
         actor, n = change.dot
         if n > self.history.counts.get(actor, 0) + 1:
@@ -108,25 +163,25 @@ class Replica:
         return retired if actor != retired and change.floor > self.history.floors.get(change.name, 0) else None
 
     def _incorporate(self, change: Change, wall: float) -> list[Change]:
-        """Join one change; return those that waited for it."""
+        """Join one change; return the changes that waited for it."""
         name, context = change.name, change.context
         siblings = self._joined(name, change.siblings, lambda actor, n: context.get(actor, 0) >= n, wall)
         risen = change.floor > self.history.floors.get(name, 0)
         self.history.record(change.dot, name)
         self.map.raise_fence(name, change.fence)
         self.history.raise_floor(name, change.floor)
-        self.map.settle(name, siblings)
+        self.map.set_siblings(name, siblings)
         if change.claim is not None:
-            self.map.hear(name, change.claim)
+            self.map.merge_claim(name, change.claim)
         self._delivered.append(change)
         return self.parking.take_all() if risen else self.parking.take(change.dot.actor)
 
     # -- deltas and full states
 
     def full(self) -> Full:
-        """A copy of everything."""
+        """Return a copy of the full state."""
         names = list(self.map.names())
-        said = {name: self.map.said(name) for name in names}
+        said = {name: self.map.stored_claim(name) for name in names}
         return Full(
             self.history.clock(),
             {name: self.map.siblings(name) for name in names},
@@ -137,9 +192,9 @@ class Replica:
         )
 
     def answer(self, clock: Clock, *, differs: bool = False) -> Delta | Full:
-        """What a replica with that clock lacks: a delta where it can be exact, else a full state (R4, R4a).
+        """Return what a replica with that clock lacks: a delta if it can be exact, else the full state (R4, R4a).
 
-        ``differs`` says that its digest differs from ours though its clock does not.
+        ``differs`` says that its digest differs from ours although the clocks are equal.
         """
         if differs or clock.floors != self.history.floors or not self._has_all_removals_since(clock):
             return self.full()
@@ -147,14 +202,14 @@ class Replica:
         return Delta(clock, self.history.clock(), items)
 
     def apply(self, delta: Delta, wall: float) -> bool:
-        """Join a delta; False if its base is not covered any more: nothing changed, ask again (R4)."""
+        """Join a delta; return False, and change nothing, if its base is not covered here any more (R4)."""
         if self._safe.delta_base and not self.history.covers_clock(delta.base):
             return False
         self._join(_as_state(delta), [item.name for item in delta.items], wall)
         return True
 
     def merge(self, full: Full, wall: float) -> None:
-        """Join a whole state (R1)."""
+        """Join a full state (R1)."""
         self._join(full, [*full.entries, *(name for name in self.map.names() if name not in full.entries)], wall)
 
     def _join(self, state: Full, names: Iterable[str], wall: float) -> None:
@@ -164,15 +219,15 @@ class Replica:
         for name, fence in state.fences.items():
             self.map.raise_fence(name, fence)
         for name, siblings in joined.items():
-            self.map.settle(name, siblings)
+            self.map.set_siblings(name, siblings)
         for name, claim in state.claims.items():
-            self.map.hear(name, claim)
+            self.map.merge_claim(name, claim)
         self._take_all(deque(self.parking.take_all()), wall)
 
     def _joined(
         self, name: str, theirs: Mapping[Dot, Entry], covers: Callable[[Actor, int], bool], wall: float
     ) -> Mapping[Dot, Entry]:
-        """Join the siblings of a name with those of a side that covers so much."""
+        """Join our siblings of a name with those of the other side, which covers these events."""
         ours = self.map.siblings(name)
         if ours.keys() == theirs.keys():
             return ours
@@ -184,20 +239,20 @@ class Replica:
         return kept
 
     def _follow(self, entry: Entry, wall: float) -> None:
-        """Let the own hybrid clock follow what others stamped (R2a)."""
+        """Let the hybrid clock follow the stamps of others (R2a)."""
         for stamp in (entry.announced, entry.weighed):
             self.skew = max(self.skew, self._hlc.observe(stamp.time, wall))
 
     # -- removal records
 
     def forget(self, names: Iterable[str] | None = None) -> None:
-        """Forget the records of removals, of these names or of all; a fence stays (R8)."""
+        """Forget the removal records of these names, or of all; fences stay (R8)."""
         for name in self.removed() if names is None else names:
             if name not in self.map:
                 self.history.forget(name)
 
     def removed(self) -> list[str]:
-        """The names that are not visible and have a record of it, in order."""
+        """Return the names that are not visible and have a removal record, in order."""
         return sorted(name for name in self.history.logged() if name not in self.map)
 
     def _has_all_removals_since(self, clock: Clock) -> bool:
@@ -205,13 +260,13 @@ class Replica:
             return True
         return all(clock.covers(actor, n) for actor, n in self.history.forgotten.items())
 
-    def _item(self, name: str) -> Item:
+    def _item(self, name: str) -> DeltaItem:
         fence = self.map.fences.get(name, 0)
-        return Item(name, self.map.siblings(name), self.history.context(name), fence, self.map.said(name))
+        return DeltaItem(name, self.map.siblings(name), self.history.context(name), fence, self.map.stored_claim(name))
 
 
 def _as_state(delta: Delta) -> Full:
-    """Write a delta as a state that has only what changed."""
+    """Return a delta as a state that has only the changed names."""
     log: dict[Actor, dict[str, int]] = {}
     for item in delta.items:
         for actor, n in item.log.items():

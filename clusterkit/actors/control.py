@@ -1,0 +1,72 @@
+"""Stop, suspend and resume one actor, or end it for the failure of one of its tasks.
+
+Each is a request in the system lane of the mailbox, which the actor reads before all others. It takes effect when no
+handler has the turn.
+"""
+
+from asyncio import AbstractEventLoop, Future
+from typing import NamedTuple
+
+from clusterkit.core.identity import NodeId
+from clusterkit.kernel.mailbox import Inbox
+from clusterkit.kernel.request import FAILED, RESUME, STOP, SUSPEND, Request
+
+
+class StopRequest(NamedTuple):
+    """How an actor was asked to stop."""
+
+    reason: object
+    drain: bool  # after all queued messages, not only after the current handler
+
+
+class Control:
+    """The system messages of one actor."""
+
+    def __init__(self, mailbox: Inbox, node: NodeId, loop: AbstractEventLoop) -> None:
+        self.stop_request: StopRequest | None = None
+        self._mailbox = mailbox
+        self._node = node
+        self._loop = loop
+        self._unconfirmed: list[Future[None]] = []  # of `hold`
+
+    # -- the sender's side
+
+    def stop(self, reason: object, *, drain: bool) -> None:
+        """Accept no new messages, and stop."""
+        self._mailbox.shut()
+        self._send(STOP, "stop", StopRequest(reason, drain))
+
+    def hold(self, *, held: bool) -> Future[None]:
+        """Suspend or resume the actor; the future is done when that has taken effect."""
+        done: Future[None] = self._loop.create_future()
+        self._send(SUSPEND if held else RESUME, "suspend" if held else "resume", done)
+        return done
+
+    def fail(self, error: BaseException) -> None:
+        """End the actor with an error."""
+        self._send(FAILED, "fail", error)
+
+    def _send(self, kind: int, name: str, argument: object) -> None:
+        self._mailbox.put_system(Request(kind, name, argument, None, self._node))
+
+    # -- the actor's side
+
+    def take(self, request: Request) -> None:
+        """Carry out a system message. Raises the error of a failed task."""
+        mailbox = self._mailbox
+        if request.kind == FAILED:
+            raise request.args
+        if request.kind == STOP:
+            self.stop_request = request.args
+            mailbox.held = False
+            mailbox.shut()
+        else:
+            mailbox.held = request.kind == SUSPEND and self.stop_request is None
+            self._unconfirmed.append(request.args)
+
+    def confirm(self) -> None:
+        """Complete the waiting `suspend` and `resume` calls: no handler has the turn."""
+        unconfirmed, self._unconfirmed = self._unconfirmed, []
+        for done in unconfirmed:
+            if not done.done():
+                done.set_result(None)

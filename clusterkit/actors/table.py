@@ -1,0 +1,186 @@
+"""The actors of one node: started, found by name or reference, suspended and stopped."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from functools import cached_property
+from typing import Any, TypeVar
+
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.handlers import RESERVED
+from clusterkit.actors.host import Host
+from clusterkit.actors.inspection import ActorInfo, ClassInfo, find_handler, inspect_mailboxes, inspect_process
+from clusterkit.actors.process import Process
+from clusterkit.actors.ref import Ref, check_ref
+from clusterkit.actors.signals import NORMAL, Down
+from clusterkit.actors.stopping import end_in_time, stop_all
+from clusterkit.core.identity import check_name
+from clusterkit.errors import ConfigError, NoSuchServer, UsageError
+from clusterkit.kernel.address import missing
+from clusterkit.kernel.mailbox import Inbox
+from clusterkit.runtime import Shielded, Tasks, now
+
+A = TypeVar("A", bound=GenServer)
+
+
+class ActorTable:
+    """The running actors of a node, by serial number."""
+
+    def __init__(self, node: Host, tasks: Tasks) -> None:
+        self.processes: dict[int, Process] = {}
+        self._node = node
+        self._tasks = tasks
+        self._mailboxes: dict[str, dict[int, Inbox]] = {}  # by the name of the class, and by serial number
+        self._handled = 0  # messages, by actors that have ended
+
+    def __len__(self) -> int:
+        return len(self.processes)
+
+    @property
+    def handled(self) -> int:
+        """How many messages the actors have handled, those that have ended included."""
+        return self._handled + sum(process.handled for process in self.processes.values())
+
+    @property
+    def current(self) -> Process | None:
+        """The actor in which the caller runs; None outside of actors. O(actors)."""
+        return next((process for process in self.processes.values() if process.is_current), None)
+
+    @cached_property
+    def failed(self) -> asyncio.Future[str]:
+        """Done when an actor has failed that is linked to the node; the result says which and why."""
+        return self._node.kernel.loop.create_future()
+
+    # -- starting
+
+    async def start(self, actor: A, name: str | None, *, link: bool) -> Ref[A]:
+        """Start an actor of the program, as `Node.start` says."""
+        kernel = self._node.kernel
+        if kernel.closed:
+            raise UsageError(f"node {kernel.id.name} is closed: no actor can be started")
+        kernel.check_loop()
+        if not isinstance(actor, GenServer):
+            raise UsageError(f"node.start takes a GenServer object, not {actor!r}")
+        if name is not None:
+            check_name(name, "actor name")
+            if name.startswith(RESERVED):
+                raise ConfigError(f"actor name {name!r}: names that begin with {RESERVED!r} are reserved")
+        if kernel.links.leaving:
+            raise UsageError(f"node {kernel.id.name} is closing: no actor can be started")
+        process = self._node.spawn(actor, name)
+        starter = self.current if link else None
+        if starter is not None:
+            starter.watching.link(process.ref)
+        ref = await self.started(process)
+        if link and starter is None:
+            kernel.monitors.watch(ref.address, lambda reason: self._linked_ended(process, reason))
+        return ref
+
+    def _linked_ended(self, process: Process, reason: str) -> None:
+        if reason != NORMAL and not self._node.kernel.links.leaving and not self.failed.done():
+            self.failed.set_result(f"{process.mailbox.shown} ended: {process.fault or reason}")
+
+    def spawn(
+        self,
+        actor: GenServer,
+        name: str | None,
+        parent: Process | None,
+        on_end: Callable[[Process, object], bool] | None,
+    ) -> Process:
+        """Start an actor, as `Host.spawn` says."""
+        node = self._node
+        process = Process(
+            actor, node.kernel, node, name, tasks=self._tasks, ended=self._ended, parent=parent, on_end=on_end
+        )
+        self.processes[process.mailbox.serial] = process
+        self._mailboxes.setdefault(type(actor).__name__, {})[process.mailbox.serial] = process.mailbox
+        process.task = self._tasks.spawn(process.run(), process.mailbox.shown)
+        return process
+
+    async def started(self, process: Process) -> Ref[Any]:
+        """Wait until the ``init`` of an actor has run, and raise what that raised. If cancelled, kill the actor."""
+        try:
+            await process.started
+        except asyncio.CancelledError:
+            process.kill()
+            raise
+        return process.ref
+
+    def _ended(self, process: Process) -> None:
+        serial, kind = process.mailbox.serial, type(process.actor).__name__
+        self.processes.pop(serial, None)
+        del self._mailboxes[kind][serial]
+        if not self._mailboxes[kind]:
+            del self._mailboxes[kind]
+        self._handled += process.handled
+
+    # -- finding
+
+    def get(self, to: str | int) -> Process | None:
+        """Return the actor that has a name or a serial number."""
+        mailbox = self._node.kernel.find(to)
+        return self.processes.get(mailbox.serial) if mailbox is not None else None
+
+    def find(self, ref: Ref[Any] | str) -> Process:
+        """Return the actor of this node that a reference or name means. Raises `NoSuchServer`, `UsageError`."""
+        kernel = self._node.kernel
+        kernel.check_loop()
+        if not isinstance(ref, str) and check_ref(ref).address_for(kernel).node is not None:
+            raise UsageError(f"{ref!r} runs on {ref.node.name}: do it there")
+        to = ref if isinstance(ref, str) else ref.address.to
+        process = self.get(to)
+        if process is None:
+            raise NoSuchServer(missing(to, kernel.id.name), node=kernel.id, target=str(to))
+        return process
+
+    def inspect(self) -> list[ActorInfo]:
+        """List the actors by serial number."""
+        return [inspect_process(process, now()) for _, process in sorted(self.processes.items())]
+
+    def inspect_classes(self) -> dict[str, ClassInfo]:
+        """Sum up the running actors by the name of their class. O(actors), but 10,000 take only milliseconds."""
+        return {name: inspect_mailboxes(own.values()) for name, own in self._mailboxes.items()}
+
+    def find_handler(self, task: asyncio.Task[Any]) -> tuple[str, str] | None:
+        """Return the actor and the handler that a task runs for. Callable from any thread."""
+        return find_handler(list(self.processes.values()), task)
+
+    @asynccontextmanager
+    async def monitor(self, ref: Ref[Any]) -> AsyncIterator[Awaitable[Down]]:
+        """Wait for the end of an actor on any node, as `Node.monitor` says."""
+        kernel = self._node.kernel
+        kernel.check_loop()
+        down: asyncio.Future[Down] = kernel.loop.create_future()
+
+        def ended(reason: str) -> None:
+            if not down.done():
+                down.set_result(Down(ref, reason, monitor))
+
+        monitor = kernel.monitors.watch(check_ref(ref).address_for(kernel), ended)
+        try:
+            yield Shielded(down)
+        finally:
+            kernel.monitors.unwatch(monitor)
+
+    # -- suspending and stopping
+
+    async def hold(self, ref: Ref[Any] | str, timeout: float, *, held: bool) -> None:
+        """Suspend or resume an actor. Raises `TimeoutError` when its handler runs on for ``timeout`` seconds."""
+        process = self.find(ref)
+        done = process.hold(held=held)
+        if not process.is_current:
+            assert process.task is not None
+            await asyncio.wait({done, process.task}, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+            if not done.done() and not process.task.done():
+                raise TimeoutError(f"{process.mailbox.shown} is busy with {process.handling!r}")
+
+    async def stop(self, ref: Ref[Any] | str, reason: object, *, timeout: float, drain: bool) -> None:
+        """Stop an actor; past ``timeout`` seconds cancel it."""
+        process = self.find(ref)
+        process.stop(reason, drain=drain)
+        if not process.is_current:  # an actor that stops itself ends after the handler that asked for it
+            await end_in_time(process, timeout)
+
+    async def stop_all(self, deadline: float, *, drain: bool) -> None:
+        """Stop all actors, those started last first."""
+        await stop_all(self.processes.values(), deadline, drain=drain)

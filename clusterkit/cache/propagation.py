@@ -1,0 +1,268 @@
+"""Sends invalidations to the other nodes of a cache group, and retries until each node has them.
+
+One task for each node that lacks some: it sends them directly or through another node, and pauses while the node is
+down. So:
+
+- A node that was unreachable gets what it missed from every other node, once it can be reached.
+- A new node is sent the recent invalidations of this node, and asked for its own since this cache began: either may come
+  from another ring, with old values. The first two nodes are also asked for the recent invalidations of all nodes.
+- If the node that made an invalidation is down, the others send it on.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from itertools import count
+from typing import Any
+
+from clusterkit.cache.invalidations import Invalidation, InvalidationLog, pack_invalidations, unpack_invalidations
+from clusterkit.cache.peers import CachePeers
+from clusterkit.cache.store import CacheStore
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import CallError, NoSuchServer
+from clusterkit.runtime import Tasks, now
+
+Call = Callable[[NodeId, str, tuple[Any, ...], float], Awaitable[Any]]
+Life = tuple[int, int]  # incarnation, and number of the group there
+_TIMEOUT = 2.0  # seconds for one message
+_PAUSE = 0.2  # seconds between two attempts
+_ENOUGH = 2  # nodes to ask for the recent invalidations of all
+
+
+class Messenger:
+    """Sends invalidations to other nodes, and asks for theirs. Every method raises `CallError`.
+
+    ``call`` calls the actor of the group on another node.
+    """
+
+    def __init__(self, call: Call, apply: Callable[[list[Invalidation]], None], store: CacheStore) -> None:
+        self._call = call
+        self._apply = apply
+        self._store = store
+
+    async def send(self, node: NodeId, invalidations: list[Invalidation]) -> None:
+        """Send invalidations to a node."""
+        await self._call(node, "drop", (pack_invalidations(invalidations),), _TIMEOUT)
+
+    async def send_through(self, via: NodeId, name: str, invalidations: list[Invalidation]) -> bool:
+        """Send invalidations to a node through another; return whether they arrived."""
+        return bool(await self._call(via, "relay", (name, pack_invalidations(invalidations)), _TIMEOUT))
+
+    async def catch_up(self, node: NodeId, *, lately: bool) -> None:
+        """Fetch the invalidations that a node made since this cache began; with ``lately`` also all recent ones it knows."""
+        if lately:
+            await self._fetch(lambda after: self._call(node, "lately", (after,), _TIMEOUT))
+        await self._fetch(lambda after: self._call(node, "missed", (after, now() - self._store.since), _TIMEOUT))
+
+    async def _fetch(self, ask: Callable[[int], Awaitable[Any]]) -> None:
+        after, more = -1, True
+        while more:
+            after, *flat = await ask(after)
+            self._apply(unpack_invalidations(flat))
+            more = bool(flat)
+
+
+class Propagation:
+    """Knows which invalidations each other node may lack, and sends them."""
+
+    def __init__(
+        self, group: str, log: InvalidationLog, messenger: Messenger, peers: CachePeers, *, patience: float
+    ) -> None:
+        self.informed = asyncio.Event()
+        """Set when this node has the invalidations from before it came, or ``patience`` seconds after it asked for them."""
+        self.informed.set()
+        self._log = log
+        self._messenger = messenger
+        self._peers = peers
+        self._patience = patience
+        self._timer: asyncio.TimerHandle | None = None
+        self._asked = 0  # nodes that were asked for all recent invalidations
+        self._answered = 0  # how many of them answered
+        self._behind: dict[str, int] = {}  # by node: the `seq` after which it may lack invalidations
+        self._sending: dict[str, None] = {}  # nodes that have a task which sends to them
+        self._waiting: dict[str, list[tuple[int, asyncio.Future[bool]]]] = {}
+        self._up: dict[str, Life] = {}
+        self._known: dict[str, Life] = {}  # every life that was ever up
+        self._unsynced: dict[str, None] = {}  # known nodes that have not asked for this node's invalidations yet
+        self._caught_up: dict[str, int] = {}  # nodes that have asked, with their incarnation
+        self._turns = count()
+        self._tasks = Tasks(f"cache/{group}")
+
+    async def aclose(self) -> None:
+        """Stop sending."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self.informed.set()
+        await self._tasks.aclose()
+        for name in list(self._waiting):
+            self._resolve(name, -1)
+
+    def behind(self, name: str) -> int | None:
+        """Return the `seq` after which a node may lack invalidations; None if it has all."""
+        return self._log.oldest if name in self._unsynced else self._behind.get(name)
+
+    def member_changed(self, name: str) -> None:
+        """Handle a node that came, left, went down or came up again."""
+        life = self._peers.lives.get(name)
+        if life is None:
+            self._lose(name)
+            for each in (self._behind, self._known, self._unsynced, self._caught_up):
+                each.pop(name, None)
+        elif self._peers.is_out(name):
+            self._lose(name)
+            self._put_behind(name, self._log.lately(now()))
+        else:
+            if self._up.get(name) != life:
+                self._lose(name)
+                self._meet(name, life)
+            self._start_sending(name)
+
+    def _lose(self, name: str) -> None:
+        """Stop waiting for a node, and send its recent invalidations on."""
+        self._resolve(name, -1)
+        if self._up.pop(name, None) is not None:
+            self._take_over(name)
+
+    def _meet(self, name: str, life: Life) -> None:
+        self._up[name] = life
+        if self._known.get(name) == life:
+            return
+        self._known[name] = life
+        if not self._asked and self.informed.is_set():
+            self.informed.clear()
+            self._timer = asyncio.get_running_loop().call_later(self._patience, self.informed.set)
+        if self._caught_up.get(name) != life[0]:
+            self._unsynced[name] = None
+        self._tasks.spawn(self._exchange(name, life), f"meet {name}")
+
+    async def relay(self, name: str, invalidations: list[Invalidation]) -> bool:
+        """Send invalidations to a node for another one; return whether they arrived."""
+        node = self._peers.members.get(name)
+        if node is not None:
+            with suppress(CallError):
+                await self._messenger.send(node, invalidations)
+                return True
+        return False
+
+    def caught_up(self, node: NodeId) -> None:
+        """Note that a node has fetched all invalidations made here. It may do so before this node sees it."""
+        self._caught_up[node.name] = node.incarnation
+        self._unsynced.pop(node.name, None)
+
+    def ring_changed(self) -> None:
+        """Start again, in another ring."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self.informed.set()
+        self._asked = self._answered = 0
+
+    def received(self, invalidation: Invalidation) -> None:
+        """Send on an invalidation that came from another node, if the node that made it is down."""
+        if self._peers.is_out(invalidation.name):
+            self._send_to_all(self._log.seq - 1)
+
+    def _take_over(self, name: str) -> None:
+        """Send on the recent invalidations of a node that is gone: it may have reached only some nodes."""
+        if (seq := self._log.lately_by(name, now())) is not None:
+            self._send_to_all(seq)
+
+    def _send_to_all(self, after: int) -> None:
+        for each in self._up:
+            self._put_behind(each, after)
+            self._start_sending(each)
+
+    def _put_behind(self, name: str, after: int) -> None:
+        self._behind[name] = min(after, self._behind.get(name, after))
+
+    def send(self, name: str, after: int) -> asyncio.Future[bool]:
+        """Send a node the invalidations after a `seq`.
+
+        The future is True once the node has all that exist now, and False if it goes down before.
+        """
+        arrived: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self._put_behind(name, after)
+        if self._peers.is_out(name):
+            arrived.set_result(False)
+        else:
+            self._waiting.setdefault(name, []).append((self._log.seq, arrived))
+            self._start_sending(name)
+        return arrived
+
+    def _start_sending(self, name: str) -> None:
+        if name in self._behind and name not in self._sending:
+            self._sending[name] = None
+            self._tasks.spawn(self._send_missing(name), f"tell {name}")
+
+    async def _send_missing(self, name: str) -> None:
+        try:
+            while (after := self._behind.get(name)) is not None and not self._peers.is_out(name):
+                invalidations, seq = self._log.after(after)
+                if invalidations and not await self._deliver(name, invalidations):
+                    await asyncio.sleep(_PAUSE)
+                elif self._behind.get(name) == after:
+                    self._behind[name] = seq
+                    self._resolve(name, seq)
+                    if seq == self._log.seq:
+                        del self._behind[name]
+        finally:
+            del self._sending[name]
+
+    async def _deliver(self, name: str, invalidations: list[Invalidation]) -> bool:
+        node = self._peers.members.get(name)
+        try:
+            if node is not None:
+                await self._messenger.send(node, invalidations)
+        except NoSuchServer:  # it has left the group, and holds nothing of it
+            return True
+        except CallError:
+            return await self._deliver_through_another(name, invalidations)
+        return True
+
+    async def _deliver_through_another(self, name: str, invalidations: list[Invalidation]) -> bool:
+        others = [node for each in self._up if each != name and (node := self._peers.members.get(each)) is not None]
+        if not others:
+            return False
+        try:
+            return await self._messenger.send_through(others[next(self._turns) % len(others)], name, invalidations)
+        except CallError:
+            return False
+
+    async def _exchange(self, name: str, life: Life) -> None:
+        """Send a new node what it may lack, and ask it for what this node may lack."""
+        lately = self._asked < _ENOUGH
+        self._asked += lately
+        try:
+            await self._until_done(name, life, self._send_own)
+            await self._until_done(name, life, lambda node: self._messenger.catch_up(node, lately=lately))
+        finally:
+            self._answered += lately
+            if self._answered >= min(_ENOUGH, len(self._up)):
+                self.informed.set()
+
+    async def _until_done(self, name: str, life: Life, work: Callable[[NodeId], Awaitable[None]]) -> None:
+        """Retry work with a node until it succeeds, or until that life of the node is over."""
+        while self._up.get(name) == life and (node := self._peers.members.get(name)) is not None:
+            try:
+                await work(node)
+            except NoSuchServer:
+                return
+            except CallError:
+                await asyncio.sleep(_PAUSE)
+            else:
+                return
+
+    async def _send_own(self, node: NodeId) -> None:
+        """Send a node the recent invalidations made here."""
+        invalidations, after = self._log.after(self._log.lately(now()), own=True)
+        while invalidations:
+            await self._messenger.send(node, invalidations)
+            invalidations, after = self._log.after(after, own=True)
+
+    def _resolve(self, name: str, seq: int) -> None:
+        """End the waiting for a node that has all up to ``seq``, or that cannot be reached (-1)."""
+        waiting = self._waiting.pop(name, [])
+        for upto, arrived in waiting:
+            if 0 <= seq < upto:
+                self._waiting.setdefault(name, []).append((upto, arrived))
+            elif not arrived.done():
+                arrived.set_result(seq >= upto)

@@ -1,0 +1,76 @@
+"""``clusterkit agent``: runs the workers of this host."""
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from clusterkit.cli.ask.duration import Duration
+from clusterkit.cli.ask.settings import Settings
+from clusterkit.cli.commands.start import tls_of
+
+
+@click.command()
+@click.argument("host", metavar="HOST-NAME")
+@click.option(
+    "--portal",
+    "portals",
+    multiple=True,
+    default=("127.0.0.1:7777",),
+    show_default=True,
+    metavar="HOST:PORT",
+    help="Address of a Portal; repeat it for other Portals of the same ring.",
+)
+@click.option(
+    "--tasks",
+    "file",
+    type=click.Path(path_type=Path),
+    default="tasks.toml",
+    show_default=True,
+    metavar="FILE",
+    help="TOML file with the tasks that may run here: a table for each, with its command.",
+)
+@click.option(
+    "--state-dir",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="Directory for the output of workers and what the next agent must know.  [default: ~/.local/state/clusterkit/agents/HOST-NAME]",
+)
+@click.option(
+    "--lease",
+    type=Duration(2, 3600),
+    default=3.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="Without a Portal for this long, the workers are killed here and started on other hosts. "
+    "Use 10 or more with a single Portal, or on a busy machine.",
+)
+@click.option(
+    "--leave-running",
+    is_flag=True,
+    help="When this agent ends, leave the workers running for a minute, for the next agent of this host.",
+)
+@click.option("--tls-cert", metavar="FILE", help="Use TLS with this certificate.")
+@click.option("--tls-key", metavar="FILE", help="Private key of the certificate.")
+@click.option("--tls-ca", metavar="FILE", help="CA certificate that the Portal's certificate must be signed by.")
+@click.pass_obj
+def agent(
+    settings: Settings,
+    /,
+    host: str,
+    portals: tuple[str, ...],
+    file: Path,
+    state_dir: Path | None,
+    *,
+    lease: float,
+    leave_running: bool,
+    **options: Any,
+) -> int:
+    """Run the workers that are for this host, until Ctrl-C or SIGTERM.
+
+    The file of tasks says what may run here. A Portal with --http creates workers and gives them to hosts.
+    """
+    from clusterkit.cli.run.agent import AgentPlan, run_agent  # noqa: PLC0415 - so that a command costs only what it needs
+
+    plan = AgentPlan(host, portals, file, state_dir, lease, tls_of(settings, options), leave_running=leave_running)
+    return run_agent(plan, debug=settings.debug)

@@ -1,0 +1,144 @@
+"""``clusterkit portal``: serves keys and values, alone or as a member of a ring."""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.core import ParameterSource
+
+from clusterkit.cli.ask.failure import usage
+from clusterkit.cli.ask.settings import Settings
+from clusterkit.cli.commands.start import CONFIG_OPTION, LAST_OPTIONS, MEMBER_OPTIONS, plan_of, tls_of, with_options
+
+if TYPE_CHECKING:
+    from clusterkit.cli.run.portal import Server
+    from clusterkit.transport.tls import TLS
+
+_OF_A_MEMBER = (
+    "address",
+    "listen",
+    "seeds",
+    "state_dir",
+    "cookie_file",
+    "metrics",
+    "auto_remove_after",
+    "join_timeout",
+)
+_ALONE = "for example: clusterkit portal --data portal.sqlite"
+_MEMBER = "for example: clusterkit portal a@10.0.0.1:7022 --ring prod --seed 10.0.0.2:7022"
+
+
+@click.command()
+@with_options(
+    click.argument("address", metavar="[NAME@HOST:PORT]", required=False, envvar="CLUSTERKIT_ADDRESS"),
+    click.option(
+        "--listen",
+        "portal",
+        default="127.0.0.1:7777",
+        show_default=True,
+        metavar="HOST:PORT",
+        help="Serve the keys at this address; port 0 chooses a free one.",
+    ),
+    click.option(
+        "--data", metavar="FILE", help="Keep the keys in this file, or in this directory.  [default: in memory]"
+    ),
+    click.option(
+        "--tls/--no-tls",
+        default=None,
+        help="Accept only clients with a certificate of --tls-ca.  [default: if --tls-cert is given]",
+    ),
+    click.option(
+        "--http",
+        metavar="HOST:PORT",
+        help="Create, list and stop the workers of agents over HTTP at this address, which is also a page (127.0.0.1:8080).",
+    ),
+    click.option(
+        "--http-name",
+        "names",
+        multiple=True,
+        metavar="NAME",
+        help="Name under which browsers reach --http, if it is not that of this machine; repeatable.",
+    ),
+    click.option("--ring", envvar="CLUSTERKIT_RING", metavar="ID", help="Join this ring, and serve its keys."),
+    CONFIG_OPTION,
+    click.option(
+        "--node-listen",
+        "listen",
+        envvar="CLUSTERKIT_LISTEN",
+        metavar="HOST:PORT",
+        help="Listen for other nodes at this address, if it is not the one that they dial (0.0.0.0:7022).",
+    ),
+    *MEMBER_OPTIONS,
+    *LAST_OPTIONS,
+)
+@click.pass_obj
+def portal(
+    settings: Settings,
+    /,
+    portal: str,
+    data: str | None,
+    ring: str | None,
+    http: str | None,
+    names: tuple[str, ...],
+    *,
+    tls: bool | None,
+    **options: Any,
+) -> int:
+    """Serve keys and values to programs in any language, until Ctrl-C or SIGTERM.
+
+    Alone it keeps the keys in memory or in a file. With --ring it is the node NAME@HOST:PORT of a ring: every Portal of the ring
+    serves the same keys, and they survive the death of any member.
+    """
+    from clusterkit.cli.run.packages import check_packages  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.run.portal import run_alone, run_member  # noqa: PLC0415
+
+    check_packages("`clusterkit portal`", {"google.protobuf": "protobuf"})
+    more = _transfer(http, names)
+    if ring is None:
+        _check_alone()
+        servers = [*_servers(portal, _choose_tls(tls, tls_of(settings, options))), *more]
+        return run_alone(data, servers, debug=settings.debug)
+    if data is not None:
+        raise usage("--data and --ring exclude each other", "on a ring, --state-dir DIR keeps the keys on disk")
+    if options["address"] is None:
+        raise usage("a member of a ring needs an address: NAME@HOST:PORT", _MEMBER)
+    plan = plan_of(settings, {"ring": ring, **options})
+    return run_member(plan, [*_servers(portal, _choose_tls(tls, plan.tls)), *more])
+
+
+def _servers(portal: str, tls: "TLS | None") -> "Sequence[Server]":
+    """Return what serves the keys: one function for each server."""
+    from clusterkit.cli.run.portal import portal_server  # noqa: PLC0415 - so that a command costs only what it needs
+
+    return [portal_server(portal, tls)]
+
+
+def _transfer(http: str | None, names: tuple[str, ...]) -> "Sequence[Server]":
+    """Return the HTTP server for workers, if there is to be one."""
+    if http is None:
+        return []
+    from clusterkit.cli.run.cache import read_http  # noqa: PLC0415
+    from clusterkit.cli.run.packages import check_packages  # noqa: PLC0415
+
+    address = read_http(http)
+    assert address is not None
+    check_packages("--http", {"psutil": "psutil"})
+    from clusterkit.cli.run.transfer import transfer_server  # noqa: PLC0415 - it needs all of them
+
+    return [transfer_server(*address, names)]
+
+
+def _choose_tls(wanted: bool | None, given: "TLS | None") -> "TLS | None":
+    if wanted and given is None:
+        raise usage("--tls needs a certificate", "give --tls-cert, --tls-key and --tls-ca")
+    return None if wanted is False else given
+
+
+def _check_alone() -> None:
+    """Reject options that have no effect without a ring. Variables may be set for other commands."""
+    context = click.get_current_context()
+    for option in context.command.params:
+        source = context.get_parameter_source(str(option.name))
+        if option.name in _OF_A_MEMBER and source in {ParameterSource.COMMANDLINE, ParameterSource.DEFAULT_MAP}:
+            name = option.opts[0] if isinstance(option, click.Option) else "NAME@HOST:PORT"
+            raise usage(f"{name} needs --ring ID", _ALONE)

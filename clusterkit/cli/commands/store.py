@@ -1,0 +1,198 @@
+"""``clusterkit store``: the stores that the members of a ring share."""
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Literal
+
+import click
+
+from clusterkit.cli.ask.duration import Duration
+from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.output import short_json
+from clusterkit.cli.ask.session import answer
+from clusterkit.cli.ask.settings import Settings
+from clusterkit.cli.ask.tables import counted, table
+from clusterkit.cli.commands.actors import read_json, show_value
+from clusterkit.cli.suggestions import SuggestingGroup
+
+if TYPE_CHECKING:
+    from clusterkit.cli.ask.question import Session
+
+_copies = click.option(
+    "--copies",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Copies of each key.  [default: as the program of the node says, else 3]",
+)
+
+
+@click.group(cls=SuggestingGroup)
+def store() -> None:
+    """Read, write and watch the stores of the ring, and check their copies."""
+
+
+def _options(copies: int | None, **options: Any) -> dict[str, Any]:
+    """Leave out options that were not given: older nodes need not know them."""
+    return {name: value for name, value in (options | {"copies": copies}).items() if value is not None}
+
+
+@store.command()
+@click.argument("store")
+@click.argument("key")
+@_copies
+@click.pass_obj
+def get(settings: Settings, /, store: str, key: str, copies: int | None) -> None:
+    """Show the value of a key; exit code 1 if it is missing."""
+
+    async def question(session: "Session") -> Mapping[str, Any]:
+        item: Mapping[str, Any] = await session.call("store", "get", store, _options(copies, key=key))
+        if not item["exists"]:
+            hint = f"`clusterkit store list {store}` lists the keys"
+            raise Failure(Exit.REFUSED, "not-found", f"store {store!r} has no key {key!r}", hint)
+        return item
+
+    answer(settings, question, show_item)
+
+
+def show_item(item: Mapping[str, Any]) -> str:
+    """Format a value, and those that were written on another side of a partition.
+
+    >>> print(show_item({"value": "pears", "siblings": [{"plums": 1}]}))
+    pears
+    (also written, on the other side of a partition: {"plums": 1})
+    """
+    also = (f"(also written, on the other side of a partition: {short_json(each)})" for each in item["siblings"])
+    return "\n".join([show_value(item["value"]), *also])
+
+
+@store.command(context_settings={"ignore_unknown_options": True})  # -5 is a value
+@click.argument("store")
+@click.argument("key")
+@click.argument("value", metavar="JSON|-")
+@click.option("--ttl", type=Duration(0, min_open=True), metavar="SECONDS", help="Delete it after this time.")
+@_copies
+@click.pass_obj
+def put(settings: Settings, /, store: str, key: str, value: str, ttl: float | None, copies: int | None) -> None:
+    """Write a value, in JSON; - reads it from stdin.
+
+    "written" means that a majority of the key's copies has it.
+    """
+    data = read_json(value)
+
+    async def question(session: "Session") -> Any:
+        return await session.call("store", "put", store, {"value": data} | _options(copies, key=key, ttl=ttl))
+
+    answer(settings, question, lambda _: "written")
+
+
+@store.command()
+@click.argument("store")
+@click.argument("key")
+@_copies
+@click.pass_obj
+def delete(settings: Settings, /, store: str, key: str, copies: int | None) -> None:
+    """Delete a key; a missing one is no error."""
+
+    async def question(session: "Session") -> Any:
+        return await session.call("store", "delete", store, _options(copies, key=key))
+
+    answer(settings, question, lambda _: "deleted")
+
+
+@store.command("list")
+@click.argument("store")
+@click.argument("prefix", required=False)
+@click.option(
+    "--limit", type=click.IntRange(1), default=1_000, show_default=True, metavar="N", help="Stop after N keys."
+)
+@_copies
+@click.pass_obj
+def list_keys(settings: Settings, /, store: str, prefix: str | None, limit: int, copies: int | None) -> None:
+    """List the keys and their values, in order; with PREFIX only the keys that begin with it."""
+
+    async def question(session: "Session") -> Mapping[str, Any]:
+        items: list[Any] = []
+        more = True
+        while more and len(items) < limit:
+            after = items[-1][0] if items else None
+            page = await session.call("store", "list", store, _options(copies, prefix=prefix, after=after))
+            items += page["items"]
+            more = page["more"]
+        return {
+            "items": [{"key": key, "value": value} for key, value in items[:limit]],
+            "more": more or len(items) > limit,
+        }
+
+    answer(settings, question, show_items)
+
+
+def show_items(data: Mapping[str, Any]) -> str:
+    """Format keys and values, a line each.
+
+    >>> print(show_items({"items": [{"key": "ada", "value": {"pears": 2}}], "more": True}))
+    KEY  VALUE
+    ada  {"pears": 2}
+    <BLANKLINE>
+    1 key, and there are more: --limit N lists N
+    """
+    items = data["items"]
+    rows = [(each["key"], short_json(each["value"])) for each in items]
+    shown = [table(("KEY", "VALUE"), rows)] if rows else []
+    more = ", and there are more: --limit N lists N" if data["more"] else ""
+    return "\n\n".join([*shown, counted(len(items), "key") + more])
+
+
+@store.command()
+@click.argument("store")
+@click.argument("prefix", required=False)
+@click.option("--count", type=click.IntRange(1), metavar="N", help="Exit after N keys and changes.")
+@_copies
+@click.pass_obj
+def watch(settings: Settings, /, store: str, prefix: str | None, count: int | None, copies: int | None) -> int:
+    """Print what is there, Synced, and then each change as it happens; with PREFIX only of keys that begin with it.
+
+    After Resynced changes are missing: what is there comes again.
+    """
+    from clusterkit.cli.commands.store_watch import watch_store  # noqa: PLC0415 - so that a command costs only what it needs
+
+    watch_store(settings, store, _options(copies, prefix=prefix), count)
+    return Exit.OK
+
+
+@store.command()
+@click.pass_obj
+def status(settings: Settings) -> int:
+    """Check that all keys have their copies, and whether a member may be stopped; exit code 1 if not.
+
+    In a rolling restart, wait for it before you stop the next member.
+    """
+
+    async def question(session: "Session") -> Mapping[str, Any]:
+        found: Mapping[str, Any] = await session.call("store", "status")
+        return found
+
+    return Exit.OK if answer(settings, question, show_status)["can_stop"] else Exit.REFUSED
+
+
+def show_status(data: Mapping[str, Any]) -> str:
+    """Format the state of all copies.
+
+    >>> print(show_status({"keys": 2, "partitions": 2, "unavailable": 0, "can_stop": True}))
+    2 keys in 2 partitions
+    any one member may be stopped
+    """
+    return f"{counted(data['keys'], 'key')} in {counted(data['partitions'], 'partition')}\n{judge_copies(data)[1]}"
+
+
+def judge_copies(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"], str]:
+    """Say whether the copies of all stores are well, and a member may be stopped."""
+    if lost := data["unavailable"]:
+        return (
+            "fail",
+            f"{counted(lost, 'partition')} without a majority of copies: their keys can be neither read nor written",
+        )
+    if data["can_stop"]:
+        return "ok", "any one member may be stopped"
+    if not (missing := data["under_replicated"]) and not data["moving"]:
+        return "warn", "with fewer than 3 copies, keys are unavailable while a member is stopped"
+    why = f"{missing} without all copies" if missing else f"{data['moving']} still moving"
+    return "warn", f"stop no member yet: {why}, of {counted(data['partitions'], 'partition')}"

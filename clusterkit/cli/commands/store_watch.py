@@ -1,0 +1,78 @@
+"""``clusterkit store watch``: print the keys of a store, and their changes as they happen.
+
+Rules: a line for each event on a terminal, a JSON object with ``type`` in a pipe. When the connection breaks, stderr says
+why, and the watch begins again after `Resynced`. It ends as soon as the reader of the pipe does.
+"""
+
+import json
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+import click
+
+from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.follow import Wire, closing, reconnect, run_following
+from clusterkit.cli.ask.output import plain, print_failure, short_json, wants_json
+from clusterkit.cli.ask.session import client_of
+from clusterkit.cli.ask.settings import Settings
+from clusterkit.cli.commands.monitor import Enough, while_read
+from clusterkit.core.text import one_line
+
+_WAIT = 4.0  # seconds that the node waits for a change
+_LOST = (Exit.UNREACHABLE, Exit.TIMEOUT)  # failures after which the watch begins again
+_NONE = 0  # is the number of no watch: the node begins again
+_COUNTED = ("KeyPut", "KeyDeleted")
+
+
+def watch_store(settings: Settings, store: str, options: Mapping[str, Any], count: int | None) -> None:
+    """Print events until Ctrl-C, or ``count`` keys and changes."""
+    settings.speaks_json = wants_json(settings.output)
+    left = count
+
+    def show(event: Mapping[str, Any]) -> None:
+        nonlocal left
+        click.echo(json.dumps(plain(event)) if settings.speaks_json else as_line(event))
+        if left is not None and event["type"] in _COUNTED:
+            left -= 1
+            if not left:
+                raise Enough
+
+    wire = Wire(client_of(settings), settings.timeout, settings.node)
+    with suppress(Enough):
+        run_following(closing(wire, while_read(_follow(wire, store, options, show))))
+
+
+async def _follow(
+    wire: Wire, store: str, options: Mapping[str, Any], show: Callable[[Mapping[str, Any]], None]
+) -> None:
+    """Show each event. Only the first question may fail for good."""
+    asked = {**options, "wait": _WAIT}
+    while True:
+        try:
+            answer = await wire.call("store", "watch", store, asked, wait=_WAIT)
+        except Failure as failure:
+            if "watch" not in asked or failure.exit_code not in _LOST:
+                raise
+            print_failure(f"{failure.message}; trying again")
+            await reconnect(wire)
+            asked["watch"] = _NONE  # an answer may have been lost
+            continue
+        asked["watch"] = answer["watch"]
+        for event in answer["events"]:
+            show(event)
+
+
+def as_line(event: Mapping[str, Any]) -> str:
+    """Format an event as a line.
+
+    >>> as_line({"type": "KeyPut", "key": "ada", "value": {"pears": 2}, "version": "1"})
+    'KeyPut      ada  {"pears": 2}'
+    >>> as_line({"type": "KeyDeleted", "key": "ada", "expired": True}), as_line({"type": "Synced"})
+    ('KeyDeleted  ada  (expired)', 'Synced')
+    """
+    kind = one_line(str(event["type"]))
+    if "key" not in event:
+        return kind
+    value = short_json(event["value"]) if "value" in event else "(expired)" if event.get("expired") else ""
+    return f"{kind:<10}  {one_line(event['key'])}  {value}".rstrip()

@@ -1,0 +1,115 @@
+"""``clusterkit portal``: servers for the keys of one store, which is a file, memory, or that of a ring.
+
+Rules: the first line contains the address (programs read it); each server is one function, which gets the store, and yields
+the line to print once it serves; all of them close before the store does.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from dataclasses import replace
+from ipaddress import ip_address
+from pathlib import Path
+from typing import TypeAlias
+
+from clusterkit.cli.ask.failure import Exit, of_start, usage
+from clusterkit.cli.run.node import StartPlan, log_warnings, run_node, say
+from clusterkit.core.identity import parse_host_port
+from clusterkit.errors import ClusterError
+from clusterkit.node import Node
+from clusterkit.runtime import Tasks
+from clusterkit.signals import wait_for_signal
+from clusterkit.store.local import LocalStore
+from clusterkit.store.ring_store import Store
+from clusterkit.transport.tls import TLS
+
+Server: TypeAlias = Callable[[LocalStore | Store], AbstractAsyncContextManager[str]]
+
+STORE = "portal"
+"""The name of the ring's store that all Portals serve."""
+
+_FILE = "portal.sqlite"  # in a directory
+
+
+def portal_server(listen: str, tls: TLS | None) -> Server:
+    """Return the server of the Portal's own protocol; raises `Failure` for an invalid address."""
+    try:
+        parse_host_port(listen)
+    except ClusterError as error:
+        raise usage(f"--listen {listen}: {error}", "for example 127.0.0.1:7777; port 0 chooses a free one") from None
+
+    @asynccontextmanager
+    async def serve(store: LocalStore | Store) -> AsyncIterator[str]:
+        from clusterkit.portal.server import Portal  # noqa: PLC0415 - the extra may be missing
+
+        async with Portal(store, listen, tls=tls) as portal:
+            line = f"serves keys on {portal.address}{' with TLS' if tls else ''}"
+            if tls is None and not is_loopback(portal.address):
+                line += "\n  everybody who can connect can read and change all keys: use --tls, or a firewall"
+            yield line
+
+    return serve
+
+
+def is_loopback(address: str) -> bool:
+    """Return whether only this machine can connect to ``HOST:PORT``."""
+    host, _ = parse_host_port(address)
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+async def _serve(store: LocalStore | Store, servers: Sequence[Server]) -> None:
+    """Run the servers until cancelled; raises `Failure`."""
+    try:
+        async with AsyncExitStack() as stack:
+            for server in servers:
+                say(await stack.enter_async_context(server(store)))
+            await asyncio.get_running_loop().create_future()
+    except ClusterError as error:
+        raise of_start(error) from error
+
+
+# -- on a ring
+
+
+def run_member(plan: StartPlan, servers: Sequence[Server]) -> int:
+    """Run a node whose store is served, until it ends; raises `Failure`."""
+
+    async def serve(node: Node) -> None:
+        await _serve(node.store(STORE), servers)
+
+    return run_node(replace(plan, app=serve, app_name="of the Portal"))
+
+
+# -- alone
+
+
+def run_alone(data: str | None, servers: Sequence[Server], *, debug: bool) -> int:
+    """Serve a file, or memory, until a signal; raises `Failure`."""
+    if not debug:
+        log_warnings()
+    path = None if data is None else Path(data)
+    if path is not None and path.is_dir():
+        path /= _FILE
+    try:
+        asyncio.run(_run(path, servers))
+    except ClusterError as error:
+        raise of_start(error) from error
+    return Exit.OK
+
+
+async def _run(path: Path | None, servers: Sequence[Server]) -> None:
+    tasks = Tasks("portal", logged=False)
+    signalled = tasks.spawn(wait_for_signal(), "signal")
+    try:
+        async with LocalStore(path) as store:
+            serving = tasks.spawn(_serve(store, servers), "servers")
+            await asyncio.wait({signalled, serving}, return_when=asyncio.FIRST_COMPLETED)
+            if serving.done():
+                await serving
+            say(f"{signalled.result()}: closing")
+            await tasks.aclose()
+    finally:
+        await tasks.aclose()

@@ -1,0 +1,35 @@
+"""``clusterkit portal --http``: a `Transfer` on the keys of the Portal, and its HTTP server."""
+
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager
+
+from clusterkit.cli.run.http import HttpServer
+from clusterkit.cli.run.portal import Server, is_loopback
+from clusterkit.core.identity import format_host_port
+from clusterkit.portal.keys import AnyStore, StoreKeys
+from clusterkit.portal.scheduler.transfer import Transfer
+from clusterkit.portal.scheduler.web import transfer_app
+
+_GRACE = 0.5  # seconds for running requests to finish
+
+
+def transfer_server(host: str, port: int, names: Collection[str] = ()) -> Server:
+    """Return the server that creates, lists and stops workers over HTTP. ``names`` are other names of ``host``."""
+
+    @asynccontextmanager
+    async def serve(store: AnyStore) -> AsyncIterator[str]:
+        async with Transfer(StoreKeys(store)) as transfer:
+            server = HttpServer(transfer_app(transfer, names=(host, *names)), host, port)
+            bound = await server.start()
+            address = format_host_port(host, bound)
+            line = f"manages workers on http://{address}"
+            if not is_loopback(address):
+                line += "\n  everybody who can connect can start and stop workers: use a firewall, or a proxy with passwords"
+            try:
+                yield line
+            finally:
+                transfer.end_streams()
+                await server.stop(_GRACE)
+                await server.aclose()
+
+    return serve

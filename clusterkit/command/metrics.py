@@ -1,0 +1,171 @@
+"""The metrics of one node, as plain values; `clusterkit.metrics` gives them to Prometheus.
+
+Rules: reading costs what is shown, and a pass over the queue lengths of all actors. What the node does not count already is
+counted from the first reading on, because that costs each call a microsecond or two.
+"""
+
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final, Protocol
+
+from clusterkit.actors.host import Host
+from clusterkit.actors.inspection import ClassInfo
+from clusterkit.command.metrics_table import BUCKETS, METRICS
+from clusterkit.gossip.members import State
+from clusterkit.kernel.telemetry import LOOP_LAG
+from clusterkit.locks.locks import Locks
+from clusterkit.runtime import memory, processor_time
+from clusterkit.store.operations import CONFLICT, OK, SILENT
+from clusterkit.store.stores import Stores
+from clusterkit.topics.topics import Topics
+from clusterkit.wire.proof import Role
+
+Sample = list[Any]
+"""The values of the labels, and the value; of a histogram the number of values in each bucket, and their sum."""
+
+_MOST_HANDLERS = 500  # with metrics of their own
+_OTHERS = ("other", "other")  # the labels of all further ones
+_OUTCOMES: Final = {OK: "ok", CONFLICT: "conflict", SILENT: "no_quorum"}  # of operations of a store
+_COUNTERS: Final = {  # by their names in `Host.stats`
+    "handled": "clusterkit_messages_handled_total",
+    "expired": "clusterkit_calls_expired_total",
+    "cancelled": "clusterkit_calls_cancelled_total",
+    "late_replies": "clusterkit_late_replies_total",
+    "crashes": "clusterkit_actor_crashes_total",
+    "restarts": "clusterkit_actor_restarts_total",
+    "mailbox_full": "clusterkit_mailbox_overflows_total",
+    "loop_stalls": "clusterkit_loop_stalls_total",
+    "accepted": "clusterkit_connections_accepted_total",
+    "refused": "clusterkit_connections_refused_total",
+    "accept_pauses": "clusterkit_accept_pauses_total",
+}
+
+
+class MeasuredNode(Host, Protocol):
+    """What the metrics need of a `clusterkit.node.Node`."""
+
+    @property
+    def topic(self) -> Topics:
+        """The topics of the node."""
+
+    @property
+    def store(self) -> Stores:
+        """The stores of the node."""
+
+    @property
+    def locks(self) -> Locks:
+        """The locks of the node."""
+
+    def inspect_classes(self) -> dict[str, ClassInfo]:
+        """Sum up the actors of the node by the name of their class."""
+
+
+class _Calls:
+    """The calls of one handler."""
+
+    __slots__ = ("buckets", "errors", "seconds")
+
+    def __init__(self) -> None:
+        self.buckets = [0] * (len(BUCKETS) + 1)
+        self.seconds = 0.0
+        self.errors = 0
+
+
+class Metrics:
+    """The metrics of a node."""
+
+    def __init__(self, node: MeasuredNode) -> None:
+        self._node = node
+        self._has_begun = False
+        self._calls: dict[tuple[str, str], _Calls] = {}  # by class and handler
+        self._stalled = 0.0  # seconds
+
+    def begin(self) -> None:
+        """Measure calls and blocked loops from now on."""
+        if not self._has_begun:
+            self._has_begun = True
+            self._node.kernel.telemetry.timer = self._called
+            self._node.kernel.telemetry.attach(LOOP_LAG, self._lagged)
+
+    def _called(self, kind: str, handler: str, seconds: float, outcome: str) -> None:
+        which = kind, handler
+        if (calls := self._calls.get(which)) is None:
+            which = which if len(self._calls) < _MOST_HANDLERS else _OTHERS
+            calls = self._calls.setdefault(which, _Calls())
+        calls.buckets[bisect_left(BUCKETS, seconds)] += 1
+        calls.seconds += seconds
+        calls.errors += outcome == "error"
+
+    def _lagged(self, _: str, took: Mapping[str, float], meta: Mapping[str, Any]) -> None:
+        if meta["cause"] != "stopped":
+            self._stalled += took["seconds"]
+
+    def read(self) -> dict[str, list[Sample]]:
+        """Return the samples of every metric, by its name."""
+        self.begin()
+        samples: dict[str, list[Sample]] = {metric.name: [] for metric in METRICS}
+        for name, *sample in self._read():
+            samples[name].append(sample)
+        return samples
+
+    def _read(self) -> Iterator[Iterable[Any]]:
+        """Yield the name of a metric, its label values and its value."""
+        yield "clusterkit_node_up", 1
+        states = Counter(member.state for member in self._node.ring.members)
+        yield from (("clusterkit_members", state.value, states[state]) for state in State)
+        stats = self._node.stats()
+        yield from ((name, stats[counter]) for counter, name in _COUNTERS.items())
+        yield "clusterkit_loop_stalled_seconds_total", self._stalled
+        yield "clusterkit_process_cpu_seconds_total", processor_time()
+        yield "clusterkit_process_memory_bytes", memory()
+        for code, letters in self._node.kernel.dead_letters.items():
+            yield "clusterkit_dead_letters_total", str(code), letters
+        for which, calls in self._calls.items():
+            yield "clusterkit_call_duration_seconds", *which, [*calls.buckets, calls.seconds]
+            yield "clusterkit_call_errors_total", *which, calls.errors
+        for kind, info in self._node.inspect_classes().items():
+            yield "clusterkit_actors", kind, info.actors
+            yield "clusterkit_mailbox_messages", kind, info.depth
+            yield "clusterkit_mailbox_fullest_ratio", kind, info.fullest
+        yield from self._read_links()
+        yield from self._read_topics()
+        yield from self._read_stores()
+        locks = self._node.locks
+        yield "clusterkit_locks_held", locks.held
+        yield "clusterkit_locks_waiting", locks.waiting
+        yield "clusterkit_locks_entered_total", locks.counters["entered"]
+        yield "clusterkit_locks_lost_total", locks.counters["lost"]
+
+    def _read_links(self) -> Iterator[Iterable[Any]]:
+        for link in self._node.kernel.links:
+            if link.role is Role.NODE:
+                yield "clusterkit_link_up", link.peer.name, int(link.open)
+                yield "clusterkit_outbox_messages", link.peer.name, len(link.session)
+                yield "clusterkit_outbox_bytes", link.peer.name, link.session.size
+
+    def _read_topics(self) -> Iterator[Iterable[Any]]:
+        counters, queued = self._node.topic.counters, self._node.topic.queued()
+        yield "clusterkit_topic_published_total", counters["published"]
+        yield "clusterkit_topic_received_total", counters["received"]
+        yield "clusterkit_topic_lost_total", "on_the_way", counters["lost"]
+        yield "clusterkit_topic_lost_total", "slow_subscriber", counters["lagged"]
+        for peer, waiting in self._node.topic.outboxes().items():
+            yield "clusterkit_topic_outbox_messages", peer, waiting
+        yield "clusterkit_topic_subscribers", len(queued)
+        yield "clusterkit_topic_unread_messages", sum(queued)
+        yield "clusterkit_topic_slowest_subscriber_messages", max(queued, default=0)
+
+    def _read_stores(self) -> Iterator[Iterable[Any]]:
+        holding = self._node.store.holding()
+        if holding is None:
+            return
+        yield "clusterkit_store_keys", "held", holding.keys
+        yield "clusterkit_store_keys", "led", holding.keys_led
+        yield "clusterkit_store_partitions", "held", holding.partitions
+        yield "clusterkit_store_partitions", "led", holding.partitions_led
+        yield "clusterkit_store_under_replicated_partitions", holding.under_replicated
+        for operation in ("get", "put", "delete"):
+            for code, outcome in _OUTCOMES.items():
+                count = self._node.store.operations[operation, code]
+                yield "clusterkit_store_operations_total", operation, outcome, count

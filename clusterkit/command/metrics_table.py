@@ -1,0 +1,108 @@
+"""The metrics of a node: their names, types, labels and help texts. Each has the label ``node`` too, before the others.
+
+Names follow https://prometheus.io/docs/practices/naming: base units in the name, ``_total`` for counters. The values of
+each label come from a list in the code, the names of classes and handlers, or the members: never from a message.
+"""
+
+from typing import Final, Literal, NamedTuple
+
+BUCKETS: Final = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+"""The upper bounds of the histogram, in seconds."""
+
+
+class Metric(NamedTuple):
+    """The description of one metric."""
+
+    name: str
+    kind: Literal["gauge", "counter", "histogram"]
+    help: str
+    labels: tuple[str, ...] = ()
+
+
+METRICS: Final = (
+    Metric("clusterkit_node_up", "gauge", "Whether the event loop of the node answered within 2 seconds."),
+    Metric("clusterkit_members", "gauge", "Members of the ring in each state, as this node sees them.", ("state",)),
+    # calls
+    Metric(
+        "clusterkit_call_duration_seconds",
+        "histogram",
+        "Time that handlers of calls ran, without the time in the mailbox.",
+        ("actor", "handler"),
+    ),
+    Metric(
+        "clusterkit_call_errors_total", "counter", "Calls whose handler raised or is missing.", ("actor", "handler")
+    ),
+    Metric("clusterkit_calls_expired_total", "counter", "Calls not started because their deadline had passed."),
+    Metric("clusterkit_calls_cancelled_total", "counter", "Calls given up by their callers."),
+    Metric("clusterkit_late_replies_total", "counter", "Answers that came after their caller had given up."),
+    # actors and their queues
+    Metric("clusterkit_actors", "gauge", "Running actors of each class.", ("actor",)),
+    Metric("clusterkit_actor_crashes_total", "counter", "Actors that crashed and were not restarted."),
+    Metric("clusterkit_actor_restarts_total", "counter", "Restarts by supervisors."),
+    Metric("clusterkit_messages_handled_total", "counter", "Messages that actors took from their mailboxes."),
+    Metric("clusterkit_mailbox_messages", "gauge", "Messages that wait in the mailboxes of a class.", ("actor",)),
+    Metric(
+        "clusterkit_mailbox_fullest_ratio", "gauge", "Longest queue of a class, from 0 to its limit, 1.", ("actor",)
+    ),
+    Metric("clusterkit_mailbox_overflows_total", "counter", "Messages that a full mailbox did not take, or dropped."),
+    Metric("clusterkit_dead_letters_total", "counter", "Messages that were not delivered.", ("reason",)),
+    # the event loop
+    Metric("clusterkit_loop_stalls_total", "counter", "Times that the event loop was blocked."),
+    Metric("clusterkit_loop_stalled_seconds_total", "counter", "Time that the event loop was blocked."),
+    # the process
+    Metric("clusterkit_process_cpu_seconds_total", "counter", "Processor time of the process of this node."),
+    Metric("clusterkit_process_memory_bytes", "gauge", "Resident memory of the process of this node, on Linux."),
+    # other nodes
+    Metric("clusterkit_link_up", "gauge", "Whether a connection to another node is open.", ("peer",)),
+    Metric("clusterkit_outbox_messages", "gauge", "Messages to a node that it has not acknowledged.", ("peer",)),
+    Metric(
+        "clusterkit_outbox_bytes", "gauge", "Size of the messages to a node that it has not acknowledged.", ("peer",)
+    ),
+    Metric("clusterkit_connections_accepted_total", "counter", "Incoming connections."),
+    Metric("clusterkit_connections_refused_total", "counter", "Incoming connections that failed the handshake."),
+    Metric("clusterkit_accept_pauses_total", "counter", "Pauses in accepting, because no file descriptor was left."),
+    # topics
+    Metric("clusterkit_topic_published_total", "counter", "Messages published on this node."),
+    Metric("clusterkit_topic_received_total", "counter", "Messages of topics that came from other nodes."),
+    Metric(
+        "clusterkit_topic_lost_total",
+        "counter",
+        "Messages that subscribers of this node missed: on their way, or because a subscriber was slow.",
+        ("reason",),
+    ),
+    Metric(
+        "clusterkit_topic_outbox_messages", "gauge", "Messages of topics that wait to be sent to a node.", ("peer",)
+    ),
+    Metric("clusterkit_topic_subscribers", "gauge", "Subscribers on this node."),
+    Metric("clusterkit_topic_unread_messages", "gauge", "Messages that wait for the subscribers of this node."),
+    Metric("clusterkit_topic_slowest_subscriber_messages", "gauge", "Messages that wait for the slowest subscriber."),
+    # locks
+    Metric("clusterkit_locks_held", "gauge", "Locks that this node holds."),
+    Metric("clusterkit_locks_waiting", "gauge", "Blocks of this node that wait for a lock."),
+    Metric("clusterkit_locks_entered_total", "counter", "Locks that this node got."),
+    Metric("clusterkit_locks_lost_total", "counter", "Locks that this node lost while a block held them."),
+    # stores; a node that takes no part in any has none of these
+    Metric(
+        "clusterkit_store_keys",
+        "gauge",
+        "Keys of stores that this node holds, and of those the ones it leads.",
+        ("role",),
+    ),
+    Metric(
+        "clusterkit_store_partitions",
+        "gauge",
+        "Partitions of stores that this node holds, and of those the ones it leads.",
+        ("role",),
+    ),
+    Metric(
+        "clusterkit_store_under_replicated_partitions",
+        "gauge",
+        "Partitions that this node leads and that lack an up-to-date copy.",
+    ),
+    Metric(
+        "clusterkit_store_operations_total",
+        "counter",
+        "Reads and writes of one key by the program of this node, without stale reads.",
+        ("operation", "outcome"),
+    ),
+)

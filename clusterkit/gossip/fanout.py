@@ -1,0 +1,97 @@
+"""Fanout: which members get a piece of news from this node.
+
+Up to 128 members, the origin sends its news to each of them: one hop, one message per
+member. Above that it sends the news to the first members of two trees, and they pass it on. No
+tree is stored: the sorted names of the members, rotated by a hash of the news, are
+read as a 16-ary heap with the origin on top. The second tree is rotated by half a
+circle more, so that inner nodes of one tree are leaves of the other. 1,000 members take
+three hops and two messages each; a member that fails to pass news on costs its part of one tree.
+
+Rules: a member passes on each piece of news once per tree. Members may have different views of the
+ring; anti-entropy repairs what a tree then misses. Sources: the heap layout is Williams's;
+trees over a membership list as in Cassandra's and Riak's broadcast, without their state.
+"""
+
+from bisect import bisect_left
+from collections.abc import Sequence
+from hashlib import blake2b
+
+DIRECT = 128  # members, including this one, up to which the origin sends to each
+ARITY = 16
+TREES = 3  # directly from the origin, and two that pass on
+_SEEN = 4_096  # pieces of news that are remembered
+
+
+class Fanout:
+    """The news that one node has sent and passed on.
+
+    >>> spread = Fanout("a", 1)
+    >>> number = spread.next_number()
+    >>> sorted(spread.targets(["a", "b", "c"], number))
+    [('b', 0), ('c', 0)]
+    """
+
+    def __init__(self, me: str, boot: int, direct: int = DIRECT) -> None:
+        self._me = me
+        self._number = boot  # so that the numbers of two runs differ
+        self._direct = direct
+        self._seen: dict[tuple[str, int, int], None] = {}
+
+    def next_number(self) -> int:
+        """Return the number for a piece of news; it differs from those of other runs of this name."""
+        self._number = (self._number + 1) % (1 << 64)
+        return self._number
+
+    def targets(self, members: Sequence[str], number: int) -> list[tuple[str, int]]:
+        """Return the recipients of this node's news, each with the number of its tree; ``members`` are sorted names."""
+        if len(members) <= self._direct:
+            return [(name, 0) for name in members if name != self._me]
+        return [(name, tree) for tree in (1, 2) for name in children(members, self._me, number, tree, self._me)]
+
+    def pass_on(self, members: Sequence[str], origin: str, number: int, tree: int) -> list[str] | None:
+        """Return the members to pass news on to; None if this node has seen it in this tree before."""
+        key = (origin, number, tree)
+        if key in self._seen or origin == self._me:
+            return None
+        self._seen[key] = None
+        if len(self._seen) > _SEEN:
+            del self._seen[next(iter(self._seen))]
+        return children(members, origin, number, tree, self._me) if tree else []
+
+
+def children(members: Sequence[str], origin: str, number: int, tree: int, me: str) -> list[str]:
+    """Return the members that ``me`` sends to in one tree; O(log n). ``members`` are sorted names.
+
+    >>> names = [f"n{i:03}" for i in range(300)]
+    >>> first = children(names, "n000", 7, 1, "n000")
+    >>> len(first), sum(len(children(names, "n000", 7, 1, name)) for name in names)
+    (16, 299)
+    """
+    root = _index(members, origin)
+    count = len(members) - (root is not None)
+    if not count:
+        return []
+    turn = (_hash(origin, number) + (tree - 1) * (count // 2)) % count
+
+    def at(place: int) -> str:  # the heap's places count from 0, without the origin
+        index = (place + turn) % count
+        return members[index + (root is not None and index >= root)]
+
+    if me == origin:
+        heap = 0
+    else:
+        mine = _index(members, me)
+        if mine is None:
+            return []
+        heap = (mine - (root is not None and mine > root) - turn) % count + 1
+    first = ARITY * heap
+    return [at(place) for place in range(first, min(first + ARITY, count))]
+
+
+def _index(members: Sequence[str], name: str) -> int | None:
+    index = bisect_left(members, name)
+    return index if index < len(members) and members[index] == name else None
+
+
+def _hash(origin: str, number: int) -> int:
+    return int.from_bytes(blake2b(origin.encode() + number.to_bytes(8, "big"), digest_size=8).digest(), "big")

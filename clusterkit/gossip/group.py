@@ -1,0 +1,155 @@
+"""Nodes that know only the name of their group: ``Node("chat")``.
+
+Such a node takes a free port and a free name (chat-1, chat-2, ...), and finds the others by itself: on this machine by the
+files of `clusterkit.storage.local_group`, on other machines by seeds. With seeds its name contains that of the machine, and
+the first node of each machine listens on port 7022, so a seed needs no port.
+"""
+
+import re
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Protocol, Self
+
+from clusterkit.core.identity import NodeId, check_name, format_host_port
+from clusterkit.errors import ConfigError, JoinTimeout, ListenError
+from clusterkit.gossip.discovery import Seeds, check_seeds, find_addresses
+from clusterkit.runtime import entropy, in_thread, resolve
+from clusterkit.storage.local_group import LocalGroup
+from clusterkit.transport.own_address import address_towards, host_name
+
+FIRST_PORT = 7022
+_PORTS = 100  # that nodes with seeds try in turn
+FORGET_AFTER = 60.0
+"""Seconds after which such a node that is down leaves the ring for good: another one has taken its place."""
+
+_NO_PORT = re.compile(r"[^:/@]+|\[[^\]]+\]")
+_ADDRESS = re.compile(r"[0-9.]+|\[.*")
+
+
+def with_port(seed: str) -> str:
+    """Complete a seed that is only a host.
+
+    >>> with_port("10.0.0.2"), with_port("[::1]"), with_port("chat.example"), with_port("10.0.0.2:7000")
+    ('10.0.0.2:7022', '[::1]:7022', 'dns+tcp://chat.example:7022', '10.0.0.2:7000')
+    """
+    if not isinstance(seed, str) or not _NO_PORT.fullmatch(seed):
+        return seed
+    return f"{seed}:{FIRST_PORT}" if _ADDRESS.fullmatch(seed) else f"dns+tcp://{seed}:{FIRST_PORT}"
+
+
+def node_name(group: str, number: int, machine: str = "") -> str:
+    """Name a node of a group. ``machine`` is the name of its machine, if there may be several.
+
+    >>> node_name("chat", 2), node_name("chat", 2, "web 7.example")
+    ('chat-2', 'chat-web-7-2')
+    """
+    host = re.sub("[^A-Za-z0-9_-]+", "-", machine.partition(".")[0])
+    end = f"-{number}"
+    return (f"{group}-{host}" if host else group)[: 64 - len(end)] + end
+
+
+class Ring(Protocol):
+    """The ring of the node."""
+
+    async def join(self, ring_id: str, seeds: Seeds, *, alone: bool) -> None:
+        """Join through any seed; start a ring if none is up."""
+
+
+class Group:
+    """The group of one node. `enter` it before the node listens, and `leave` it when the node has closed."""
+
+    def __init__(self, name: str, seeds: Seeds = ()) -> None:
+        self.name = check_name(name, "group")
+        if isinstance(seeds, Iterable) and not isinstance(seeds, str | bytes):
+            seeds = [with_port(seed) for seed in seeds]
+        self.seeds = check_seeds(seeds)
+        self._place: LocalGroup | None = None
+
+    @classmethod
+    def of(cls, address: str, seeds: Seeds, environ: Mapping[str, str]) -> Self | None:
+        """Return the group that an address names; None for ``name@host:port``, which takes no seeds."""
+        if isinstance(address, str) and "@" not in address and ":" not in address:
+            return cls(
+                address,
+                seeds or [seed for each in environ.get("CLUSTERKIT_SEEDS", "").split(",") if (seed := each.strip())],
+            )
+        if seeds:
+            raise ConfigError(
+                f"seeds are for a group, as Node('chat', seeds=...); {address!r} joins by node.ring.join(...)"
+            )
+        return None
+
+    @property
+    def provisional(self) -> str:
+        """The address of the node until it has entered the group."""
+        return f"{self.name}@127.0.0.1:0"
+
+    async def enter(self) -> NodeId:
+        """Take a place in the group; return a name, and the host that others dial, with port 0.
+
+        Raises `StateError` if the folder of the group cannot be used, and `JoinTimeout` if no seed can be resolved.
+        """
+        host = await self._host()
+        secret = entropy(32).hex()
+        self._place = await in_thread(lambda: LocalGroup.open(self.name, secret))
+        machine = host_name() if self.seeds else ""
+        return NodeId(node_name(self.name, self._place.number, machine), host, 0)
+
+    async def _host(self) -> str:
+        """Return the address of this machine that the seeds reach, or else that of its own name."""
+        if not self.seeds:
+            return "127.0.0.1"
+        found = await find_addresses(self.seeds)
+        for place in found.addresses:
+            with suppress(OSError):
+                return address_towards(place.host, place.port)
+        with suppress(OSError):
+            for host, _ in await resolve(host_name(), FIRST_PORT):
+                if not ip_address(host).is_loopback:
+                    return host
+        reasons = "; ".join(f"{seed}: {why}" for seed, why in found.failed.items()) or "no route to any of them"
+        raise JoinTimeout(f"group {self.name!r} cannot tell which address of this machine its seeds reach: {reasons}")
+
+    async def listen(self, host: str, listen: Callable[[str, int], Awaitable[int]]) -> int:
+        """Listen at a port: any free one; with seeds the first free one from 7022. Return it."""
+        if self.seeds:
+            for port in range(FIRST_PORT, FIRST_PORT + _PORTS):
+                with suppress(ListenError):
+                    return await listen(host, port)
+        return await listen(host, 0)
+
+    @property
+    def cookie(self) -> bytes:
+        """The secret that all nodes of the group on this machine share."""
+        if self.seeds:
+            raise ConfigError(
+                f"no cookie: the nodes of {self.name!r} on several machines need the same one. Give Node(..., cookie=...),"
+                " or set CLUSTERKIT_COOKIE"
+            )
+        assert self._place is not None
+        return self._place.cookie
+
+    async def join(self, node: NodeId, ring: Ring) -> None:
+        """Let the others on this machine find the node, and join all that run; alone it starts their ring."""
+        place = self._place
+        assert place is not None
+        await in_thread(lambda: place.announce(str(node)))
+        found = await self.find()
+        await ring.join(self.name, self.find if found else (), alone=True)
+
+    async def find(self) -> list[str]:
+        """Return the addresses of all other nodes that are known now."""
+        place = self._place
+        assert place is not None
+        here = await in_thread(place.others)
+        return (
+            [*here, *(format_host_port(each.host, each.port) for each in (await find_addresses(self.seeds)).addresses)]
+            if self.seeds
+            else here
+        )
+
+    async def leave(self) -> None:
+        """Give the place back."""
+        if self._place is not None:
+            await in_thread(self._place.close)

@@ -1,0 +1,306 @@
+"""Join a ring, merge two rings, leave: `JoinedRing` is the ring that a node is in, or none.
+
+Each stay in a ring is a run of `Membership` under an incarnation of its own. The node starts again
+under a higher one when a seed knows a later run of its name, or when a member invites it after
+it was removed. All of this happens one at a time, under one lock.
+"""
+
+import asyncio
+import logging
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+
+from clusterkit.core.identity import NodeId, check_name
+from clusterkit.errors import AlreadyInRing, ConfigError, JoinTimeout, NameConflict, UsageError
+from clusterkit.gossip.discovery import NodeLike, Seeds, check_seeds, parse_seed, read_environment
+from clusterkit.gossip.driver import Driver
+from clusterkit.gossip.events import (
+    Accepted,
+    Effect,
+    Insert,
+    JoinAgain,
+    Leave,
+    LeaveAcknowledged,
+    Notify,
+    SetReady,
+    StartAgain,
+    Started,
+    Stopped,
+)
+from clusterkit.gossip.members import MemberEvent
+from clusterkit.gossip.membership import Membership
+from clusterkit.gossip.metadata import Presence
+from clusterkit.gossip.replication.frames import Full, Verdict
+from clusterkit.gossip.seeds import SeedDialer
+from clusterkit.gossip.state_directory import StateDirectory
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.runtime import Tasks, now, rng, until, wall_time
+from clusterkit.wire.channel import Reason
+
+logger = logging.getLogger("clusterkit.ring")
+
+LEAVE_TIMEOUT = 2.0  # seconds that all members have to acknowledge a leave
+
+
+class JoinedRing:
+    """The ring that a node is in, if any.
+
+    ``notify`` is called with each event for users; ``refresh`` when all members may have changed at
+    once, because this node is out of the ring.
+    """
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        state_directory: StateDirectory,
+        presence: Presence,
+        notify: Callable[[MemberEvent | NameConflict], None],
+        refresh: Callable[[], None],
+    ) -> None:
+        self.driver: Driver | None = None
+        self.dialer = SeedDialer(kernel, self._outbid)
+        self._kernel = kernel
+        self._state_directory = state_directory
+        self._presence = presence
+        self._notify = notify
+        self._refresh = refresh
+        self._tasks = Tasks(f"ring/{kernel.id.name}")
+        self._joined_before = False
+        self._accepted: dict[str, None] = {}  # the members that took this run in
+        self._left = asyncio.Event()
+        self._changing = asyncio.Lock()
+
+    @property
+    def id(self) -> str:
+        """The ring's id; empty outside a ring."""
+        return self._kernel.links.me.ring if self.membership is not None else ""
+
+    @property
+    def membership(self) -> Membership | None:
+        """The state machine of the ring that this node is in, or None."""
+        return None if self.driver is None or self.driver.membership.stopped is not None else self.driver.membership
+
+    @property
+    def nodes(self) -> list[NodeId]:
+        """The ids of all members by name; only this node outside a ring."""
+        running = self.membership
+        return [self._kernel.id] if running is None else [member.node for member in running.members.values()]
+
+    def check(self) -> Driver:
+        """Return the driver of the ring; raise `UsageError` outside a ring."""
+        if self._kernel.closed:
+            raise UsageError(f"node {self._kernel.id.name} is closed")
+        self._kernel.check_loop()
+        if self.membership is None or self.driver is None:
+            raise UsageError(f"node {self._kernel.id.name} is not in a ring: call `await node.ring.join(...)` first")
+        return self.driver
+
+    # -- join
+
+    async def join(self, ring_id: str | None, seeds: Seeds, timeout: float, *, alone: bool, wait: bool) -> None:
+        """Join a ring; see `GossipRing.join`."""
+        if ring_id is None:
+            settings = read_environment(os.environ)
+            ring_id, seeds = settings.ring, seeds or settings.seeds
+        if ring_id is None:
+            raise ConfigError("no ring id: call join('my-ring') or set CLUSTERKIT_RING")
+        seeds = self._check_join(ring_id, seeds, timeout)
+        if self.id != ring_id:
+            async with self._changing:
+                await self._enter(ring_id, has_seeds=bool(seeds))
+        if seeds:
+            self.dialer.add(seeds, lambda: self.nodes)
+        if self.dialer.searching:
+            await self._until_accepted(ring_id, timeout, alone=alone, wait=wait)
+
+    def _check_join(self, ring_id: str, seeds: Seeds, timeout: float) -> Seeds:
+        if self._kernel.closed:
+            raise UsageError(f"node {self._kernel.id.name} is closed")
+        self._kernel.check_loop()
+        check_name(ring_id, "ring id")
+        seeds = check_seeds(seeds)
+        if not timeout > 0:
+            raise ConfigError(f"timeout is {timeout!r}: it must be a positive number of seconds")
+        if self.id and (self.id != ring_id or self.dialer.accepted.is_set() or not self.dialer.searching):
+            raise AlreadyInRing(
+                f"node {self._kernel.id.name} is in ring {self.id!r}: call `await node.ring.leave()` first"
+            )
+        if not self.id:
+            self._state_directory.check(ring_id)
+        return seeds
+
+    async def _enter(self, ring_id: str, *, has_seeds: bool) -> None:
+        await self._stop_seeking()
+        saved = self._state_directory.load() if not self._joined_before else None
+        await self._end_run(save=False)
+        if self._joined_before:
+            await self._renew(0)
+        self._joined_before = True
+        self._set_ring(ring_id)
+        self._start_run(saved, has_seeds=has_seeds or (saved is not None and len(saved.entries) > 1))
+
+    def _start_run(self, saved: Full | None, *, has_seeds: bool) -> None:
+        config = self._kernel.config
+        membership = Membership(
+            self._kernel.id,
+            rng(f"ring:{self._kernel.id.name}"),
+            wall_time,
+            meta=self._presence.packed,
+            timers=config.timers,
+            auto_remove_after=config.auto_remove_after,
+        )
+        self._accepted.clear()
+        self._left.clear()
+        self.driver = self._kernel.inbound.ring = Driver(
+            self._kernel, membership, self._state_directory, self._carry_out
+        )
+        self.driver.step(Started(saved, has_seeds))
+        self.driver.step(SetReady(self._presence.ready))
+
+    def _set_ring(self, ring_id: str) -> None:
+        self._kernel.links.me = replace(self._kernel.links.me, ring=ring_id)
+
+    async def _renew(self, after: int) -> None:
+        await self._kernel.renew(await self._state_directory.draw(max(after, self._kernel.id.incarnation)))
+
+    async def _until_accepted(self, ring_id: str, timeout: float, *, alone: bool, wait: bool) -> None:
+        dialer = self.dialer
+        if await dialer.joined(timeout, alone=alone, wait=wait):
+            return
+        if (self._kernel.links.me.ring != ring_id or self.dialer is not dialer) and dialer.fatal is None:
+            raise UsageError(f"node {self._kernel.id.name} left ring {ring_id!r} while it was joining")
+        if (error := dialer.refusal) is None:  # the only seed was this node itself: it is a ring of one
+            return
+        async with self._changing:
+            await self._stop_seeking()
+            await self._end_run(save=False)
+            self._set_ring("")
+        raise error
+
+    # -- other incarnations of this node
+
+    async def _outbid(self, known: int) -> None:
+        """Start again above ``known``, a later incarnation of this name, if no member has accepted this one yet."""
+        async with self._changing:
+            running = self.membership
+            if running is None or running.settled or known < self._kernel.id.incarnation:
+                return
+            others = [member for member in running.members.values() if member.name != self._kernel.id.name]
+            inserted = [member for member in others if not member.node.incarnation]
+            await self._end_run(save=False)
+            await self._renew(known)
+            self._start_run(None, has_seeds=True)
+            if met := [member.node.address for member in others if member.node.incarnation]:  # from the state file
+                self.dialer.add(met, lambda: self.nodes)
+            assert self.driver is not None
+            for member in inserted:  # by the user, in the meantime
+                self.driver.step(Insert(member.node, member.weight))
+
+    async def _join_again(self, name: str) -> None:
+        """Join through the member that invites this node, which had been removed."""
+        async with self._changing:
+            link = self._kernel.links.get(name)
+            if self.driver is not None and link is not None and link.peer.port:  # it has not left in the meantime
+                peer = link.peer
+                logger.info("node %s is invited by %s, and joins again", self._kernel.id.name, name)
+                await self._enter(self._kernel.links.me.ring, has_seeds=True)
+                self.dialer.add((str(peer),), lambda: self.nodes)
+
+    # -- merge
+
+    async def meet(self, node: NodeLike, timeout: float) -> None:
+        """Merge this ring with that of another node; see `GossipRing.meet`."""
+        driver = self.check()
+        seed = parse_seed(str(node))
+        deadline = now() + timeout
+        link = await self._kernel.links.dial_seed(seed.host, seed.port, seed.name)
+        name = link.peer.name
+        if link.open and driver.membership.members.get(name) is not None:  # it is already a member
+            return
+        self._accepted.pop(name, None)
+        while name not in self._accepted:
+            driver.stepped.clear()
+            try:
+                await until(deadline, driver.stepped.wait())
+            except TimeoutError:
+                raise JoinTimeout(f"{name} did not accept this node within {timeout:g} s") from None
+
+    # -- leave
+
+    async def leave(self, timeout: float) -> None:
+        """Leave the ring; see `GossipRing.leave`."""
+        self._kernel.check_loop()
+        async with self._changing:
+            if self.driver is None:
+                return
+            await self._stop_seeking()
+            await self._presence.hand_over(now() + timeout)
+            await self._announce_leave(now() + timeout)
+            self._set_ring("")
+            await self._kernel.links.part_all(Reason.LEAVE, now() + timeout)
+            await self._end_run(save=False)
+            await self._state_directory.clear()
+
+    async def aclose(self, *, leave: bool, deadline: float) -> None:
+        """Leave, or only stop; end all tasks."""
+        async with self._changing:
+            await self._stop_seeking()
+            if leave:
+                await self._announce_leave(min(deadline, now() + LEAVE_TIMEOUT))
+            await self._end_run(save=not leave)
+            await self._tasks.aclose()
+            if leave:
+                await self._state_directory.clear()
+
+    async def _stop_seeking(self) -> None:
+        """Dial no more seeds, and wake a `join` that waits for one."""
+        dialer, self.dialer = self.dialer, SeedDialer(self._kernel, self._outbid)
+        await dialer.aclose()
+
+    async def _announce_leave(self, deadline: float) -> None:
+        """Tell all live members, and wait until they have acknowledged it."""
+        if self.membership is not None and self.driver is not None:
+            self.driver.step(Leave())
+            with suppress(TimeoutError):
+                await until(deadline, self._left.wait())
+
+    async def _end_run(self, *, save: bool) -> None:
+        driver, self.driver = self.driver, None
+        self._kernel.inbound.ring = None
+        if driver is not None:
+            self._refresh()
+            await driver.aclose(save=save)
+
+    # -- effects of the state machine that are not for links
+
+    def _carry_out(self, effect: Effect) -> None:
+        match effect:
+            case Notify(event=event):
+                self._notify(event)
+            case Accepted(name=name):
+                self._accepted[name] = None
+                self.dialer.accepted.set()
+                self.dialer.news.set()
+            case StartAgain(after=after):
+                self._tasks.spawn(self._outbid(after), "renew")
+            case Stopped(verdict=verdict):
+                self._stopped(verdict)
+            case JoinAgain(name=name):
+                self._tasks.spawn(self._join_again(name), "invited")
+            case LeaveAcknowledged():
+                self._left.set()
+
+    def _stopped(self, verdict: Verdict) -> None:
+        me = self._kernel.id.name
+        self._refresh()
+        self._tasks.spawn(self._stop_seeking(), "stop seeking")
+        if verdict is Verdict.SUPERSEDED:
+            logger.error("node %s has left ring %s: another live process has its name", me, self._kernel.links.me.ring)
+            self.dialer.fatal = NameConflict(
+                f"another live node is named {me!r}: give this one another name"
+            )  # for a `join` that waits
+            self._notify(self.dialer.fatal)
+        else:
+            logger.warning("node %s was removed from ring %s", me, self._kernel.links.me.ring)

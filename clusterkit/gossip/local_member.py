@@ -1,0 +1,88 @@
+"""This node as a member of its ring: its entry, its claim to be alive, and the acknowledgements of its leave."""
+
+from collections.abc import Callable, Iterable
+
+from clusterkit.core.identity import NodeId
+from clusterkit.gossip.replication.entry import Claim, Rank
+from clusterkit.gossip.replication.frames import Change, Full, known_in
+from clusterkit.gossip.replication.state import RingState
+
+_MOST_INC = (1 << 64) - 1
+
+
+class LocalMember:
+    """One run of this node. Only a node itself writes its address and metadata, and claims that it is alive.
+
+    >>> from clusterkit.gossip.replication.entry import Actor
+    >>> local = LocalMember(NodeId("a", "10.0.0.1", 7022, 7), RingState(Actor("a", 7)), lambda: 0.0, meta=b"")
+    >>> local.announce().name, local.refute(3).inc, local.set_ready(False).inc
+    ('a', 3, 4)
+    """
+
+    def __init__(self, me: NodeId, ring: RingState, wall: Callable[[], float], meta: bytes) -> None:
+        self.claim = Claim(me.incarnation, 0, Rank.ALIVE, ready=True)
+        """What this node says of itself."""
+        self._me = me
+        self._ring = ring
+        self._wall = wall
+        self._meta = meta
+        self._saved_boot = 0
+
+    def restore(self, saved: Full) -> None:
+        """Merge the state that an earlier run saved."""
+        self._ring.merge(saved, self._wall())
+        self._saved_boot = known_in(saved, self._me.name).boot
+
+    def announce(self, meta: bytes | None = None) -> Change:
+        """Write this node's address and metadata into the ring."""
+        self._meta = self._meta if meta is None else meta
+        return self._ring.announce(self._me.host, self._me.port, self._meta, self._wall())
+
+    def refute(self, inc: int) -> Claim:
+        """Claim to be alive with a higher number than an accusation had."""
+        return self._set_claim(inc, self.claim.ready)
+
+    def set_ready(self, ready: bool) -> Claim | None:
+        """Claim to be ready for work or not; None if nothing changes."""
+        return None if ready == self.claim.ready else self._set_claim(self.claim.inc + 1, ready)
+
+    def _set_claim(self, inc: int, ready: bool) -> Claim:
+        self.claim = Claim(self._me.incarnation, min(inc, _MOST_INC), Rank.ALIVE, ready)
+        self._ring.merge_claim(self._me.name, self.claim)
+        return self.claim
+
+    def later_boot(self, full: Full) -> int | None:
+        """Return the highest boot of this name that a seed knows, if this run must start again above it.
+
+        It must if the seed knows a later run, or removed this one, or if the state that this run
+        restored is older than what the seed knows.
+        """
+        me, known = self._me.incarnation, known_in(full, self._me.name)
+        is_late = known.boot > me or known.fence >= me
+        is_stale = self._saved_boot and (me != known.boot > self._saved_boot or known.fence >= self._saved_boot)
+        return max(known) if is_late or is_stale else None
+
+
+class LeaveAcks:
+    """The members that have not acknowledged yet that this node leaves.
+
+    >>> acks = LeaveAcks()
+    >>> acks.begin(7, ["b", "c"]), acks.received("b"), acks.received("c")
+    (False, False, True)
+    """
+
+    def __init__(self) -> None:
+        self.begun = False
+        self.number = 0
+        """The number of the news of the leave."""
+        self._missing: set[str] = set()
+
+    def begin(self, number: int, members: Iterable[str]) -> bool:
+        """Wait for these members from now on; return True if there are none."""
+        self.begun, self.number, self._missing = True, number, set(members)
+        return not self._missing
+
+    def received(self, name: str) -> bool:
+        """Count a member as informed, or as unreachable; return True if none is missing any more."""
+        self._missing.discard(name)
+        return self.begun and not self._missing

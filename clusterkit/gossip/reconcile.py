@@ -1,0 +1,67 @@
+"""Bring links, the failure detector and users in line with the ring, one changed name at a time."""
+
+from clusterkit.gossip import messages
+from clusterkit.gossip.detection import Detection
+from clusterkit.gossip.events import DialNow, Effects, EndLink, KeepLink, Notify, SetVerdict
+from clusterkit.gossip.liveness import events as liveness
+from clusterkit.gossip.members import Member, State, changes
+from clusterkit.gossip.peers import Peers
+from clusterkit.gossip.replication.entry import Rank
+from clusterkit.gossip.replication.state import RingState
+from clusterkit.gossip.view import MemberView
+
+
+class Reconciler:
+    """Compares how a member is seen before and after a change, and orders what follows from the difference."""
+
+    def __init__(self, ring: RingState, view: MemberView, peers: Peers, detection: Detection, effects: Effects) -> None:
+        self._ring = ring
+        self._view = view
+        self._peers = peers
+        self._detection = detection
+        self._effects = effects
+
+    def reconcile(self, name: str, now: float) -> None:
+        """Look at a name again, and act on what changed."""
+        self._let_refute(name, now)
+        has_left = (known := self._view.members.get(name)) is not None and known.state is State.LEFT
+        before, after = self._view.update(name, now)
+        if name != self._ring.me.name:
+            self._follow(name, before, after, now)
+        if not (has_left and after is None):  # users have had `MemberLeft`
+            self._effects.add(*(Notify(event) for event in changes(before, after)))
+
+    def _let_refute(self, name: str, now: float) -> None:
+        """Give a linked member that others call down, and that was not suspected here, time to refute."""
+        known = self._view.members.get(name)
+        patience = self._detection.patience
+        called_down = known is not None and not known.is_out and self._ring.claim(name).rank is Rank.DOWN
+        if called_down and name in self._peers and self._view.suspect_for(name, now) < patience:
+            self._view.contest(name, now + patience)
+            self._detection.probe(name, 0)
+
+    def _follow(self, name: str, before: Member | None, after: Member | None, now: float) -> None:
+        """Have the links and the failure detector follow the members."""
+        if after is None:
+            if before is not None:
+                self._drop(name, before, now)
+            self._view.reasons.pop(name, None)
+            return
+        if before is None or before.node != after.node:
+            self._effects.add(KeepLink(after.node))
+        if before is None:
+            self._detection.step(liveness.Watch(name), now)
+            if name in self._peers:
+                self._detection.step(liveness.LinkOpened(name), now)
+        self._detection.step(liveness.ClaimChanged(name), now)
+        if before is None or before.is_out != after.is_out:
+            self._effects.add(SetVerdict(name, after.verdict))
+        if before is not None and before.is_out and not after.is_out:  # others on its side may be back too
+            self._effects.add(*(DialNow(other) for other in self._view.down_for(0.0, now) if other not in self._peers))
+
+    def _drop(self, name: str, before: Member, now: float) -> None:
+        self._detection.step(liveness.Unwatch(name), now)
+        has_left = before.state is State.LEFT
+        if not has_left:  # it must learn this before our goodbye, or it would take this node for stopped
+            self._effects.send(name, messages.Closed(self._ring.fence(name), self._ring.known(name)))
+        self._effects.add_last(EndLink(name, gone=has_left))

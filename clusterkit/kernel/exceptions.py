@@ -1,0 +1,292 @@
+"""Exceptions across nodes: sent as class name, text, arguments and attributes, and rebuilt without pickle.
+
+The receiver finds the class by its name among the loaded modules; nothing from the wire is ever imported or executed. The
+exception is made by the constructor of its builtin base, without the ``__init__`` of its own class; then its arguments
+and attributes are set. If the class is not loaded, the exception arrives as `RemoteError`. If an argument could not
+cross, or the text differs here, the exception is of its class and a `RemoteError` too, with the original text. The
+cause of each is a `RemoteTraceback` with the original traceback as text.
+
+Packing and rebuilding are safe whatever the class of the exception does (`clusterkit.core.foreign_errors`).
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any
+
+from clusterkit.core.foreign_errors import (
+    add_note,
+    args_of,
+    dict_of,
+    is_own_name,
+    module_of,
+    name_of,
+    notes_of,
+    set_cause,
+    state_of,
+    text_of,
+    trace_of,
+)
+from clusterkit.core.module_names import shared_name
+from clusterkit.errors import CallError, RemoteError
+from clusterkit.kernel.error_classes import builtin_base, constructor_args, find_class, make
+from clusterkit.kernel.error_values import Absent, add_tags, is_exact, is_payload, remove_tags
+from clusterkit.wire.payload import PayloadError, decode, decode_without_messages, encode
+
+_TEXT_LIMIT = 16 << 10
+_MOST_GROUPED, _MOST_DEEP = 64, 4  # errors of a group that are sent, and levels of nested groups
+_MOST_NOTES = 64
+_SMALL = 1_024  # bytes of a value that is still sent when the whole exception is too large
+_ORIGINAL_TEXT = "__clusterkit_text__"
+_GROUP = vars(BaseExceptionGroup)
+
+
+class ControlFlow(Exception):
+    """Raised by a handler to direct its own process. It never reaches another process."""
+
+
+ALWAYS_REMOTE = (StopIteration, StopAsyncIteration, ControlFlow)
+"""Classes that always arrive as `RemoteError`: a future refuses the first, a coroutine the second."""
+
+
+class RemoteTraceback(Exception):
+    """The traceback of the other node, as text."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self.text = text
+
+    def __str__(self) -> str:
+        return f"\n{self.text}"
+
+
+# -- the sender's side
+
+
+def pack_exception(error: BaseException, most: int = 1 << 20, *, trace: bool = True) -> bytes:
+    """Pack an exception into at most ``most`` bytes (48 KiB or more); never raises.
+
+    Values that cannot cross or are too large are left out; so is the traceback without ``trace``.
+    """
+    texts = _texts(error, trace=trace)
+    with suppress(BaseException):  # attributes may raise anything
+        fields = texts | _fields(error, [_MOST_GROUPED], _MOST_DEEP)
+        packed = encode(fields)
+        if len(packed) > most:
+            packed = encode(_without_large_values(fields))
+        if len(packed) <= most:
+            return packed
+    return encode(texts)
+
+
+def _texts(error: BaseException, *, trace: bool) -> dict[str, Any]:
+    return {
+        "type": _short(f"{module_of(error)}:{name_of(error)}"),
+        "text": _short(text_of(error)),
+        "traceback": _short(trace_of(error)) if trace else "",
+    }
+
+
+def _fields(error: BaseException, left: list[int], deeper: int) -> dict[str, Any]:
+    """Return all fields but the texts. ``exact`` has the values that earlier releases would change or leave out."""
+    fields: dict[str, Any] = {}
+    if (home := shared_name(module_of(error))) != module_of(error):
+        fields["home"] = _short(f"{home}:{name_of(error)}")
+    if notes := notes_of(error):
+        fields["notes"] = [_short(note) for note in notes[-_MOST_NOTES:]]
+    attributes, exact = _attributes(error)
+    fields |= {"attrs": attributes, "exact": exact}
+    if issubclass(type(error), BaseExceptionGroup):
+        message = _short(_GROUP["message"].__get__(error))
+        return fields | {"message": message, "exceptions": _group_members(error, left, deeper)}
+    args = list(constructor_args(error))
+    if _is_plain(args):
+        fields["args"] = args
+    if "args" not in fields or not is_exact(args):
+        exact["args"] = [_argument(each) for each in args]
+    return fields
+
+
+def _attributes(error: BaseException) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the attributes that the constructor does not set: the plain ones, and the ``exact`` field."""
+    given, state = _given_by_arguments(error), state_of(error)
+    attributes: dict[str, Any] = {}
+    exact: dict[str, Any] = {}
+    for name, value in state.items():
+        if name in given and given[name] is value:
+            continue
+        if is_plain := _is_plain(value):
+            attributes[name] = value
+        if not (is_plain and is_exact(value)) and (tagged := _tagged(value)) is not None:
+            exact[name] = tagged
+    return attributes, ({"attrs": exact} if exact else {}) | ({} if given.keys() <= state.keys() else {"bare": True})
+
+
+def _given_by_arguments(error: BaseException) -> dict[str, Any]:
+    if issubclass(type(error), BaseExceptionGroup):
+        return {name: _GROUP[name].__get__(error) for name in ("message", "exceptions")}
+    with suppress(Exception):  # the arguments were changed
+        return state_of(builtin_base(type(error))(*args_of(error)))
+    return {}
+
+
+def _group_members(group: BaseException, left: list[int], deeper: int) -> list[dict[str, Any]]:
+    """Return the fields of the exceptions in a group. The group's traceback includes theirs."""
+    members: list[dict[str, Any]] = []
+    for error in _GROUP["exceptions"].__get__(group) if deeper >= 0 else ():
+        if left[0] <= 0:
+            break
+        left[0] -= 1
+        members.append(_texts(error, trace=False) | _fields(error, left, deeper - 1))
+    return members
+
+
+def _is_plain(value: Any) -> bool:
+    try:
+        return is_payload(value) and bool(encode([[value]]))  # as deep as it will stand in the message
+    except Exception:  # noqa: BLE001 - a subclass of dict or list may raise anything
+        return False
+
+
+def _tagged(value: Any) -> Any:
+    try:
+        tagged = add_tags(value)
+        encode([[[tagged]]])
+    except Exception:  # noqa: BLE001 - as above
+        return None
+    return tagged
+
+
+def _argument(value: Any) -> Any:
+    try:
+        tagged = add_tags(value, whole=False)
+        encode([[[tagged]]])
+    except Exception:  # noqa: BLE001 - as above
+        shown = f"<a {type(value).__qualname__}>"
+        return ["absent", [shown, shown]]
+    return tagged
+
+
+def _without_large_values(fields: dict[str, Any]) -> dict[str, Any]:
+    exact = fields["exact"]
+    slim = fields | {"attrs": _small(fields["attrs"]), "exact": {"attrs": _small(exact.get("attrs", {}))}}
+    if "exceptions" in fields:
+        return slim | {"exceptions": [_without_large_values(each) for each in fields["exceptions"]]}
+    args = slim.pop("args", [])
+    slim["exact"]["args"] = [
+        each if len(encode([each])) <= _SMALL else ["absent", ["<too large>"] * 2]
+        for each in exact.get("args", None) or [add_tags(each) for each in args]
+    ]
+    return slim
+
+
+def _small(values: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in values.items() if len(encode([value])) <= _SMALL}
+
+
+def pack_text(text: str) -> bytes:
+    """Pack the text of an error; of a long text only the end is kept."""
+    return encode(_short(text))
+
+
+def _short(text: str) -> str:
+    """Keep the end of a text, where the error is, and make it valid UTF-8."""
+    return text.encode("utf-8", "replace")[-_TEXT_LIMIT:].decode("utf-8", "replace")
+
+
+def raised_here(error: BaseException) -> BaseException:
+    """Return the exception for a caller on this node: the same object, if a caller can raise it."""
+    if not issubclass(type(error), Exception) or issubclass(type(error), ALWAYS_REMOTE):
+        return RemoteError(name_of(error), text_of(error))
+    doubt(error)
+    return error
+
+
+def doubt(error: BaseException) -> None:
+    """Set ``executed`` to "maybe" on an error from a call that a handler made: that handler did run."""
+    if issubclass(type(error), CallError | TypeError) and "executed" in dict_of(error):
+        dict_of(error)["executed"] = "maybe"
+
+
+# -- the receiver's side
+
+
+def unpack_exception(payload: bytes) -> Exception:
+    """Rebuild an exception; never raises, whatever the bytes are."""
+    try:
+        return _unpack(_decode(payload))
+    except (PayloadError, KeyError, TypeError, RecursionError):
+        return RemoteError("unknown", "an error that cannot be read")
+
+
+def _decode(payload: bytes) -> Any:
+    """Decode the fields; if a message in them cannot be built here, only the texts."""
+    try:
+        return decode(payload)
+    except PayloadError:
+        fields = decode_without_messages(payload)
+        return {key: fields[key] for key in ("type", "text", "traceback")}
+
+
+def _unpack(fields: dict[str, Any], deeper: int = _MOST_DEEP + 1) -> Exception:
+    type_name, text, trace = str(fields["type"]), str(fields["text"]), str(fields["traceback"])
+    try:
+        error = _rebuild(fields, type_name, text, trace, deeper)
+    except BaseException:  # noqa: BLE001 - a class of the user's may raise anything
+        error = None
+    if error is None:
+        error = RemoteError(type_name.partition(":")[2] or type_name, text, trace)
+    for note in fields.get("notes") or ():
+        add_note(error, str(note))
+    set_cause(error, RemoteTraceback(trace) if trace else None)
+    return error
+
+
+def _rebuild(fields: dict[str, Any], type_name: str, text: str, trace: str, deeper: int) -> Exception | None:
+    """Make an exception of its own class; None when there is no such class here."""
+    kind = find_class(str(fields.get("home", ""))) or find_class(type_name)
+    if kind is None or issubclass(kind, ALWAYS_REMOTE):
+        return None
+    exact = fields.get("exact", {})
+    args, state = _read_values(fields, exact)
+    if issubclass(kind, ExceptionGroup):
+        members = [_unpack(each, deeper - 1) for each in fields["exceptions"][:_MOST_GROUPED]] if deeper else []
+        args = [fields.get("message", text.rpartition(" (")[0]), members]  # a text ends with their number
+    bare = exact.get("bare", False)
+    error = make(kind, args or [], state, bare=bare)
+    if args is not None and ("exact" not in fields or _has_text(error, text)):
+        return error
+    if issubclass(RemoteError, kind):
+        return None
+    error = make(_also_remote(kind), args or [], state, bare=bare)  # type: ignore[arg-type]
+    remote = RemoteError(type_name.partition(":")[2], text, trace)
+    dict_of(error).update(dict_of(remote) | dict_of(error) | {_ORIGINAL_TEXT: text})
+    return error
+
+
+def _read_values(fields: dict[str, Any], exact: dict[str, Any]) -> tuple[list[Any] | None, dict[str, Any]]:
+    """Return the arguments, None when they did not cross, and the attributes."""
+    args = [remove_tags(each) for each in exact["args"]] if "args" in exact else fields.get("args")
+    state = {name: value for name, value in fields["attrs"].items() if is_own_name(name)}
+    for name, value in exact.get("attrs", {}).items():
+        if is_own_name(name):
+            state[name] = remove_tags(value)
+    return args, state
+
+
+def _has_text(error: Exception, text: str) -> bool:
+    """Return whether an exception has the original text, and not by the text of absent arguments."""
+    is_plain = type(error).__str__ is BaseException.__str__
+    return _short(text_of(error)) == text and not (is_plain and Absent in map(type, args_of(error)))
+
+
+@lru_cache(256)
+def _also_remote(kind: Any) -> Any:
+    """Make a subclass of an exception class and `RemoteError`, whose text is the original one."""
+    bases = (kind,) if issubclass(kind, RemoteError) else (kind, RemoteError)
+    own = {
+        "__module__": kind.__module__,
+        "__qualname__": kind.__qualname__,
+        "__str__": lambda self: dict_of(self)[_ORIGINAL_TEXT],
+    }
+    return type(kind.__name__, bases, own)

@@ -1,0 +1,71 @@
+"""Where a node runs: its loop, in one thread of one process. Its messages cannot be sent from anywhere else."""
+
+import os
+from asyncio import get_running_loop
+from threading import get_ident
+from typing import NoReturn
+
+from clusterkit.errors import UsageError
+from clusterkit.forks import give_up_in_children
+
+
+class Home:
+    """The place of the node ``name``, which is the loop that runs now.
+
+    >>> import asyncio
+    >>> async def main():
+    ...     home = Home("a")
+    ...     home.check()
+    ...     home.close()
+    ...     home.check()
+    >>> asyncio.run(main())
+    Traceback (most recent call last):
+    clusterkit.errors.UsageError: node a is closed
+    """
+
+    def __init__(self, name: str) -> None:
+        self.loop = get_running_loop()
+        self.is_closed = False
+        self._name = name
+        self._process = os.getpid()
+        self.thread = get_ident()
+        """The thread of the loop; 0 when nothing can be sent any more."""
+        give_up_in_children(self)
+
+    def check(self) -> None:
+        """Raise `UsageError` if the node is closed, or if the caller runs elsewhere.
+
+        Each message asks first whether `thread` is its own, and whether a task of the loop runs: then nothing is wrong.
+        `get_running_loop` says it too, but asks the system for the process each time, until Python 3.12.
+        """
+        if self.is_closed:
+            raise UsageError(f"node {self._name} is closed")
+        self.check_loop()
+
+    def check_loop(self) -> None:
+        """Raise `UsageError` unless the node's own loop runs, in the node's own process."""
+        try:
+            if os.getpid() == self._process and get_running_loop() is self.loop:
+                return
+        except RuntimeError:  # no loop runs in this thread
+            pass
+        self._refuse()
+
+    def _refuse(self) -> NoReturn:
+        if (here := os.getpid()) != self._process:
+            raise UsageError(
+                f"node {self._name} runs in process {self._process}, which forked this one ({here}): "
+                "open a Node here, with a name of its own"
+            )
+        raise UsageError(
+            f"node {self._name} runs on another event loop: use it in `async def` functions there, not in threads"
+        )
+
+    def close(self) -> None:
+        """Refuse everything from now on."""
+        self.is_closed = True
+        self.thread = 0
+
+    def give_up(self) -> None:
+        """Refuse everything in a forked child."""
+        self.thread = 0

@@ -1,0 +1,88 @@
+"""What a task awaits here, so that the runtime can resume it in the moment in which its message arrives.
+
+A future resumes its task one iteration of the loop later, and needs a handle of the loop for it. A `Waiter` keeps the
+function that takes the next step of its task, and `resume` calls it: in the task's own context, as the current task.
+
+asyncio's tasks wait for any object with the attribute ``_asyncio_future_blocking`` (see `asyncio.isfuture`): they hand it
+that function by ``add_done_callback``, ask it for its ``result`` when they go on, and pass their cancellation to it.
+"""
+
+import asyncio
+from asyncio.tasks import _enter_task, _leave_task
+from collections.abc import Callable, Generator, Sequence
+from contextvars import Context, copy_context
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from clusterkit.runtime import task_of
+
+
+class Waiter:
+    """Is awaited by one task at a time. A subclass has all annotated names as slots, and sets the first three.
+
+    ``is_done`` is True from the moment in which the task is to go on, and while no task waits.
+    """
+
+    if not TYPE_CHECKING:  # for which a class without slots has no attributes either
+        __slots__ = ()
+    _loop: asyncio.AbstractEventLoop
+    is_done: bool
+    _step: Callable[["Waiter"], object] | None
+    _asyncio_future_blocking: bool
+    _context: Context
+    _cancelled: asyncio.CancelledError | None
+
+    def __await__(self) -> Generator[Any, None, None]:
+        """Wait until `resume` or `wake`."""
+        self._asyncio_future_blocking = True
+        self._cancelled = None
+        return iter((self,))  # type: ignore[return-value]  # a tuple costs less than a generator
+
+    def wake(self) -> None:
+        """Let the task go on in the next iteration of the loop; does nothing if none waits."""
+        if not self.is_done:
+            self.is_done = True
+            if self._step is not None:  # else the task has not begun to wait, and will not
+                self._loop.call_soon(self._step, self, context=self._context)
+
+    # -- called by the task
+
+    def add_done_callback(self, step: Callable[["Waiter"], object], *, context: Context | None = None) -> None:
+        """Keep the function that lets the task go on."""
+        self._step = step
+        self._context = context or copy_context()
+
+    def result(self) -> None:
+        """Raise `asyncio.CancelledError` if the task was cancelled."""
+        if self._cancelled is not None:
+            raise self._cancelled
+
+    def cancel(self, msg: object = None) -> bool:
+        """Let the task go on with its cancellation; return False if it is to go on already."""
+        if self.is_done:
+            return False
+        self._cancelled = asyncio.CancelledError() if msg is None else asyncio.CancelledError(msg)
+        self.wake()
+        return True
+
+
+def resume(loop: asyncio.AbstractEventLoop, waiters: Sequence[Waiter]) -> None:
+    """Let the tasks of waiters go on here and now, one after the other, each up to its next ``await`` that waits.
+
+    The caller has set their ``is_done``.
+    """
+    running = task_of(loop)
+    if running is not None:
+        _leave_task(loop, running)
+    try:
+        for waiter in waiters:
+            try:
+                waiter._context.run(waiter._step, waiter)  # type: ignore[arg-type]
+            except BaseException as error:  # noqa: BLE001 - it goes where it goes from all that the loop runs
+                loop.call_soon(_raise, error)
+    finally:
+        if running is not None:
+            _enter_task(loop, running)
+
+
+def _raise(error: BaseException) -> NoReturn:
+    raise error

@@ -1,0 +1,188 @@
+"""Dials one peer whenever it is wanted and there is no connection, and knows whether the peer is down.
+
+`clusterkit.transport.redial` decides when to dial, and after which failures a peer is down. As soon as the ring judges
+a peer, only the ring's verdict counts, and failed dials are reported to the ring.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Protocol
+
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import (
+    AuthFailed,
+    ClusterError,
+    DialledSelf,
+    JoinError,
+    NameConflict,
+    OldIncarnation,
+    PeerLeaving,
+    VersionMismatch,
+    WrongRing,
+)
+from clusterkit.runtime import Tasks, now
+from clusterkit.transport.base import Stream
+from clusterkit.transport.redial import CallDown, Dial, DialFailed, Event, Hurry, Opened, Parted, Reach, Tick, Unwanted
+from clusterkit.wire.handshake import Proven
+
+logger = logging.getLogger("clusterkit.transport")
+
+_FINAL = (DialledSelf, NameConflict, OldIncarnation, VersionMismatch, WrongRing)  # another dial will not help
+
+Connect = Callable[[str, int, str | None, Callable[[], None]], Awaitable[tuple[Stream, Proven]]]
+"""Opens and proves a connection to a host and port, whose node has this name; calls back when it is challenged."""
+
+
+class DialledLink(Protocol):
+    """What a `Dialler` needs of the link to its peer."""
+
+    @property
+    def peer(self) -> NodeId:
+        """The peer, with the address to dial."""
+
+    @property
+    def open(self) -> bool:
+        """Whether a connection is open."""
+
+    async def carry(self, stream: Stream, proven: Proven, *, dialled: bool) -> None:
+        """Run a proven connection to its end."""
+
+    def unreached(self, dialled: NodeId, error: OSError | ClusterError) -> None:
+        """Report a failed dial to the ring, which judges the peer."""
+
+    def refused(self, error: JoinError) -> None:
+        """Report that the peer refuses this node, and that another dial will not help."""
+
+    def unreachable(self, why: str) -> None:
+        """Take note that the dials, or a silent connection, say that the peer is down."""
+
+
+class Dialler:
+    """Keeps one peer connected while it is wanted."""
+
+    def __init__(self, link: DialledLink, connect: Connect, redial: Reach, tasks: Tasks) -> None:
+        self.down = False
+        """Whether the peer is down: calls fail at once."""
+        self.is_judged = False
+        """Whether the ring decides if the peer is down, and failed dials do not."""
+        self.challenged_at: float | None = None
+        """When a dial got its CHAL, until its connection opens or fails."""
+        self._link = link
+        self._connect = connect
+        self._redial = redial
+        self._tasks = tasks
+        self._verdict = ""  # why the ring called the peer down
+        self._dial: asyncio.Task[None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._closed = False
+        self._has_warned = False  # that the peer does not accept our cookie
+
+    @property
+    def wanted(self) -> bool:
+        """Whether the peer is dialled whenever there is no connection."""
+        return self._redial.wanted
+
+    @property
+    def out_of_reach(self) -> bool:
+        """Whether the peer is down, or only this node cannot reach it."""
+        return self.down or self._redial.down
+
+    @property
+    def expects_connection(self) -> bool:
+        """Whether a connection opened and has not been reported lost."""
+        return self._redial.open
+
+    @property
+    def why(self) -> str:
+        """Why the peer is down, or what the last failure was."""
+        return self._verdict or self._redial.why
+
+    def step(self, event: Event) -> None:
+        """Take an event of the connection or of the peer, and dial if it is time."""
+        effects = self._redial.step(event, now())
+        if not self.is_judged:
+            self.down = self._redial.down
+        for effect in effects:
+            match effect:
+                case Dial():
+                    self._dial = self._tasks.spawn(self._dial_once(), "dial")
+                case CallDown(why=why):
+                    self._link.unreachable(why)
+        self._set_timer()
+
+    def _set_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if (at := self._redial.next_deadline) is not None and not self._closed:
+            self._timer = asyncio.get_running_loop().call_at(at, self.step, Tick())
+
+    def judge(self, why: str | None) -> bool:
+        """Take the ring's verdict: why the peer is down, or None. Return whether that is new."""
+        was_down, self.is_judged = self.down, True
+        self.down, self._verdict = why is not None, why or ""
+        return self.down and not was_down
+
+    def end_judging(self) -> None:
+        """Let failed dials decide again from now on; a peer that is down stays down until the next event."""
+        self.is_judged, self.down = False, self.out_of_reach
+
+    def release(self) -> None:
+        """Stop dialling a peer that has left the ring."""
+        self.is_judged = False
+        self.step(Unwanted())
+
+    def hurry(self) -> None:
+        """Dial now if a dial is due later."""
+        self.step(Hurry())
+
+    def opened(self) -> None:
+        """Take note that a connection opened, whoever dialled."""
+        self.challenged_at = None
+        self._has_warned = False
+        self.step(Opened())
+
+    def cancel(self) -> None:
+        """Give up the current dial: the peer's own connection opened first."""
+        if self._dial is not None:
+            self._dial.cancel()
+
+    def close(self) -> None:
+        """Dial no more, and set no timer."""
+        self._closed = True
+        self.step(Unwanted())
+
+    async def _dial_once(self) -> None:
+        peer = self._link.peer
+        try:
+            stream, proven = await self._connect(peer.host, peer.port, peer.name, self._challenged)
+        except (OSError, ClusterError) as error:
+            self.challenged_at = None
+            self._failed(peer, error)
+            return
+        try:
+            await self._link.carry(stream, proven, dialled=True)
+        finally:
+            self.challenged_at = None
+
+    def _challenged(self) -> None:
+        self.challenged_at = now()
+
+    def _failed(self, peer: NodeId, error: OSError | ClusterError) -> None:
+        if self._link.open:
+            return
+        if self.is_judged:
+            self._link.unreached(peer, error)
+        elif isinstance(error, PeerLeaving):
+            self.step(Parted("leaving"))
+            return
+        elif isinstance(error, _FINAL) and not (isinstance(error, OldIncarnation) and not error.known):
+            self._link.refused(error)
+            self.step(Parted(str(error)))  # the peer may still dial this node
+            return
+        if isinstance(error, AuthFailed) and not self._has_warned:
+            self._has_warned = True
+            logger.warning("node %s does not take this node's cookie: %s", self._link.peer, error)
+        refused = isinstance(error, ConnectionRefusedError)
+        self.step(DialFailed(refused=refused, why=str(error) or type(error).__name__))

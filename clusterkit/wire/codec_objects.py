@@ -1,0 +1,135 @@
+"""Codecs for dataclasses, for pydantic models, and for types that a program registers.
+
+An object is sent as its fields and the name of its class. The receiver builds it only if the annotation names that
+class: it never looks up a class by a name that came from outside.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Any
+
+from clusterkit.wire.codec import PLAIN, Codec, Tagged
+from clusterkit.wire.codec_values import ValueCodec, home_of
+from clusterkit.wire.dataclass_fields import Fields, summary
+from clusterkit.wire.field_checks import Mismatch
+
+FieldCodecs = Callable[[], dict[str, Codec]]
+
+
+class ObjectCodec(Codec, ABC):
+    """Objects of exactly one class. A subclass may have more fields, so its objects are not converted."""
+
+    packs = True
+
+    def __init__(self, kind: Any, field_codecs: FieldCodecs) -> None:
+        self._kind = kind
+        self._home = home_of(kind)
+        self._field_codecs = field_codecs
+        self._codecs: dict[str, Codec] | None = (
+            None  # made at first use: fields may name classes that are defined later
+        )
+
+    def pack(self, value: Any) -> Any:
+        """Turn an object into its tagged fields."""
+        if type(value) is not self._kind:
+            return value
+        return Tagged(self._home, self._each(self._read(value), "pack"), self._unset(value))
+
+    def unpack(self, value: Any) -> Any:
+        """Build the object."""
+        if not self.matches(value) or type(value.value) is not dict:
+            return super().unpack(value)
+        return self._build(value)
+
+    def matches(self, value: Any) -> bool:
+        """Return whether the value is tagged with the name of the class."""
+        return type(value) is Tagged and value.tag == self._home
+
+    def _each(self, values: dict[str, Any], way: str) -> dict[str, Any]:
+        if self._codecs is None:
+            self._codecs = self._field_codecs()
+        made = {}
+        for name, value in values.items():
+            try:
+                made[name] = getattr(self._codecs.get(name, PLAIN), way)(value)
+            except Mismatch as error:
+                error.put_under(f".{name}")
+                raise
+        return made
+
+    @abstractmethod
+    def _read(self, value: Any) -> dict[str, Any]:
+        """Return the fields of an object."""
+
+    def _unset(self, value: Any) -> list[str] | None:  # noqa: ARG002 - models use it
+        return None
+
+    @abstractmethod
+    def _build(self, value: Tagged) -> Any:
+        """Build an object from its fields."""
+
+
+class DataclassCodec(ObjectCodec):
+    """Dataclasses that are not marked with `message`."""
+
+    def __init__(self, kind: Any, field_codecs: FieldCodecs) -> None:
+        super().__init__(kind, field_codecs)
+        self._fields = Fields(kind, self._home)
+
+    def _read(self, value: Any) -> dict[str, Any]:
+        return self._fields.read(value)
+
+    def _build(self, value: Tagged) -> Any:
+        self._fields.sift(value.value)
+        return self._fields.build(self._each(value.value, "unpack"))
+
+
+class ModelCodec(ObjectCodec):
+    """Pydantic models. Arrived fields are validated, by field name and not by alias."""
+
+    def _read(self, value: Any) -> dict[str, Any]:
+        return {**vars(value), **(value.__pydantic_extra__ or {})}
+
+    def _unset(self, value: Any) -> list[str] | None:
+        return sorted(self._kind.model_fields.keys() - value.model_fields_set)
+
+    def _build(self, value: Tagged) -> Any:
+        values = self._each(value.value, "unpack")
+        try:
+            if self._kind.__pydantic_root_model__:
+                return self._kind.model_validate(values["root"])
+            model = self._kind.model_validate(values, by_name=True, by_alias=False)
+            model.model_fields_set.difference_update(value.unset or ())
+        except Exception as error:
+            raise Mismatch(f"{self._home} refused the fields: {summary(error)}") from error
+        return model
+
+
+# -- registered types
+
+
+_registered: dict[type, ValueCodec] = {}
+
+
+def register_type(
+    cls: type[Any], /, pack: Callable[[Any], Any], unpack: Callable[[Any], Any], *, name: str | None = None
+) -> None:
+    """Let handlers and `@message` classes send and receive objects of a class that their annotations name.
+
+    ``pack`` turns an object into a plain value (None, bool, int, float, str, bytes, aware datetime, list, dict with
+    str keys), and ``unpack`` turns it back. If either raises, the value is refused. Call this on all nodes, where
+    the class is defined, before the first message that needs it. ``name`` identifies the type between nodes; the
+    default is the module and qualified name of the class.
+
+    >>> register_type(range, pack=lambda each: [each.start, each.stop, each.step], unpack=lambda sent: range(*sent))
+    """
+    if not isinstance(cls, type):
+        raise TypeError(f"register_type takes a class, not {cls!r}")
+    if name is not None and (not isinstance(name, str) or not name):
+        raise TypeError(f"register_type: name is {name!r}; it must be a non-empty str")
+    _registered[cls] = ValueCodec(cls, home_of(cls) if name is None else name, pack, unpack)
+
+
+def registered_codec(kind: type) -> Codec | None:
+    """Return the codec of a registered class, or None."""
+    return _registered.get(kind)
