@@ -1,235 +1,197 @@
-"""What a terminal shows: of command lines in a cluster of three nodes, and of two prompts; without what differs from run to run."""  # noqa: INP001 - beside the pages
+"""Runs command lines in a cluster of three nodes, and two prompts; replaces in what they print what differs from run to run.
 
+The nodes have an address 127.x.y.z of their own, which is printed as 127.0.0.1: so they can use the default port while other
+nodes run on this machine.
+"""  # noqa: INP001 - beside the pages
+
+import asyncio
 import contextlib
-import fcntl
 import os
 import pty
 import re
-import signal
-import struct
+import shlex
+import socket
 import subprocess
 import sys
-import termios
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
 import click
 
+from clusterkit.cli.ask.question import Question, Session, Target, ask
 from clusterkit.cli.ask.tables import table
+from tests.integration.cli_runs import Run, run_in_turn
 
 ROOT = Path(__file__).resolve().parents[1]
 COLUMNS = "100"
 COOKIE = "an example, and no secret at all"
-PORTS = {"alpha": 7022, "bravo": 7023, "charlie": 7024}
+HOST = "127." + ".".join(str(1 + os.getpid() // 9**place % 9) for place in range(3))
+PORT = 7022
+REFUSED = (7025, 7999)
+"""Ports of the page that no node listens on."""
 HOME = "/home/ada"
 PATIENCE = 60.0
 
-APP = """\
-from clusterkit import GenServer, Node, call, on
-
-
-class Greeter(GenServer):
-    @on("hello")
-    async def hello(self, data: str) -> str:
-        if not data:
-            raise ValueError("nobody to greet")
-        return f"hello {data}, this is {self.node.id.name}"
-
-    @call
-    async def repeat(self, word: str, times: int = 2) -> str:
-        return " ".join([word] * times)
-
-
-async def main(node: Node) -> None:
-    await node.start(Greeter(), name="greeter")
-    await node.services.register("greeter", "greetings", meta={"language": "en"})
-"""
-_LOADER = """\
-def load(student: str) -> int:
-    return {"ada": 97, "bob": 61}[student]
-"""
-
 
 class Cluster:
-    """Three nodes; what they print is kept."""
+    """The nodes that a page starts, and what runs against them. ``programs`` are files by their names."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.said: dict[str, str] = {}
-        """Of each node what it was started by, and said."""
+    def __init__(self, folder: Path, programs: Mapping[str, str]) -> None:
+        self._folder = folder
+        self._undo = contextlib.ExitStack()
         self._nodes: dict[str, subprocess.Popen[str]] = {}
-        (folder / "scores.py").write_text(_LOADER)
-        (folder / "greetings.py").write_text(APP)
-        scripts = folder / "bin"
-        scripts.mkdir()
-        script = scripts / "clusterkit"
-        script.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m clusterkit "$@"\n')
-        script.chmod(0o700)
+        self._here = {HOST: "127.0.0.1", str(folder): HOME, sys.executable: "/usr/bin/python3"}
+        for name, text in programs.items():
+            (folder / name).write_text(text)
+        cookie = folder / ".staging-cookie"
+        cookie.touch(0o600)
+        cookie.write_text(COOKIE)
         kept = {name: value for name, value in os.environ.items() if not name.startswith(("CLUSTERKIT_", "XDG_"))}
         self.environ = kept | {
             "CLUSTERKIT_COOKIE": COOKIE,
-            "PATH": os.pathsep.join([str(scripts), kept.get("PATH", "")]),
             "PYTHONPATH": os.pathsep.join([str(ROOT), str(folder)]),
             "HOME": str(folder),
             "TERM": "xterm",
             "NO_COLOR": "1",
+            "COLUMNS": COLUMNS,
         }
-        cookie = folder / ".staging-cookie"
-        cookie.touch(0o600)
-        cookie.write_text(COOKIE)
 
     def __enter__(self) -> Self:
-        """Start them, each when the one before has joined."""
-        for name in PORTS:
-            self.start(name)
+        for port in REFUSED:
+            self._undo.enter_context(socket.socket()).bind((HOST, port))
         return self
 
-    def start(self, name: str) -> None:
-        """Start one that does not run, and wait until it has joined."""
-        app = ["start", "--app", "greetings:main"]
-        command = ["cache", "serve", "--group", "scores=scores:load"] if name == "charlie" else app
-        seed = [] if name == "alpha" else ["--seed", f"127.0.0.1:{PORTS['alpha']}"]
-        typed = ["clusterkit", *command, f"{name}@127.0.0.1:{PORTS[name]}", "--ring", "demo", *seed]
-        node = subprocess.Popen(  # noqa: S603 - what is run stands here
-            typed, env=self.environ, cwd=self.folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    def __exit__(self, *_: object) -> None:
+        self._undo.close()
+
+    def start(self, line: str) -> str:
+        """Start a node by the line that is typed for it; return what it prints until it has joined."""
+        node = subprocess.Popen(  # noqa: S603 - the page says what is run
+            [sys.executable, "-m", *self._words(line)],
+            env=self.environ,
+            cwd=self._folder,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
         )
-        self._nodes[name] = node
-        watchdog = threading.Timer(PATIENCE, node.kill)
-        watchdog.start()
+        self._undo.callback(_end, node)
+        said: list[str] = []
         assert node.stdout is not None
-        said = [f"$ {' '.join(typed)}\n"]
-        for line in node.stdout:
-            said.append(line)
-            if "look: clusterkit" in line:
-                self.said[name] = "".join(said)
-                break
-        else:
-            raise SystemExit(f"{name} did not start: is port {PORTS[name]} free?")
-        watchdog.cancel()
+        with _within(node.kill):
+            for printed in node.stdout:
+                said.append(printed)
+                if "look: clusterkit" in printed:
+                    self._nodes[said[0].partition(" ")[0]] = node
+                    return self._without_here("".join(said))
+        raise SystemExit(f"{line}: {''.join(said)}")
 
     def kill(self, name: str) -> None:
-        """End it by SIGKILL."""
-        self._nodes[name].kill()
-        self._nodes[name].communicate()
+        """End a node by SIGKILL."""
+        _end(self._nodes[name])
 
-    def hang(self, name: str) -> None:
-        """Stop it by SIGSTOP."""
-        self._nodes[name].send_signal(signal.SIGSTOP)
+    def run(self, lines: Sequence[str]) -> list[str]:
+        """Run lines on a terminal, in turn; return what each prints, and its exit code if that is not 0.
 
-    def __exit__(self, *_: object) -> None:
-        """End them."""
-        for node in self._nodes.values():
-            node.kill()
-            node.communicate()
+        The first command of a pipeline runs into a pipe. While `monitor` runs, a weight changes again and again.
+        """
+        runs = [Run(*self._typed(line), cap=PATIENCE, beside=" monitor" in line) for line in lines]
+        changes = [Run(["update", "bravo", str(weight)], self._asking) for weight in (2, 1) * 2]
+        all_runs = [each for run in runs for each in (run, *(changes if run.beside else ()))]
+        ran = dict(zip(map(id, all_runs), run_in_turn(all_runs), strict=True))
+        return [self._shown(line, ran[id(run)]) for line, run in zip(lines, runs, strict=True)]
 
-    # -- what is typed
+    @property
+    def _asking(self) -> dict[str, str]:
+        return self.environ | {"CLUSTERKIT_HOST": HOST}
 
-    def printed(self, line: str) -> tuple[str, int]:
-        """What a line prints on a terminal, and the exit code; of a pipeline that of its first command."""
-        ours, theirs = pty.openpty()
-        fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 40, int(COLUMNS), 0, 0))
-        asked = subprocess.Popen(  # noqa: S603 - what is run stands here
-            ["bash", "-c", f"{line}; exit ${{PIPESTATUS[0]}}"],  # noqa: S607 - wherever it is
-            env=self.environ,
-            cwd=self.folder,
-            stdin=theirs,
-            stdout=theirs,
-            stderr=theirs,
-            start_new_session=True,
-        )
-        os.close(theirs)
-        watchdog = threading.Timer(PATIENCE, asked.kill)
-        watchdog.start()
-        shown = b"".join(_read(ours)).decode()
-        watchdog.cancel()
-        return self._without_here(shown.replace("\r\n", "\n")), asked.wait()
+    def _typed(self, line: str) -> tuple[list[str], dict[str, str], bool]:
+        command, pipe, _ = line.partition(" | ")
+        return self._words(command)[1:], self._asking, not pipe
+
+    def _words(self, line: str) -> list[str]:
+        return shlex.split(line.replace("127.0.0.1", HOST))
+
+    def _shown(self, line: str, ran: Any) -> str:
+        text = (ran.out + ran.err).replace("\r\n", "\n")
+        if rest := line.partition(" | ")[2]:
+            text = subprocess.run(rest, shell=True, input=text, capture_output=True, text=True, check=True).stdout  # noqa: S602 - as above
+        return self._without_here(text) + (f"(exit code {ran.code})\n" if ran.code else "")
 
     def _without_here(self, text: str) -> str:
-        """Without the names of this machine's folders."""
-        return text.replace(str(self.folder), HOME).replace(sys.executable, "/usr/bin/python3")
+        """Leave out the names of this machine."""
+        for here, shown in self._here.items():
+            text = text.replace(here, shown)
+        return text
+
+    def until(self, question: Question, holds: Callable[[Any], object]) -> None:
+        """Ask the first node again and again, until its answer is as it should be."""
+
+        async def repeated(asked: Session) -> None:
+            while not holds(await question(asked)):  # noqa: ASYNC110 - a node does not tell when all agree
+                await asyncio.sleep(0.05)
+
+        ask(Target(HOST, PORT, COOKIE.encode(), PATIENCE), repeated)
 
 
-def _read(terminal: int) -> Iterator[bytes]:
+def _end(node: "subprocess.Popen[str]") -> None:
+    with node:  # waits for it
+        node.kill()
+
+
+@contextlib.contextmanager
+def _within(end: Callable[[], None]) -> Any:
+    """Call ``end`` if the block takes too long."""
+    watchdog = threading.Timer(PATIENCE, end)
+    watchdog.start()
     try:
-        while data := os.read(terminal, 65536):
-            yield data
-    except OSError:  # the other end closed
-        return
+        yield
     finally:
-        os.close(terminal)
-
-
-# -- a prompt
+        watchdog.cancel()
 
 
 class Prompt:
-    """A prompt on a terminal that can do nothing, so that what it shows can be read; it hosts a node."""
+    """A prompt on a terminal without escape sequences, so that what it shows can be read."""
 
-    def __init__(self, folder: Path) -> None:
-        self.shown = "$ clusterkit\n"
-        self._unread = b""
+    def __init__(self, environ: Mapping[str, str]) -> None:
+        self._shown = ""
         self._terminal, theirs = pty.openpty()
-        kept = {name: value for name, value in os.environ.items() if not name.startswith(("CLUSTERKIT_", "XDG_"))}
-        environ = kept | {"CLUSTERKIT_COOKIE": COOKIE, "TERM": "dumb", "NO_COLOR": "1", "HOME": str(folder)}
         self._process = subprocess.Popen(
             [sys.executable, "-m", "clusterkit"],
-            env=environ | {"PYTHONPATH": str(ROOT), "COLUMNS": COLUMNS},
+            env={**environ, "TERM": "dumb"},
             stdin=theirs,
             stdout=theirs,
             stderr=theirs,
             start_new_session=True,
         )
         os.close(theirs)
-        self.until(r"> ")
+        self._read_on()
 
-    def type(self, line: str, until: str = r"> ") -> None:
-        """Type a line, and read on until the prompt comes again, or what is told."""
+    def type(self, line: str) -> None:
+        """Type a line, and read on until the prompt comes again."""
+        line = line.replace("127.0.0.1", HOST)
         os.write(self._terminal, f"{line}\r".encode())
-        echoed = len(self.shown)
-        self.until(until)
-        self.shown = self.shown[:echoed] + self.shown[echoed:].replace(f"{line}\n{line}\n", f"{line}\n")
+        before = len(self._shown)
+        self._read_on()
+        self._shown = self._shown[:before] + self._shown[before:].replace(f"{line}\n{line}\n", f"{line}\n")
 
-    def until(self, pattern: str) -> None:
-        """Read on until what is shown ends with a pattern."""
-        begun = len(self.shown)
-        deadline = threading.Timer(PATIENCE, self._process.kill)
-        deadline.start()
-        while not re.search(f"{pattern}$", self.shown[begun:]):
-            text = os.read(self._terminal, 65536).decode()
-            self.shown += re.sub(r"\x1b\[[?0-9;]*[a-zA-Z]", "", text).replace("\r", "")
-        deadline.cancel()
+    def _read_on(self) -> None:
+        begun = len(self._shown)
+        with _within(self._process.kill):
+            while not re.search(r"> $", self._shown[begun:]):
+                text = os.read(self._terminal, 65536).decode()
+                self._shown += re.sub(r"\x1b\[[?0-9;]*[a-zA-Z]", "", text).replace("\r", "")
 
-    def end(self) -> None:
-        """Leave it."""
+    def end(self) -> str:
+        """Leave it; return all that it showed before."""
         os.write(self._terminal, b"exit\r")
         with contextlib.suppress(OSError):
             while os.read(self._terminal, 65536):
                 pass
         os.close(self._terminal)
         self._process.wait(PATIENCE)
-
-
-def two_prompts(folder: Path, same: "Same") -> str:
-    """Two terminals and a few lines."""
-    one, other = Prompt(folder), Prompt(folder)
-    one.type("start_cluster alice@127.0.0.1:7022")
-    other.type("start_cluster bob@127.0.0.1:7023")
-    other.type("join_cluster 127.0.0.1 7022")
-    other.type("cluster_members")
-    one.type("has bob")
-    other.end()
-    one.end()
-    parts = [
-        "Two terminals and a few lines make a cluster. The one:",
-        "",
-        "```console",
-        same(one.shown).rstrip(),
-        "```",
-        "",
-    ]
-    return "\n".join([*parts, "The other:", "", "```console", same(other.shown).rstrip(), "```", ""])
+        return self._shown.replace(HOST, "127.0.0.1").rpartition("\n")[0] + "\n"
 
 
 # -- what differs from run to run
@@ -260,6 +222,7 @@ class Same:
         text = re.sub(r"(?<=\brun )[0-9a-f]{6}\b", self._run, text)
         text = re.sub(r"\b20\d\d-\d\d-\d\dT[\d:.]+", "2030-01-01T12:00:00.000", text)
         text = re.sub(r"\b\d\d:\d\d:\d\d\b", "12:00:00", text)
+        text = re.sub(r" +$", "", text, flags=re.MULTILINE)
         return _laid_out(text)
 
     def _incarnation(self, found: "re.Match[str]") -> str:

@@ -33,7 +33,7 @@ async def test_my_actor() -> None:
 
 async def test_payloads_are_what_a_remote_caller_would_see() -> None:
     async with isolated(Account("ada", 10)) as ref:
-        assert await ref.call(Account.history, ("mo", "tu")) == [["mo", "tu"]]  # tuples arrive as lists
+        assert await ref.call(Account.history, ("mo", "tu")) == [["mo", "tu"]]  # not annotated: a list
         with pytest.raises(UnsupportedPayload, match=r"args\[0\]"):
             await ref.call(Account.history, object())
 

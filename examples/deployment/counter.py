@@ -1,0 +1,20 @@
+"""An actor to deploy: `clusterkit start --app counter:main` runs it on every node.
+
+With the files beside it it runs under systemd, in a container, and on Kubernetes: docs/deployment.md.
+"""
+
+from clusterkit import GenServer, Node, call
+
+
+class Counter(GenServer):
+    def __init__(self) -> None:
+        self.count = 0
+
+    @call
+    async def add(self, amount: int) -> int:
+        self.count += amount
+        return self.count
+
+
+async def main(node: Node) -> None:
+    await node.start(Counter(), name="counter")

@@ -1,0 +1,76 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: counter
+spec:
+  clusterIP: None # headless: the name resolves to the addresses of all pods
+  publishNotReadyAddresses: true # nodes find each other before they are ready
+  selector:
+    app: counter
+  ports:
+    - port: 7022
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: counter
+spec:
+  serviceName: counter
+  replicas: 3
+  selector:
+    matchLabels:
+      app: counter
+  template:
+    metadata:
+      labels:
+        app: counter
+    spec:
+      terminationGracePeriodSeconds: 30
+      securityContext:
+        runAsUser: 1000
+        runAsNonRoot: true
+        fsGroup: 1000 # may read the cookie
+      containers:
+        - name: node
+          image: counter:1
+          ports:
+            - containerPort: 7022
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: POD_IP
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.podIP
+            - name: CLUSTERKIT_ADDRESS
+              value: $(POD_NAME)@$(POD_IP):7022
+            - name: CLUSTERKIT_LISTEN
+              value: 0.0.0.0:7022
+            - name: CLUSTERKIT_RING
+              value: counter
+            - name: CLUSTERKIT_SEEDS
+              value: dns+tcp://counter:7022
+            - name: CLUSTERKIT_COOKIE_FILE
+              value: /run/secrets/clusterkit/cookie:/run/secrets/clusterkit/cookie.next
+          readinessProbe:
+            exec:
+              command: [clusterkit, ping]
+            periodSeconds: 10
+            timeoutSeconds: 5
+          livenessProbe:
+            exec:
+              command: [clusterkit, ping]
+            initialDelaySeconds: 30
+            periodSeconds: 30
+            timeoutSeconds: 10
+          volumeMounts:
+            - name: cookies
+              mountPath: /run/secrets/clusterkit
+              readOnly: true
+      volumes:
+        - name: cookies
+          secret:
+            secretName: clusterkit
+            defaultMode: 0400

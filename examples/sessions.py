@@ -1,0 +1,57 @@
+"""Log in at one web worker and be logged in at all of them, also after any one has died.
+
+$ pip install starlette uvicorn
+$ uvicorn examples.sessions:app --workers 4
+$ curl -c cookies -X POST 'http://127.0.0.1:8000/login?name=Ada'
+$ curl -b cookies http://127.0.0.1:8000
+"""
+
+from secrets import token_urlsafe  # noqa: TID251 - nobody may guess a session
+from typing import Any
+
+from starlette.applications import Starlette
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
+
+from clusterkit import Store, web
+
+HALF_AN_HOUR = 1800
+
+
+def sessions_of(request: Request) -> tuple[Store, str]:
+    """Return the store, and the key of this browser."""
+    return request.state.node.store("sessions"), request.cookies.get("session", "")[:100] or "none"
+
+
+async def login(request: Request) -> Response:
+    sessions, _ = sessions_of(request)
+    user = {"name": request.query_params.get("name", "somebody"), "visits": 0}
+    session = token_urlsafe()
+    await sessions.put(session, user, ttl=HALF_AN_HOUR)  # returns when a second worker has it too
+    answer = Response(status_code=204)
+    answer.set_cookie("session", session, httponly=True)
+    return answer
+
+
+async def visit(request: Request) -> Response:
+    def count(user: dict[str, Any] | None) -> dict[str, Any]:  # called again if another request came between
+        if user is None:
+            raise HTTPException(401, "log in first")
+        return {**user, "visits": user["visits"] + 1}
+
+    sessions, session = sessions_of(request)
+    return JSONResponse(await sessions.update(session, count, ttl=HALF_AN_HOUR))  # half an hour from now on
+
+
+async def logout(request: Request) -> Response:
+    sessions, session = sessions_of(request)
+    await sessions.delete(session)
+    return Response(status_code=204)
+
+
+app = Starlette(
+    lifespan=web.lifespan("sessions"),
+    routes=[Route("/", visit), Route("/login", login, methods=["POST"]), Route("/logout", logout, methods=["POST"])],
+)
