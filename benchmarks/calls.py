@@ -4,8 +4,9 @@
     python benchmarks/calls.py --quick         # 64 B only
     python benchmarks/calls.py --rival erlang  # the same against Erlang/OTP, if `erl` is installed
 
-Each row is the median of ``--runs`` runs: calls a second, and the 50th and 99th
-percentile of one call in microseconds. Needs the [uvloop] extra for its rows.
+Each figure is the best of ``--runs`` runs, in turns with the rivals: calls a second, the 50th and 99th percentile of
+one call in microseconds, and the processor time of one call, of both processes together,
+which a busy machine disturbs least. Needs the [uvloop] extra for its rows.
 """
 
 from __future__ import annotations
@@ -17,7 +18,6 @@ import json
 import os
 import platform
 import shutil
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -29,10 +29,11 @@ from typing import TYPE_CHECKING, Any
 from clusterkit import Config, GenServer, Mailbox, Node, Ref, call, cast
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Awaitable
 
 COOKIE = "a benchmark's cookie, not a secret"
 CONFIG = Config(message_limit=8 << 20)
+KEYS = "rate", "p50", "p99", "cpu"
 
 
 class Echo(GenServer):
@@ -52,6 +53,11 @@ class Echo(GenServer):
     async def note(self, data: bytes) -> None:  # noqa: ARG002
         """Count."""
         self.count += 1
+
+    @call
+    async def used(self) -> float:
+        """Processor time of this process, in seconds."""
+        return time.process_time()
 
     @call
     async def counted(self) -> int:
@@ -121,6 +127,16 @@ async def measure_casts(echo: Ref[Echo], size: int, seconds: float) -> dict[str,
     return {"rate": sent / (time.perf_counter() - start), "p50": 0.0, "p99": 0.0}
 
 
+async def with_processor_time(echo: Ref[Echo], measuring: Awaitable[dict[str, float]]) -> dict[str, float]:
+    """Add the processor time of one operation, in microseconds."""
+    before = await echo.call(Echo.used) + time.process_time()
+    took = time.perf_counter()
+    row = await measuring
+    took = time.perf_counter() - took
+    used = await echo.call(Echo.used) + time.process_time() - before
+    return row | {"cpu": used * 1e6 / (row["rate"] * took)}
+
+
 async def one_run(loop_kind: str, sizes: list[int], seconds: float) -> dict[str, dict[str, float]]:
     """One pass over all rows."""
     rows: dict[str, dict[str, float]] = {}
@@ -128,8 +144,9 @@ async def one_run(loop_kind: str, sizes: list[int], seconds: float) -> dict[str,
         await measure_calls(echo, 64, 64, 0.3)
         for size in sizes:
             for callers in (1, 64, 256):
-                rows[f"{size} B, {callers} callers"] = await measure_calls(echo, callers, size, seconds)
-            rows[f"{size} B, casts"] = await measure_casts(echo, size, seconds)
+                measuring = measure_calls(echo, callers, size, seconds)
+                rows[f"{size} B, {callers} callers"] = await with_processor_time(echo, measuring)
+            rows[f"{size} B, casts"] = await with_processor_time(echo, measure_casts(echo, size, seconds))
     return rows
 
 
@@ -142,11 +159,18 @@ def run(loop_kind: str, main: Any) -> Any:
     return asyncio.run(main)
 
 
-def ours(loop_kind: str, sizes: list[int], seconds: float, runs: int) -> dict[str, dict[str, float]]:
-    """Median of several runs, row by row."""
-    results = [run(loop_kind, one_run(loop_kind, sizes, seconds)) for _ in range(runs)]
+Rows = dict[str, dict[str, float]]
+
+
+def measure(kind: str, sizes: list[int], seconds: float) -> Rows:
+    """One run of clusterkit on a kind of loop, or of Erlang."""
+    return erlang(sizes, seconds) if kind == "erlang" else run(kind, one_run(kind, sizes, seconds))
+
+
+def best(results: list[Rows]) -> Rows:
+    """The best of several runs, figure by figure: what the code does when nothing disturbs it."""
     return {
-        row: {key: statistics.median(result[row][key] for result in results) for key in ("rate", "p50", "p99")}
+        row: {key: (max if key == "rate" else min)(result[row][key] for result in results) for key in KEYS}
         for row in results[0]
     }
 
@@ -159,20 +183,24 @@ ERLANG = r"""
 -export([init/1, handle_call/3, handle_cast/2, server/0, client/4]).
 init(_) -> {ok, 0}.
 handle_call(counted, _, N) -> {reply, N, N};
+handle_call(used, _, N) -> {reply, used(), N};
 handle_call(Data, _, N) -> {reply, Data, N}.
 handle_cast(_, N) -> {noreply, N + 1}.
 server() -> {ok, _} = gen_server:start({local, echo}, ?MODULE, [], []), receive stop -> ok end.
 now_us() -> erlang:monotonic_time(microsecond).
+used() -> {Ms, _} = erlang:statistics(runtime), Ms * 1000.
+used(Server) -> used() + gen_server:call({echo, Server}, used, 60000).
 client(Server, Callers, Size, Ms) ->
     pong = net_adm:ping(Server), Data = crypto:strong_rand_bytes(Size), Me = self(),
-    T0 = now_us(), End = T0 + Ms * 1000,
+    Used = used(Server), T0 = now_us(), End = T0 + Ms * 1000,
     case Callers of
         0 -> {ok, N} = casts(Server, Data, End, 0), wait(Server, N),
-             io:format("~p 0 0~n", [N * 1000000 / (now_us() - T0)]);
+             io:format("~p 0 0 ~p~n", [N * 1000000 / (now_us() - T0), (used(Server) - Used) / N]);
         _ -> [spawn_link(fun() -> Me ! {done, loop(Server, Data, End, [])} end) || _ <- lists:seq(1, Callers)],
              Took = lists:sort(lists:append([receive {done, L} -> L end || _ <- lists:seq(1, Callers)])),
              N = length(Took), Rate = N * 1000000 / (now_us() - T0),
-             io:format("~p ~p ~p~n", [Rate, lists:nth(N div 2 + 1, Took), lists:nth(N * 99 div 100 + 1, Took)])
+             io:format("~p ~p ~p ~p~n", [Rate, lists:nth(N div 2 + 1, Took), lists:nth(N * 99 div 100 + 1, Took),
+                                         (used(Server) - Used) / N])
     end, halt(0).
 loop(Server, Data, End, Took) ->
     T = now_us(),
@@ -186,17 +214,18 @@ wait(Server, N) -> case gen_server:call({echo, Server}, counted, 60000) of N -> 
 """
 
 
-def erlang(sizes: list[int], seconds: float, runs: int) -> dict[str, dict[str, float]]:
+def erlang(sizes: list[int], seconds: float) -> Rows:
     """The same rows, with two Erlang nodes."""
     if shutil.which("erl") is None:
         sys.exit("no `erl` on this machine: apt-get install erlang-base erlang-crypto")
-    rows: dict[str, list[list[float]]] = {}
+    rows: Rows = {}
     with tempfile.TemporaryDirectory() as folder:
         (Path(folder) / "rival.erl").write_text(ERLANG)
         subprocess.run(["erlc", "rival.erl"], cwd=folder, check=True)
         common = [
             "erl",
             "-noshell",
+            *("+sbwt", "none", "+sbwtdcpu", "none", "+sbwtdio", "none"),  # else waiting counts as processor time
             "-setcookie",
             "bench",
             "-pa",
@@ -210,42 +239,38 @@ def erlang(sizes: list[int], seconds: float, runs: int) -> dict[str, dict[str, f
         )
         time.sleep(1.5)
         try:
-            for _ in range(runs):
-                for size in sizes:
-                    for callers in (1, 64, 256, 0):
-                        row = f"{size} B, {callers} callers" if callers else f"{size} B, casts"
-                        expression = f"rival:client('server@127.0.0.1', {callers}, {size}, {int(seconds * 1000)})."
-                        said = subprocess.run(
-                            [*common, "-name", "client@127.0.0.1", "-eval", expression],
-                            cwd=folder,
-                            check=True,
-                            capture_output=True,
-                            text=True,
-                            timeout=120,
-                        )
-                        rows.setdefault(row, []).append([float(word) for word in said.stdout.split()])
+            for size in sizes:
+                for callers in (1, 64, 256, 0):
+                    row = f"{size} B, {callers} callers" if callers else f"{size} B, casts"
+                    expression = f"rival:client('server@127.0.0.1', {callers}, {size}, {int(seconds * 1000)})."
+                    said = subprocess.run(
+                        [*common, "-name", "client@127.0.0.1", "-eval", expression],
+                        cwd=folder,
+                        check=True,
+                        capture_output=True,
+                        text=True,
+                        timeout=120,
+                    )
+                    rows[row] = dict(zip(KEYS, map(float, said.stdout.split()), strict=True))
         finally:
             server.kill()
             server.wait()
-    keys = ("rate", "p50", "p99")
-    return {
-        row: {key: statistics.median(each[at] for each in found) for at, key in enumerate(keys)}
-        for row, found in rows.items()
-    }
+    return rows
 
 
 def table(results: dict[str, dict[str, dict[str, float]]]) -> None:
     """Print all rows side by side."""
     kinds = list(results)
-    print(f"{'':22}" + "".join(f"{kind:>34}" for kind in kinds) + ("       ratio" if len(kinds) > 1 else ""))
-    print(f"{'':22}" + f"{'per second':>14}{'p50 us':>10}{'p99 us':>10}" * len(kinds))
+    print(f"{'':22}" + "".join(f"{kind:>42}" for kind in kinds) + ("       ratio   of cpu" if len(kinds) > 1 else ""))
+    print(f"{'':22}" + f"{'per second':>14}{'p50 us':>10}{'p99 us':>10}{'cpu us':>8}" * len(kinds))
     for row in results[kinds[0]]:
         line = f"{row:22}"
         for kind in kinds:
             each = results[kind][row]
-            line += f"{each['rate']:14,.0f}{each['p50']:10,.0f}{each['p99']:10,.0f}"
+            line += f"{each['rate']:14,.0f}{each['p50']:10,.0f}{each['p99']:10,.0f}{each['cpu']:8,.1f}"
         if len(kinds) > 1:
-            line += f"{results[kinds[0]][row]['rate'] / results[kinds[-1]][row]['rate']:11.2f}x"
+            first, theirs = results[kinds[0]][row], results[kinds[-1]][row]
+            line += f"{first['rate'] / theirs['rate']:11.2f}x{theirs['cpu'] / first['cpu']:8.2f}x"
         print(line)
 
 
@@ -255,7 +280,7 @@ def main() -> None:
     parser.add_argument("--serve", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--loop", choices=("asyncio", "uvloop"), action="append")
     parser.add_argument("--rival", choices=("erlang",))
-    parser.add_argument("--quick", action="store_true", help="64 B only, one run")
+    parser.add_argument("--quick", action="store_true", help="64 B only")
     parser.add_argument("--seconds", type=float, default=1.5, help="of each row")
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
@@ -264,16 +289,18 @@ def main() -> None:
         run(options.loop[0], serve())
         return
     sizes = [64] if options.quick else [64, 1024, 65536]
-    runs = 1 if options.quick else options.runs
     has_uvloop = importlib.util.find_spec("uvloop") is not None
     kinds = options.loop or (["asyncio", "uvloop"] if has_uvloop else ["asyncio"])
-    results = {kind: ours(kind, sizes, options.seconds, runs) for kind in kinds}
-    if options.rival == "erlang":
-        results["erlang"] = erlang(sizes, options.seconds, runs)
+    if options.rival:
+        kinds.append(options.rival)
+    runs = [{kind: measure(kind, sizes, options.seconds) for kind in kinds} for _ in range(options.runs)]  # in turns
+    results = {kind: best([each[kind] for each in runs]) for kind in kinds}
     if options.json:
         print(json.dumps(results))
         return
-    print(f"Python {platform.python_version()}, {os.cpu_count()} cores, {time.strftime('%Y-%m-%d')}, median of {runs}")
+    print(
+        f"Python {platform.python_version()}, {os.cpu_count()} cores, {time.strftime('%Y-%m-%d')}, best of {options.runs}"
+    )
     table(results)
 
 

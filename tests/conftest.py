@@ -1,17 +1,23 @@
 """What many tests need: a cookie, nodes on loopback, quick timers."""
 
-import asyncio
-import fcntl
+import gc
 import os
+import signal
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
-from contextlib import AsyncExitStack, contextmanager
+import time
+import warnings
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, suppress
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from clusterkit import Config, Node
+from tests.support.nodes import COOKIE, QUICK, eventually
+
+__all__ = ["COOKIE", "QUICK", "NodeFactory", "eventually"]
 
 os.environ["XDG_CONFIG_HOME"] = "/nonexistent"  # whoever runs the tests may have a current context
 
@@ -19,57 +25,59 @@ os.environ["XDG_CONFIG_HOME"] = "/nonexistent"  # whoever runs the tests may hav
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
+# Ctrl-C is ignored by what a script runs in the background, and by all that it starts: tests send it to their programs.
+if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+
 # The same examples in each run, however slow the machine is: no result depends on time or chance.
 settings.register_profile("suite", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("suite")
 
-SLOWEST = ("static", "integration", "simulation")
-COOKIE = "the cookie of all tests"
-QUICK = Config(  # without the watchdog, which warns of a busy machine where tests expect a silent log
-    redial_first=0.02, redial_most=0.1, down_after=0.5, connect_timeout=1.0, drain_timeout=2.0, watchdog=None
-)
-
+ROOT = Path(__file__).parents[1]
+COMPILED = 120.0  # seconds that a worker waits for the test files that others compile
+SLOWEST = ("static", "unit/testing", "integration", "simulation")
 NodeFactory = Callable[..., Awaitable[Node]]
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers() -> int:
-    """Take two workers more than cores for ``-n auto``: some tests wait for timers, but the processor is the limit."""
-    return (os.cpu_count() or 1) + 2
+    """Take four workers more than cores for ``-n auto``: many tests wait for timers and for other processes."""
+    return (os.cpu_count() or 1) + 4
 
 
-@pytest.hookimpl(wrapper=True, tryfirst=True)  # outside of pytest-timeout: waiting for a turn is no part of a test
-def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Run a test marked ``quiet`` while no other worker runs one."""
-    if not hasattr(item.config, "workerinput"):
-        return (yield)
-    shared = Path(item.config.getoption("basetemp")).parent  # of all workers of this run
-    with turn(shared, alone=item.get_closest_marker("quiet") is not None):
-        return (yield)
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection(session: pytest.Session) -> None:
+    """Let each worker import a share of the test files first, and then those that the others have compiled.
+
+    Pytest takes half a minute to compile all of them, unless it finds the result of an earlier run.
+    """
+    if not hasattr(session.config, "workerinput"):
+        return
+    gc.disable()  # what is collected stays: each look through it would be in vain
+    count, me = session.config.workerinput["workercount"], session.config.workerinput["workerid"]
+    folders = [Path(argument) for argument in session.config.args if Path(argument).is_dir()]
+    files = sorted(file.resolve() for folder in folders for file in folder.rglob("test_*.py"))
+    for file in files[int(me.removeprefix("gw")) % count :: count]:
+        with warnings.catch_warnings(action="error"), suppress(Exception, pytest.skip.Exception):  # found again below
+            import_module(".".join(file.relative_to(ROOT).with_suffix("").parts))
+    shared = Path(session.config.getoption("basetemp")).parent
+    (shared / f"{me}.compiled").touch()
+    deadline = time.monotonic() + COMPILED
+    while len(list(shared.glob("*.compiled"))) < count and time.monotonic() < deadline:
+        time.sleep(0.05)
 
 
-@contextmanager
-def turn(folder: Path, *, alone: bool) -> Iterator[None]:
-    """Hold a lock over processes: a test that is ``alone`` waits for all others, and they wait for it."""
-    with (folder / "gate.lock").open("w") as gate, (folder / "turn.lock").open("w") as lock:
-        fcntl.flock(gate, fcntl.LOCK_EX)  # a test that waits to be alone keeps the gate shut: no other begins
-        fcntl.flock(lock, fcntl.LOCK_EX if alone else fcntl.LOCK_SH)
-        fcntl.flock(gate, fcntl.LOCK_UN)
-        try:
-            yield
-        finally:
-            fcntl.flock(lock, fcntl.LOCK_UN)  # closing it is not enough when the test forked
+def pytest_collection_finish() -> None:
+    """Let the garbage collector work again."""
+    gc.enable()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Let workers begin with the quiet tests, so that these wait for no long one, and go on with the longest files."""
-    quiet = {item.path for item in items if item.get_closest_marker("quiet")}
+    """Let workers begin with the longest files, so that none of them works alone in the end."""
 
     def rank(item: pytest.Item) -> int:
-        folder = item.path.relative_to(Path(__file__).parent).parts[0]
-        if item.path in quiet:
-            return -1
-        return SLOWEST.index(folder) if folder in SLOWEST else len(SLOWEST)
+        path = item.path.relative_to(Path(__file__).parent)
+        return next((number for number, folder in enumerate(SLOWEST) if path.is_relative_to(folder)), len(SLOWEST))
 
     if hasattr(config, "workerinput"):
         items.sort(key=rank)
@@ -93,10 +101,3 @@ async def start_node() -> AsyncIterator[NodeFactory]:
             return node
 
         yield start
-
-
-async def eventually(condition: Callable[[], object], timeout: float = 20.0) -> None:
-    """Wait until a condition holds; fails after ``timeout`` seconds."""
-    async with asyncio.timeout(timeout):
-        while not condition():
-            await asyncio.sleep(0.005)

@@ -15,7 +15,7 @@ from clusterkit.transport.base import Listener, Network, Stream
 from clusterkit.transport.tcp import TcpNetwork
 from tests.certificates import Authority
 
-DEADLINE = 10.0
+DEADLINE = 30.0
 MEGABYTE = 1 << 20
 
 

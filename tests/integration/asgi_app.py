@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 from starlette.applications import Starlette
 
 from clusterkit import Config, Node, Timers
-from tests.conftest import COOKIE
 from tests.integration.viewer import Viewer
+from tests.support.nodes import COOKIE
 
 
 @asynccontextmanager

@@ -32,7 +32,7 @@ from tests.conftest import COOKIE, QUICK
 
 HELLO = b"CKT1\x01" + bytes(32)
 MOST = 1 << 20
-PATIENCE = 5.0
+PATIENCE = 30.0
 SLOW = replace(QUICK, proof_timeout=60.0, handshake_timeout=60.0, drain_timeout=0.2)  # no deadline saves the node
 
 
@@ -41,7 +41,7 @@ def introduction(node: NodeId) -> bytes:
     ring = RingState(Actor(node.name, node.incarnation))
     change = ring.announce(node.host, node.port, b"", 0.0)
     claim = Claim(node.incarnation, 0, Rank.ALIVE, True)
-    ring.hear(node.name, claim)
+    ring.merge_claim(node.name, claim)
     return pack_ring(pack(Hello(node, True, change, claim, None, (ring.ring_digest, ring.claims_digest))))
 
 

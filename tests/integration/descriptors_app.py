@@ -28,7 +28,7 @@ async def serve(argument: dict[str, int]) -> None:
 
 
 async def _report_pauses(node: Node) -> None:
-    listener = node._open_kernel().links._listener
+    listener = node.kernel.links._listener
     assert listener is not None
     while True:
         await asyncio.sleep(0.05)

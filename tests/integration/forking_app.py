@@ -8,7 +8,7 @@ from typing import Any
 
 from clusterkit import Config, Node
 from clusterkit.testing.child import report
-from tests.conftest import COOKIE
+from tests.support.nodes import COOKIE
 
 FORK = multiprocessing.get_context("fork")
 LONG = 60.0  # seconds after which a worker that nobody ended ends itself

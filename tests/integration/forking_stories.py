@@ -19,8 +19,8 @@ import pytest
 
 from clusterkit import CallTimeout, Config, GenServer, Node, Timers, UsageError, call
 from clusterkit.storage.state_file import StateFile
-from tests.conftest import COOKIE, eventually
 from tests.integration.viewer import Viewer
+from tests.support.nodes import COOKIE, eventually
 
 FORK = multiprocessing.get_context("fork")
 LONG = 60.0

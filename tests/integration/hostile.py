@@ -28,10 +28,10 @@ from tests.integration.hostile_wire import End
 
 MIB = 1 << 20
 MOST_MEMORY = 20 * MIB
-MOST_WAIT = 1.0  # seconds, p99 of the honest member's calls: a few ms, and up to half a second on a busy machine
+MOST_WAIT = 0.25  # seconds, p99 of the honest member's calls
 QUICK = {"proof_timeout": 1.0, "handshake_timeout": 3.0}
 AT_ONCE = 64  # connections of a swarm
-_DEADLINE = 20.0
+_DEADLINE = 60.0
 _WATCHERS = {"honest", "observer", "late"}
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
@@ -71,7 +71,7 @@ class Siege:
         self._child = await self._start("victim", stand, **victim)
         self.port = await self._bound(self._child)
         seeds = [f"127.0.0.1:{self.taps['victim'].port if self.taps else self.port}"]
-        honest = await self._start("honest", go_on, seeds=seeds)
+        honest = await self._start("honest", go_on, seeds=seeds, victim=self._child.pid)
         self.honest_port = await self._bound(honest)
         await honest.reported("joined", timeout=_DEADLINE)
         await self.observer.ring.join(RING, seeds)
@@ -92,9 +92,14 @@ class Siege:
         argument["port"] = self.taps[name].port if name in self.taps else 0
         return await self._processes.start(name, f"{function.__module__}:{function.__name__}", argument)
 
+    @property
+    def pid(self) -> int:
+        """The victim's process."""
+        return self._child.pid
+
     async def late_comer(self, *, port: int | None = None) -> float:
         """Seconds that one more member takes to join, at the victim's port or another, and to be answered."""
-        late = await self._start("late", come_late, seeds=[f"127.0.0.1:{port or self.port}"])
+        late = await self._start("late", come_late, seeds=[f"127.0.0.1:{port or self.port}"], victim=self._child.pid)
         took = float((await late.reported("took", timeout=_DEADLINE))["took"])
         assert await late.ended() == 0
         return took
@@ -158,14 +163,16 @@ class Siege:
         """Hold the victim to its promise: so many casts from us, and links with those callers alone."""
         honest = await self.honest()
         assert not honest["failed"], honest
-        await eventually(lambda: self.descriptors() <= self._descriptors, timeout=10)
-        facts, grown = await self.facts(), self._status("VmHWM") - self._memory
+        await eventually(lambda: self.descriptors() <= self._descriptors)
+        async with asyncio.timeout(_DEADLINE):
+            while (facts := await self.facts())["unproven"]:
+                await asyncio.sleep(0.05)
+        grown = self._status("VmHWM") - self._memory
         print(f"{honest['calls']} honest calls: p99 {honest['p99'] * 1e3:.0f} ms, worst {honest['worst'] * 1e3:.0f} ms")
         print(f"memory +{grown / MIB:.1f} MiB, {facts['counters']}")
         assert facts["notes"] == notes
         assert set(facts["ups"]) <= {*callers, *_WATCHERS}, facts["ups"]
         assert set(facts["members"]) <= {"victim", *_WATCHERS}, facts["members"]
-        assert facts["unproven"] == 0
         assert honest["late"] <= max(1, honest["calls"] // 100), honest
         assert grown <= MOST_MEMORY, f"{grown / MIB:.1f} MiB more"
         self.check_logs()

@@ -6,6 +6,7 @@ Each writes all that it logs, from debug upwards, to a file of its own. See `tes
 import asyncio
 import hmac
 import logging
+import os
 from typing import Any
 
 from clusterkit import Config, GenServer, LinkUp, Mailbox, Node, call, cast
@@ -14,9 +15,11 @@ from clusterkit.errors import ClusterError
 from clusterkit.runtime import Tasks, now
 from clusterkit.testing.child import report
 from clusterkit.wire import handshake
+from tests.integration.cores import fair_time, waited_for_a_core
 
 PAUSE = 0.004  # seconds between two calls of the honest member
 RING = "siege"
+UNWATCHED: dict[str, Any] = {"watchdog": None}  # it warns of a busy machine, and the logs must be silent
 leak = logging.getLogger("clusterkit.transport")
 
 
@@ -41,7 +44,7 @@ class Witness(GenServer):
     @call
     async def facts(self) -> dict[str, Any]:
         """All that an attack could have moved."""
-        kernel = self.node._open_kernel()
+        kernel = self.node.kernel
         return {
             "boot": self.node.id.incarnation,
             "notes": self.notes,
@@ -70,7 +73,7 @@ class Dialler(GenServer):
     async def dial(self, port: int, expected: str | None) -> str:
         """Dial an address; say whom it proved to be, or the error."""
         try:
-            stream, proven = await self.node._open_kernel().links.dial("127.0.0.1", port, expected)
+            stream, proven = await self.node.kernel.links.dial("127.0.0.1", port, expected)
         except (ClusterError, OSError) as error:
             return type(error).__name__
         stream.abort()
@@ -78,10 +81,11 @@ class Dialler(GenServer):
 
 
 class Honest(GenServer):
-    """Calls the witness all the time, and knows how long it took."""
+    """Calls the witness all the time, and knows how long the two nodes took: a busy machine is not their fault."""
 
-    def __init__(self, victim: str) -> None:
+    def __init__(self, victim: str, pid: int) -> None:
         self.victim = victim
+        self.processes = pid, os.getpid()
         self.took: list[float] = []
         self.failed: list[str] = []
         self.tasks = Tasks("honest")
@@ -93,15 +97,15 @@ class Honest(GenServer):
         await self.tasks.aclose()
 
     async def _call_for_ever(self) -> None:
-        witness, number = self.node.ref(Witness, "witness", on=self.victim), 0
+        witness, number = self.node.ref(Witness, "witness", on=self.victim).with_(timeout=60.0), 0
         while True:
-            number, began = number + 1, now()
+            number, began, waited = number + 1, now(), waited_for_a_core(*self.processes)
             try:
                 if await witness.call(Witness.echo, number) != number:
                     self.failed.append("a wrong answer")
             except Exception as error:
                 self.failed.append(repr(error))
-            self.took.append(now() - began)
+            self.took.append(now() - began - max(0.0, waited_for_a_core(*self.processes) - waited))
             await asyncio.sleep(PAUSE)
 
     @call
@@ -128,7 +132,7 @@ async def stand(argument: dict[str, Any]) -> None:
     asyncio.get_running_loop().set_debug(argument["debug"])
     if argument["leak"] is not None:
         LEAKS[argument["leak"]]()
-    async with node_of("victim", argument, Config(**argument["config"])) as node:
+    async with node_of("victim", argument, **argument["config"]) as node:
         await node.start(Witness(), name="witness")
         await node.start(Dialler(), name="dialler")
         await node.ring.join(RING)
@@ -140,21 +144,21 @@ async def go_on(argument: dict[str, Any]) -> None:
     """Run the honest member."""
     log_to(argument["log"])
     async with node_of("honest", argument) as node:
-        await node.start(Honest("victim"), name="honest")
+        await node.start(Honest("victim", argument["victim"]), name="honest")
         report(port=listening(node))
         await node.ring.join(RING, argument["seeds"])
         report(joined=True)
         await node.run_until_signal()
 
 
-def node_of(name: str, argument: dict[str, Any], config: Config | None = None) -> Node:
+def node_of(name: str, argument: dict[str, Any], **settings: Any) -> Node:
     """A node on a free port; with a ``port`` others are to dial that instead."""
-    return Node(f"{name}@127.0.0.1:{argument['port']}", listen="127.0.0.1:0", config=config)
+    return Node(f"{name}@127.0.0.1:{argument['port']}", listen="127.0.0.1:0", config=Config(**UNWATCHED | settings))
 
 
 def listening(node: Node) -> int:
     """The port that a node is bound to, whatever it tells others."""
-    listener = node._open_kernel().links._listener
+    listener = node.kernel.links._listener
     assert listener is not None
     return listener.port
 
@@ -162,11 +166,12 @@ def listening(node: Node) -> int:
 async def come_late(argument: dict[str, Any]) -> None:
     """Join in the middle of it, report how long that and a first call took, and leave."""
     log_to(argument["log"])
-    async with Node("late@127.0.0.1:0") as node:
-        began = now()
+    async with Node("late@127.0.0.1:0", config=Config(**UNWATCHED)) as node:
+        processes = argument["victim"], os.getpid()
+        began = fair_time(*processes)
         await node.ring.join(RING, argument["seeds"])
         assert await node.ref(Witness, "witness", on="victim").call(Witness.echo, 1) == 1
-        report(took=now() - began)
+        report(took=fair_time(*processes) - began)
 
 
 # -- leaks, planted so that the search for them is known to find them ---------------------

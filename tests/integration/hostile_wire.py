@@ -24,7 +24,7 @@ from clusterkit.wire.handshake import (
     Judged,
     Proven,
     Received,
-    Refused,
+    Rejected,
     Responder,
     Tick,
     Write,
@@ -120,7 +120,7 @@ class End:
                 case Proven(peer=peer, keys=keys):
                     self.peer, self.keys = peer, keys
                     out += self._prove(keys)
-                case Refused(status=status):
+                case Rejected(status=status):
                     self.status = status
                 case Failed(error=error):
                     self.error = error

@@ -8,7 +8,8 @@ import asyncio
 from typing import Any
 
 from clusterkit import GenServer, Node, call, cast
-from clusterkit.kernel.mailbox import Inbox, Letter, Mailbox
+from clusterkit.kernel.mailbox import Inbox, Mailbox
+from clusterkit.kernel.request import Request
 from clusterkit.testing.child import report
 from clusterkit.wire.payload import decode
 from tests.integration.cast_app import Behind, report_port
@@ -41,10 +42,10 @@ async def breathe(number: int) -> None:
 class WitnessedMailbox(Inbox):
     """Says what comes into it."""
 
-    def put(self, letter: Letter) -> bool:
-        taken = super().put(letter)
-        if taken and type(letter[2]) is bytes:
-            report(**{f"{letter[1]} came": decode(letter[2])})
+    def put(self, request: Request) -> bool:
+        taken = super().put(request)
+        if taken and request.packed:
+            report(**{f"{request.handler} came": decode(request.args)})
         return taken
 
 

@@ -84,7 +84,7 @@ class Side:
         node.on(LinkUp, self.ups.append)
 
     def link(self, to: str) -> Link:
-        found = self.node._open_kernel().links.get(to)
+        found = self.node.kernel.links.get(to)
         assert found is not None
         return found
 

@@ -38,7 +38,7 @@ class Place:
         """What the asker calls the very process that has a name now."""
         found = self.home.whereis(name, cls)
         assert found is not None
-        kernel = self.asker._open_kernel()
+        kernel = self.asker.kernel
         return Ref(kernel, cls, found.address_for(kernel))
 
 

@@ -22,7 +22,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from clusterkit.testing import Child, Processes
+from clusterkit.testing import Child, Processes, ports
 from clusterkit.testing.namespaces import Namespaces
 from tests.integration.ring_app import serve
 
@@ -204,8 +204,12 @@ class RealRing:
         return child
 
     def _free(self, name: str) -> str:
-        """Where a node may listen: a port that the system chooses, or the one port of its host."""
-        return "127.0.0.1:0" if self.hosts is None else f"{self.hosts.address(name)}:{PORT}"
+        """Where a node may listen: a port that is kept for its later lives, or the one port of its host."""
+        if self.hosts is not None:
+            return f"{self.hosts.address(name)}:{PORT}"
+        if not ports.AVAILABLE:
+            return "127.0.0.1:0"
+        return f"127.0.0.1:{self._stack.enter_context(ports.hold_port()).getsockname()[1]}"
 
     async def joined(self, name: str) -> None:
         """Wait until a node that was started has joined."""

@@ -5,8 +5,8 @@ from typing import Any
 
 from clusterkit.errors import ClusterError
 from clusterkit.node import Node
-from clusterkit.registry.events import ServiceStream
 from clusterkit.registry.offers import Offer, ServiceChanged, ServiceEvent, ServiceOffline, ServiceOnline
+from clusterkit.registry.services import ServiceStream
 from clusterkit.runtime import Tasks, now
 from clusterkit.testing.child import report
 from tests.integration.ring_app import Obeyed, OtherClock, join

@@ -24,9 +24,9 @@ from clusterkit import (
     Node,
     call,
 )
-from clusterkit.gossip.liveness.detector import Liveness
+from clusterkit.gossip.liveness.detector import FailureDetector
 from clusterkit.gossip.liveness.events import Accuse, Effect, Event
-from clusterkit.gossip.messages import State, unpack
+from clusterkit.gossip.messages import FullState, unpack
 from clusterkit.gossip.replication.entry import resolve
 from clusterkit.runtime import environment, now
 from clusterkit.testing.child import report
@@ -69,14 +69,14 @@ class Counter(GenServer):
 def witness_accusations() -> list[dict[str, Any]]:
     """Return a list that all accusations of this process are added to, those of others not."""
     accusations: list[dict[str, Any]] = []
-    step = Liveness.step
+    step = FailureDetector.step
 
-    def witnessed(self: Liveness, event: Event, at: float) -> list[Effect]:
+    def witnessed(self: FailureDetector, event: Event, at: float) -> list[Effect]:
         effects = step(self, event, at)
         accusations.extend({"name": each.name, "at": at} for each in effects if isinstance(each, Accuse))
         return effects
 
-    setattr(Liveness, "step", witnessed)  # noqa: B010 - mypy lets nobody assign to a method
+    setattr(FailureDetector, "step", witnessed)  # noqa: B010 - mypy lets nobody assign to a method
     return accusations
 
 
@@ -159,11 +159,11 @@ class Obeyed:
 
     async def saved(self) -> dict[str, int]:
         """The weights of the members that are in the state directory, by name."""
-        store = self._node._keeping._store
+        store = self._node._state_directory._store
         if store is None or store.saved is None:
             return {}
         message = unpack(store.saved.state)
-        assert isinstance(message, State)
+        assert isinstance(message, FullState)
         return {name: resolve(siblings).weight for name, siblings in message.full.entries.items() if siblings}
 
 

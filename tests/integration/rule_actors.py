@@ -139,7 +139,7 @@ workers = pytest.mark.parametrize("cls", [Worker, Cancellable])
 async def timed_out(asking: Any) -> CallTimeout:
     """The error of a call that times out, well before the default would let it."""
     with pytest.raises(CallTimeout) as caught:
-        async with asyncio.timeout(3):
+        async with asyncio.timeout(20):
             await asking
     assert isinstance(caught.value, TimeoutError)
     return caught.value

@@ -9,6 +9,7 @@ from typing import Any
 from clusterkit import CallError, Config, DeadLetter, GenServer, LinkDown, Mailbox, Node, call, cast
 from clusterkit.runtime import Tasks, now
 from clusterkit.testing.child import report
+from tests.integration.cores import waited_for_a_core
 
 RING = "stalled"
 SENDERS = 4
@@ -70,6 +71,7 @@ class Sender(GenServer):
         self.sending = True
         self.ends: Counter[str] = Counter()
         self.slowest = 0.0
+        self.waited = 0.0
         self.took: list[float] = []
         self.failed: list[str] = []
         self.most = 0
@@ -95,12 +97,12 @@ class Sender(GenServer):
     async def _send(self, sender: int, taken: Runs) -> None:
         ref, number = self.node.ref(Sink, "sink", on=self.peer), 0
         while self.sending:
-            began = now()
+            began, waited = now(), self.waited
             try:
                 await ref.cast(Sink.take, sender, number, self.fill)
                 taken.add(number)
             except CallError as error:
-                self._ended("cast", error, now() - began)
+                self._ended("cast", error, now() - began, self.waited - waited)
             number += 1
             if number % 50 == 0:
                 await asyncio.sleep(0)
@@ -108,11 +110,11 @@ class Sender(GenServer):
     async def _ask(self) -> None:
         ref = self.node.ref(Sink, "sink", on=self.peer)
         while self.sending:
-            began = now()
+            began, waited = now(), self.waited
             try:
                 await ref.call(Sink.echo, 1)
             except CallError as error:
-                self._ended("call", error, now() - began)
+                self._ended("call", error, now() - began, self.waited - waited)
             await asyncio.sleep(LOOK)
 
     async def _answered(self) -> bool:
@@ -121,12 +123,12 @@ class Sender(GenServer):
         except CallError:
             return False
 
-    def _ended(self, what: str, error: CallError, took: float) -> None:
+    def _ended(self, what: str, error: CallError, took: float, waited: float) -> None:
         self.ends[f"{what} {type(error).__name__} {error.executed}"] += 1
-        self.slowest = max(self.slowest, took)
+        self.slowest = max(self.slowest, took - waited)
 
     async def _call(self, other: str) -> None:
-        ref = self.node.ref(Sink, "sink", on=other)
+        ref = self.node.ref(Sink, "sink", on=other).with_(timeout=60.0)  # what is held against it is how long they take
         while True:
             began = now()
             try:
@@ -139,6 +141,7 @@ class Sender(GenServer):
     async def _look(self) -> None:
         while True:
             self.most = max(self.most, resident())
+            self.waited = waited_for_a_core(os.getpid())
             await asyncio.sleep(LOOK)
 
     @call

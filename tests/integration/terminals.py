@@ -9,20 +9,18 @@ import pty
 import re
 import signal
 import struct
-import subprocess
 import sys
 import termios
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
-from typing import Any
 
 from clusterkit.testing import LocalCluster, ProcessCluster
 from clusterkit.testing.local_cluster import COOKIE as LOCAL_COOKIE
+from tests.support import forked
 
 PATIENCE = 60.0
 Cluster = ProcessCluster | LocalCluster
 _HERE = str(Path(__file__).parents[2])
-_LAUNCHER = "import fcntl, os, sys, termios; fcntl.ioctl(0, termios.TIOCSCTTY, 0); os.execv(sys.argv[1], sys.argv[1:])"
 _ESCAPES = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07]*(?:\x07|\x1b\\)|[()][A-Z0-9]|[=>78])|\r")
 _BEGUN = re.compile(r"\x1b[^\x1b]{0,20}$")
 _WHERE = "\x1b[6n"  # the question for the cursor's place
@@ -61,14 +59,7 @@ class Terminal:
         self._before = termios.tcgetattr(theirs)
         self._theirs = theirs  # held open, so that how the command left it can be seen
         command = [sys.executable, "-m", "clusterkit", *map(str, arguments)]
-        self.process = subprocess.Popen(
-            [sys.executable, "-c", _LAUNCHER, *command],
-            env=dict(env),
-            stdin=theirs,
-            stdout=theirs,
-            stderr=theirs,
-            start_new_session=True,
-        )
+        self.process = forked.Popen(command, env=dict(env), stdin=theirs, stdout=theirs, stderr=theirs)
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
         self.raw = ""
         self._at = 0
@@ -111,19 +102,24 @@ class Terminal:
 
     async def sees(self, *texts: str, timeout: float = PATIENCE) -> str:
         """Wait until each text has appeared, after all that was seen before; returns what appeared until then."""
-        seen = ""
-        for text in texts:
-            try:
-                async with asyncio.timeout(timeout):
-                    while (found := self.text.find(text, self._at)) < 0:
-                        self._news.clear()
-                        await self._news.wait()
-            except TimeoutError:
-                raise AssertionError(
-                    f"never seen: {text!r} in {self.text[self._at :]!r}, after {self.text[: self._at]!r}"
-                ) from None
-            end = found + len(text)
-            seen, self._at = seen + self.text[self._at : end], end
+        return "".join([await self._finds(re.escape(text), timeout) for text in texts])
+
+    async def completes(self, typed: str, rest: str) -> None:
+        """Wait until the rest of a word is on the line: a menu below may show the whole word before."""
+        whole = rf"(?:> |\x08)[^\n]*{re.escape(typed + rest)}"  # the prompt may write the line again
+        await self._finds(f"(?<!{re.escape(typed)}){re.escape(rest)}|{whole}", PATIENCE)
+
+    async def _finds(self, pattern: str, timeout: float) -> str:
+        try:
+            async with asyncio.timeout(timeout):
+                while (found := re.compile(pattern).search(self.text, self._at)) is None:
+                    self._news.clear()
+                    await self._news.wait()
+        except TimeoutError:
+            raise AssertionError(
+                f"never seen: {pattern!r} in {self.text[self._at :]!r}, after {self.text[: self._at]!r}"
+            ) from None
+        seen, self._at = self.text[self._at : found.end()], found.end()
         return seen
 
     async def ends(self, timeout: float = PATIENCE) -> int:
@@ -176,6 +172,7 @@ class Terminals:
 
 @contextlib.asynccontextmanager
 async def terminals(folder: Path) -> AsyncIterator[Terminals]:
+    await asyncio.to_thread(forked.get_ready, environment(folder, None))
     opened = Terminals(folder)
     try:
         yield opened
@@ -186,14 +183,7 @@ async def terminals(folder: Path) -> AsyncIterator[Terminals]:
 async def in_pipe(*arguments: object, env: Mapping[str, str], typed: str = "") -> tuple[int, str, str]:
     """Run a command with pipes; returns its exit code, stdout and stderr."""
     command = [sys.executable, "-m", "clusterkit", *map(str, arguments)]
-    pipe: Any = asyncio.subprocess.PIPE
-    process = await asyncio.create_subprocess_exec(*command, env=dict(env), stdin=pipe, stdout=pipe, stderr=pipe)
-    try:
-        async with asyncio.timeout(PATIENCE):
-            out, err = await process.communicate(typed.encode())
-    except BaseException:
-        process.kill()
-        await process.wait()
-        raise
-    assert process.returncode is not None
-    return process.returncode, out.decode(), err.decode()
+    done = await asyncio.to_thread(
+        forked.run, command, env=dict(env), input=typed, capture_output=True, text=True, timeout=PATIENCE
+    )
+    return done.returncode, done.stdout, done.stderr

@@ -7,7 +7,7 @@ import pytest
 
 from clusterkit import ConfigError, GenServer, UsageError, call
 from clusterkit.command.client import Client
-from clusterkit.kernel.faults import RemoteTraceback
+from clusterkit.kernel.exceptions import RemoteTraceback
 from tests.conftest import COOKIE, NodeFactory, eventually
 
 T = TypeVar("T")

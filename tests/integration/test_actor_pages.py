@@ -1,7 +1,4 @@
-"""The programs of the pages on actors run as they stand there, print what the page says, and pass mypy --strict.
-
-The block of text behind a program is what it prints, with ``...`` for what differs from run to run.
-"""
+"""What the pages show of actors runs in two processes; what they say of the code is so; links lead somewhere."""
 
 import asyncio
 import os
@@ -10,9 +7,8 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -20,81 +16,28 @@ import pytest
 
 from clusterkit import Node
 from tests.conftest import COOKIE, eventually
+from tests.support import forked
+from tests.support.pages import PAGES, ROOT, blocks_of
 
-ROOT = Path(__file__).parents[2]
-PAGES = ("actors", "types", "coming-from-erlang", "coming-from-asyncio")
+TYPED = ("README", "start", "actors", "types", "deployment")
 ENVIRONMENT = os.environ | {"CLUSTERKIT_COOKIE": COOKIE, "PYTHONPATH": str(ROOT)}
-FENCED = re.compile(
-    r"^#+ (?P<heading>[^\n]+)$|^```python\n(?P<code>.*?)^```(?:\n+```text\n(?P<prints>.*?)^```)?",
-    re.MULTILINE | re.DOTALL,
-)
 
-
-@dataclass(frozen=True)
-class Block:
-    """A block of Python of a page: under which heading, and what it prints, if it says so."""
-
-    page: str
-    heading: str
-    code: str
-    prints: str | None
-
-    def __str__(self) -> str:
-        return f"{self.page}: {self.heading}"
-
-
-def blocks(page: str) -> list[Block]:
-    found, heading = [], ""
-    for match in FENCED.finditer((ROOT / "docs" / f"{page}.md").read_text(encoding="utf-8")):
-        heading = match["heading"] or heading
-        if match["code"]:
-            found.append(Block(page, heading, match["code"], match["prints"]))
-    return found
-
-
-BLOCKS = [block for page in PAGES for block in blocks(page)]
-PROGRAMS = [block for block in BLOCKS if block.prints is not None]
-[APP, TEST] = [block for block in BLOCKS if block.prints is None and block.page == "actors"]
-
-
-def test_every_page_shows_something() -> None:
-    assert {block.page for block in BLOCKS} == set(PAGES)
-    assert len([block for block in PROGRAMS if block.page == "actors"]) == 8
-    assert "sys.argv" in APP.code
-    assert "isolated" in TEST.code
-
-
-@pytest.mark.parametrize("block", PROGRAMS, ids=str)
-def test_a_program_prints_what_the_page_says(block: Block, tmp_path: Path) -> None:
-    (path := tmp_path / "program.py").write_text(block.code)
-    done = subprocess.run(
-        [sys.executable, path], env=ENVIRONMENT, capture_output=True, text=True, timeout=30, check=False
-    )
-    assert block.prints is not None
-    assert done.returncode == 0, done.stderr
-    assert re.fullmatch(re.escape(block.prints).replace(r"\.\.\.", ".*"), done.stdout), done.stdout
-
-
-def test_all_of_it_passes_mypy_strict(tmp_path: Path) -> None:
-    for number, block in enumerate(BLOCKS):
-        (tmp_path / f"block_{number}.py").write_text(block.code)
-    command = [sys.executable, "-m", "mypy", "--strict", str(tmp_path)]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False)
-    assert done.returncode == 0, done.stdout
+BLOCKS = [block for page in PAGES if page.stem in TYPED for block in blocks_of(page) if block.kind == "python"]
+[APP, TEST] = [block for block in BLOCKS if block.prints is None and block.page.stem == "start"]
 
 
 async def test_the_test_of_the_page_passes() -> None:
     names: dict[str, Any] = {"__name__": "page"}
-    exec(compile(TEST.code, "docs/actors.md", "exec"), names)
+    exec(TEST.compiled(TEST.text), names)
     async with asyncio.timeout(10):
         await names["test_counter"]()
 
 
 @asynccontextmanager
-async def app(path: Path, *arguments: str) -> AsyncIterator[asyncio.subprocess.Process]:
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, path, *arguments, env=ENVIRONMENT, stdout=asyncio.subprocess.PIPE
-    )
+async def app(
+    *arguments: str | Path, environment: Mapping[str, str] = ENVIRONMENT, cwd: Path | None = None
+) -> AsyncIterator[forked.Process]:
+    process = await forked.start(sys.executable, *arguments, env=environment, cwd=cwd, stdout=subprocess.PIPE)
     try:
         yield process
     finally:
@@ -117,8 +60,8 @@ def waits_for_signals(process: int) -> bool:
 
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc")
 async def test_the_application_runs_in_two_processes(tmp_path: Path) -> None:
-    (path := tmp_path / "app.py").write_text(APP.code)
-    said = re.findall(r"^\[\(.*$", (ROOT / "docs" / "actors.md").read_text(), re.MULTILINE)
+    (path := tmp_path / "app.py").write_text(APP.text)
+    said = re.findall(r"^\$ python app\.py .+\n(.+)$", (ROOT / "docs" / "start.md").read_text(), re.MULTILINE)
     foo, bar = (f"127.0.0.1:{free_port()}" for _ in range(2))
     async with asyncio.timeout(30), app(path, f"foo@{foo}") as one:
         assert one.stdout is not None
@@ -135,8 +78,19 @@ async def test_the_application_runs_in_two_processes(tmp_path: Path) -> None:
         assert await one.wait() == 0
 
 
+@pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc")
+async def test_the_program_without_arguments_reads_the_environment(tmp_path: Path) -> None:
+    [program] = [block for page in PAGES for block in blocks_of(page) if "with Node() as node" in block.text]
+    (path := tmp_path / "app.py").write_text(program.text)
+    settings = ENVIRONMENT | {"CLUSTERKIT_ADDRESS": "a@127.0.0.1:0", "CLUSTERKIT_RING": "demo"}
+    async with asyncio.timeout(60), app(path, environment=settings) as process:
+        await eventually(lambda: waits_for_signals(process.pid))
+        process.terminate()
+        assert await process.wait() == 0
+
+
 async def test_every_counter_of_a_node_is_explained() -> None:
-    page = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "telemetry.md").read_text(encoding="utf-8")
     [table] = re.findall(r"^\| name \| counts \|\n\|[-|]+\n((?:\|.*\n)+)", page, re.MULTILINE)
     async with Node("a@127.0.0.1:0", cookie=COOKIE) as node:
         assert set(re.findall(r"^\| `(\w+)`", table, re.MULTILINE)) == set(node.stats())
@@ -149,9 +103,28 @@ def test_every_folder_of_the_package_is_in_the_table_of_layers() -> None:
     assert folders == set(re.findall(r"`(\w+)/`", re.sub(r"(?m)^(\| [^|]+\|).*", r"\1", layers)))
 
 
-@pytest.mark.parametrize("page", ["actors", "guarantees", "coming-from-erlang", "coming-from-asyncio", "telemetry"])
-def test_every_link_of_a_page_leads_somewhere(page: str) -> None:
-    path = ROOT / "docs" / f"{page}.md"
+def test_the_way_of_a_call_is_six_files_that_have_what_the_page_names() -> None:
+    page = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
+    section = page.partition("## A call in six files")[2].partition("\n## ")[0]
+    steps = re.findall(r"^(\d)\. `([\w/.]+)`: `(\w+)(?:\.(\w+))?`", section, re.MULTILINE)
+    assert [step for step, *_ in steps] == list("123456")
+    for _, path, kind, method in steps:
+        code = (ROOT / "clusterkit" / path).read_text(encoding="utf-8")
+        assert f"class {kind}" in code
+        assert not method or f"def {method}(" in code
+
+
+def test_every_file_that_the_page_on_architecture_names_exists() -> None:
+    page = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
+    named = set(re.findall(r"`(\w+/[\w/]*\w\.py)`", page))
+    for folder, files in re.findall(r"^\| `(\w+/)`(?:, `\w+/`)* \|.*\| ([^|]*) \|$", page, re.MULTILINE):
+        named |= {folder + file for file in re.findall(r"`(\w+\.py)`", files)[:1]}
+    assert len(named) > 15
+    assert [path for path in sorted(named) if not (ROOT / "clusterkit" / path).exists()] == []
+
+
+@pytest.mark.parametrize("path", PAGES, ids=lambda path: f"{path.parent.name}/{path.stem}")
+def test_every_link_of_a_page_leads_somewhere(path: Path) -> None:
     for target, anchor in re.findall(r"\]\(([\w./-]*)#?([\w-]*)\)", path.read_text(encoding="utf-8")):
         found = (path.parent / target).resolve() if target else path
         assert found.exists(), target

@@ -92,7 +92,7 @@ async def test_a_call_to_who_waits_for_it_is_a_cycle_and_says_who_waits_for_whom
 ) -> None:
     x, at_x, at_y = await circle(await place_of(start_node, where), cls)
     for stops in ([at_y, at_x], [at_y, at_y], [at_y, at_x, at_y, at_x]):
-        async with asyncio.timeout(3):
+        async with asyncio.timeout(30):
             with pytest.raises(CallCycle) as caught:
                 await x.call("around", stops)
         assert isinstance(caught.value, CallError)
@@ -114,7 +114,7 @@ async def test_a_cycle_is_counted_and_costs_only_its_own_call(where: str, start_
 @everywhere
 async def test_a_concurrent_handler_answers_who_waits_for_it(where: str, start_node: NodeFactory) -> None:
     x, at_x, at_y = await circle(await place_of(start_node, where))
-    async with asyncio.timeout(3):
+    async with asyncio.timeout(30):
         assert await x.call(Ring.peek_at, at_x) == "seen"
         assert await x.call(Ring.peek_around, *at_y, at_x) == "seen"
 
@@ -124,7 +124,7 @@ async def test_a_concurrent_handler_answers_who_waits_for_it_past_others_in_the_
     where: str, start_node: NodeFactory
 ) -> None:
     x, at_x, at_y = await circle(await place_of(start_node, where))
-    async with asyncio.timeout(3):
+    async with asyncio.timeout(30):
         first, *others = (asyncio.create_task(each) for each in (
             x.call(Ring.peek_around, *at_y, at_x), x.call(Ring.around, []), x.call(Ring.around, []),
         ))  # fmt: skip
@@ -135,7 +135,7 @@ async def test_a_concurrent_handler_answers_who_waits_for_it_past_others_in_the_
 @everywhere
 async def test_deferred_work_keeps_nobody_waiting_so_it_may_come_back(where: str, start_node: NodeFactory) -> None:
     x, at_x, at_y = await circle(await place_of(start_node, where))
-    async with asyncio.timeout(3):
+    async with asyncio.timeout(30):
         assert await x.call(Ring.later_around, [at_y, at_x]) == "there"
 
 
@@ -144,7 +144,7 @@ async def test_a_cast_waits_for_nobody_so_it_makes_no_cycle(where: str, start_no
     place = await place_of(start_node, where)
     x, at_x, at_y = await circle(place)
     await x.call(Ring.tell_around, *at_y, at_x)
-    y = place.home._processes[place.home.whereis("y").address.to].actor  # type: ignore[union-attr,index]
+    y = place.home._actors.processes[place.home.whereis("y").address.to].actor  # type: ignore[union-attr,index]
     await eventually(lambda: getattr(y, "answer", "") == "there")
 
 

@@ -212,7 +212,7 @@ async def test_calls_end_and_casts_are_dead_letters_when_their_node_comes_back_a
         ref = a.ref(Keeper, "keeper", on="b")
         running = asyncio.create_task(ref.with_(timeout=600).call("ask"))
         await eventually(lambda: sim["b"].inspect()[-1].handler is not None)
-        old = Ref(a._open_kernel(), Keeper, _address_of(sim["b"], "keeper", a))
+        old = Ref(a.kernel, Keeper, _address_of(sim["b"], "keeper", a))
         sim.crash("b")
         await old.cast("for the old one alone")
         await sim.start("b")
@@ -238,7 +238,7 @@ async def _start_on_b(node: Node, keeper: Keeper) -> None:
 def _address_of(node: Node, name: str, seen_from: Node) -> Any:
     ref = node.whereis(name)
     assert ref is not None
-    return ref.address_for(seen_from._open_kernel())
+    return ref.address_for(seen_from.kernel)
 
 
 @everywhere

@@ -167,7 +167,7 @@ async def test_every_error_of_a_call_goes_to_its_caller_and_the_server_lives(
         if kind == "cancelled" and method == "reply_with":
             continue  # only an exception can be handed on
         with pytest.raises(Exception) as caught:
-            await ref.with_(timeout=3).call(method, kind)
+            await ref.with_(timeout=30).call(method, kind)
         assert not isinstance(caught.value, CallError), kind
         assert await ref.call("ping") == "pong", kind
 
@@ -215,7 +215,7 @@ def test_nothing_that_comes_off_the_wire_is_imported() -> None:
     """In a process of its own, where `wave` is not imported yet."""
     program = (
         "import sys\n"
-        "from clusterkit.kernel.faults import unpack_exception\n"
+        "from clusterkit.kernel.exceptions import unpack_exception\n"
         "from clusterkit.wire.payload import encode\n"
         "told = {'type': 'wave:Error', 'text': 'x', 'traceback': '', 'args': [], 'attrs': {}}\n"
         "error = unpack_exception(encode(told))\n"

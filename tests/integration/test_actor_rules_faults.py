@@ -109,7 +109,7 @@ async def test_an_error_that_nobody_waits_for_stops_the_actor_and_is_told_to_its
     ref = await node.start(actor, name="wrong")
     async with node.monitor(ref) as down:
         await WRONG[way](ref)
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             reason = (await down).reason
     assert told in reason
     assert isinstance(actor.reason, Exception), "terminate runs"
@@ -144,7 +144,7 @@ async def test_a_terminate_that_goes_wrong_changes_no_reason(cls: type[GenServer
         ref = await node.start(Clumsy())
         async with node.monitor(ref) as down:
             await node.stop(ref, reason)
-            assert (await asyncio.wait_for(down, 5)).reason == reason
+            assert (await asyncio.wait_for(down, 30)).reason == reason
 
 
 class Suicidal(GenServer):
@@ -190,7 +190,7 @@ async def test_whoever_cancels_the_task_of_a_handler_kills_its_actor(
         else:
             with pytest.raises(ServerDown):
                 await ref.call(method)
-        assert (await asyncio.wait_for(down, 5)).reason == "killed"
+        assert (await asyncio.wait_for(down, 30)).reason == "killed"
 
 
 @pytest.mark.parametrize("cls", [Wrong, WrongBeside])
@@ -200,7 +200,7 @@ async def test_a_generator_exit_answers_the_caller_and_ends_the_actor(
     node = await start_node("a")
     ref = await node.start(cls(GeneratorExit))
     with pytest.raises(ServerDown):
-        await ref.with_(timeout=3).call("plain")
+        await ref.with_(timeout=30).call("plain")
     await eventually(lambda: GeneratorExit in [each.exc_info[0] for each in caplog.records if each.exc_info])
     assert len(node.inspect()) == 1
 
@@ -302,4 +302,4 @@ async def test_a_stop_whose_answer_cannot_cross_is_a_stop_for_its_own_reason(sta
         await over(ref, place)
         with pytest.raises(UnsupportedPayload):
             await ref.call(Quitter.quit)
-        assert (await asyncio.wait_for(down, 5)).reason == "mine"
+        assert (await asyncio.wait_for(down, 30)).reason == "mine"

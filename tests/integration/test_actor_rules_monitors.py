@@ -34,7 +34,7 @@ async def test_each_end_is_told_once_to_each_monitor_with_its_reason(
         await to_watcher.call("watch", ref)
     async with place.asker.monitor(ref) as down:
         await ref.cast(Mortal.end, how)
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             told = await down
     assert (told.reason, told.ref) == (ENDS[how], ref)
     await eventually(lambda: len(watcher.seen) == 2)
@@ -53,7 +53,7 @@ async def test_a_kill_is_told_too(where: str, start_node: NodeFactory) -> None:
         await ref.cast(Mortal.end, "hang")
         await mortal.gate.reached()
         await place.home.stop("mortal", timeout=0.01)
-        assert (await asyncio.wait_for(down, 5)).reason == "killed"
+        assert (await asyncio.wait_for(down, 30)).reason == "killed"
     assert mortal.reason is None, "terminate does not run"
 
 
@@ -73,7 +73,7 @@ async def test_who_is_not_there_is_down_at_once(where: str, start_node: NodeFact
 async def test_who_is_on_a_node_that_nobody_knows_is_down_at_once(start_node: NodeFactory) -> None:
     place = await place_of(start_node, "here")
     async with place.asker.monitor(place.asker.ref(Mortal, "x", on="nowhere")) as down:
-        assert (await asyncio.wait_for(down, 5)).reason == "noconnection"
+        assert (await asyncio.wait_for(down, 30)).reason == "noconnection"
 
 
 @everywhere
@@ -196,6 +196,6 @@ async def test_too_many_restarts_stop_the_supervisor_with_shutdown(where: str, s
         for _ in range(2):
             async with place.asker.monitor(clerk) as dead:
                 await clerk.cast(Mortal.end, "crash")
-                await asyncio.wait_for(dead, 5)
-        assert (await asyncio.wait_for(down, 5)).reason == "shutdown"
+                await asyncio.wait_for(dead, 30)
+        assert (await asyncio.wait_for(down, 30)).reason == "shutdown"
     assert len(place.home.inspect()) == 1

@@ -246,7 +246,7 @@ async def test_any_reason_is_told_as_text(weird: Any, start_node: NodeFactory) -
     async with place.asker.monitor(ref) as down:
         await over(ref, place)
         await place.home.stop("mortal", weird)
-        reason = (await asyncio.wait_for(down, 5)).reason
+        reason = (await asyncio.wait_for(down, 30)).reason
     assert 0 < len(reason.encode()) <= 1024
     assert mortal.reason is weird
 
@@ -260,7 +260,7 @@ async def test_a_reason_that_cannot_be_shown_leaves_nothing_behind(start_node: N
     ref = await node.start(Mortal(), name="mortal")
     async with node.monitor(ref) as down:
         await node.stop("mortal", Shy())
-        assert (await asyncio.wait_for(down, 5)).reason
+        assert (await asyncio.wait_for(down, 30)).reason
     assert len(node.inspect()) == 1
 
 
@@ -355,4 +355,4 @@ async def test_a_program_that_handles_a_failed_start_goes_on_and_one_whose_linke
         await ref.cast(Mortal.end, how)
         await eventually(lambda: node.whereis("mortal") is None)
     with pytest.raises(ServerDown, match="mortal ended: ValueError: no such account"):
-        await asyncio.wait_for(running, 5)
+        await asyncio.wait_for(running, 30)

@@ -153,7 +153,7 @@ async def test_a_stop_waits_for_deferred_work_as_for_what_waits(
     asking = asyncio.create_task(ref.call(Deferring.later, 7))
     await actor.gate.reached()
     stopping = asyncio.create_task(place.home.stop("deferring"))
-    await eventually(lambda: place.home._processes[2].mailbox.closing)
+    await eventually(lambda: place.home._actors.processes[2].mailbox.closing)
     actor.gate.open()
     await stopping
     assert await asking == 7

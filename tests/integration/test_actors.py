@@ -265,7 +265,7 @@ async def test_wrong_arguments_are_the_callers_type_error(lab: LabFixture) -> No
         await ref.call("echo", 1, 2, 3)  # type: ignore[call-overload]
     with pytest.raises(TypeError, match="one value"):
         await ref.call("ping", 1, 2)  # type: ignore[call-overload]
-    with pytest.raises(UsageError, match="no handler"):
+    with pytest.raises(UsageError, match="not a handler"):
         await ref.call(Lab.terminate, "x")
 
 
@@ -310,7 +310,7 @@ async def test_an_unsupported_argument_names_its_path_and_is_never_sent(start_no
     b = await start_node("b", seeds=(a,))
     await a.start(Lab(), name="lab")
     ref = b.ref(Lab, "lab", on="a")
-    with pytest.raises(UnsupportedPayload, match="cannot cross") as caught:
+    with pytest.raises(UnsupportedPayload, match="cannot be sent") as caught:
         await ref.call(Lab.echo, {"x": [1, object()]})
     assert caught.value.path == "args[0]['x'][1]"
     assert caught.value.executed == "no"
@@ -465,7 +465,7 @@ async def test_lifecycle_is_out_of_reach_of_messages(lab: LabFixture) -> None:
     ref, _, _ = lab
     for name in ("terminate", "stop", "init", "_running", "__init__", "handle_info"):
         assert await ref.call(name) == ["request", name]
-    with pytest.raises(AttributeError, match="only @call and @cast"):
+    with pytest.raises(AttributeError, match="no exported method"):
         _ = ref.proxy.seen
 
 
@@ -524,7 +524,7 @@ async def test_multicall_keeps_partial_results(start_node: NodeFactory) -> None:
 async def test_who_waits_for_room_is_woken_by_it_and_by_the_end_of_the_peer(start_node: NodeFactory) -> None:
     b = await start_node("b", config=Config(outbox_messages=2, down_after=1.0))
     mute = socket.create_server(("127.0.0.1", 0))  # takes connections, and never answers
-    b._open_kernel().links.link_to(NodeId("ghost", *mute.getsockname()))
+    b.kernel.links.link_to(NodeId("ghost", *mute.getsockname()))
     ref = b.ref(Lab, "lab", on="ghost")
     short = [asyncio.create_task(ref.with_(timeout=0.1).call(Lab.echo, i)) for i in range(2)]
     await asyncio.sleep(0)
@@ -533,10 +533,10 @@ async def test_who_waits_for_room_is_woken_by_it_and_by_the_end_of_the_peer(star
         with pytest.raises(CallTimeout) as caught:
             await task
         assert caught.value.executed == "no"
-    async with asyncio.timeout(1):
+    async with asyncio.timeout(30):
         await behind  # what timed out made room
     waits = [asyncio.create_task(ref.with_(timeout=30).call(Lab.echo, i)) for i in range(3)]
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         results = await asyncio.gather(*waits, return_exceptions=True)
     assert [type(result) for result in results] == [NodeDown] * 3
     mute.close()

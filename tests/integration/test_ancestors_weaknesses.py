@@ -190,7 +190,7 @@ async def test_w2_no_log_error_event_or_byte_tells_a_right_mac(
     texts += [repr(node.stats()) for node in (a, b)]
     logged = caplog.text + "".join(repr((each.msg, each.args)) for each in caplog.records)
     everything = "\n".join([logged, *texts])
-    assert len(secrets) == 10
+    assert len(secrets) >= 10  # more when the message was sent over another connection again
     assert [secret for secret in secrets for form in shown(secret) if form in everything] == []
 
 
@@ -233,7 +233,7 @@ class _PlainEquality(ast.NodeTransformer):
 
     def visit_Call(self, node: ast.Call) -> ast.AST:
         self.generic_visit(node)
-        if isinstance(node.func, ast.Attribute) and node.func.attr == "compare_digest":
+        if ast.unparse(node.func) in ("hmac.compare_digest", "compare_digest"):
             return ast.Compare(node.args[0], [ast.Eq()], [node.args[1]])
         return node
 
@@ -242,7 +242,7 @@ def test_w7_macs_are_compared_in_constant_time() -> None:
     """The ancestor compared with !==, which tells how much is right; here only compare_digest sees two MACs."""
     trees = [ast.parse(path.read_text()) for path in CHECKED]
     assert [fault for tree in trees for fault in variable_time(tree)] == []
-    assert sum(ast.unparse(tree).count("hmac.compare_digest(") for tree in trees) == 3  # two proofs, and the records
+    assert sum(ast.unparse(tree).count("compare_digest(") for tree in trees) == 3  # two proofs, and the records
     assert sum(1 for tree in trees for _ in variable_time(_PlainEquality().visit(tree))) == 3  # it would be seen
 
 
@@ -412,4 +412,4 @@ async def test_w10_a_handshake_relayed_to_its_author_is_refused(start_node: Node
         await relay.passages[0].over.wait()
         assert len(relay.passages[0].frames[Way.OUT]) == 2
     assert a.ring.nodes == [a.id]
-    assert list(a._open_kernel().links) == []
+    assert list(a.kernel.links) == []

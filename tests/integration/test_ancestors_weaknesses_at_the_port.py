@@ -19,7 +19,7 @@ import msgpack
 import pytest
 
 from clusterkit import Client, ClusterError
-from clusterkit.kernel.faults import pack_exception
+from clusterkit.kernel.exceptions import pack_exception
 from clusterkit.wire.messages import Code, pack_error
 from clusterkit.wire.record import Kind, RecordReader, RecordWriter, part
 from tests.conftest import COOKIE, NodeFactory, eventually

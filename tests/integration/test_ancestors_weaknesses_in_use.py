@@ -34,6 +34,7 @@ from clusterkit.transport.base import Listener
 from clusterkit.transport.tcp import TcpNetwork
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 from tests.integration.attackers import PATIENCE, Inbox, with_inbox
+from tests.integration.cores import fair_time
 
 ROOT = Path(__file__).parents[2]
 
@@ -271,10 +272,10 @@ GRACE = 8.0  # seconds for what follows the budget, on a busy machine: what is c
 
 
 async def closes_within(node: Node, seconds: float) -> None:
-    began = now()
-    async with asyncio.timeout(seconds + 5):
+    began = fair_time()
+    async with asyncio.timeout(seconds + 30):
         await node.aclose()
-    assert now() - began < seconds
+    assert fair_time() - began < seconds
 
 
 async def test_w12_a_stop_ends_at_once_when_all_is_idle(start_node: NodeFactory) -> None:

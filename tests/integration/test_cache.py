@@ -13,7 +13,8 @@ from clusterkit.cache.results import Fetched
 from clusterkit.errors import LoadFailed, UnknownKey
 from clusterkit.kernel.turns import deadline
 from tests.conftest import COOKIE, NodeFactory, eventually
-from tests.integration.cache_source import Pick, Source, groups_of, owned, owned_many
+from tests.integration.cache_source import Pick, Source, caches, groups_of, owned, owned_many
+from tests.integration.cores import fair_time
 
 
 @pytest.fixture
@@ -120,16 +121,17 @@ async def test_keys_are_any_text(pair: list[Node], key: str) -> None:
 # -- many at once
 
 
-async def test_many_keys_come_in_one_dict_in_the_order_asked(pair: list[Node]) -> None:
+@pytest.mark.simulation  # an owner that a busy machine holds up is passed over, and its keys are loaded twice
+async def test_many_keys_come_in_one_dict_in_the_order_asked() -> None:
     source = Source(**{f"k{number}": number for number in range(1_000)})
-    here, there = await groups_of(pair, source, patience=10.0)
     keys = [f"k{number}" for number in range(1_000)]
-    found = await here.get_many(reversed(keys), timeout=60.0)
-    assert found.failed == {}
-    assert found == source.values
-    assert list(found) == keys[::-1]
-    assert await there.get_many(keys + keys, timeout=60.0) == source.values
-    assert sorted(source.asked) == sorted(keys)
+    async with caches(source) as them:
+        found = await them["a"].get_many(reversed(keys))
+        assert found.failed == {}
+        assert found == source.values
+        assert list(found) == keys[::-1]
+        assert await them["b"].get_many(keys + keys) == source.values
+        assert sorted(source.asked) == sorted(keys)
 
 
 async def test_no_keys_are_nothing(pair: list[Node]) -> None:
@@ -164,10 +166,9 @@ async def test_the_timeout_is_for_all_keys_together(start_node: NodeFactory) -> 
     source = Source()
     source.open.clear()
     group = CacheGroup(await start_node("a"), "scores", source.load)
-    loop = asyncio.get_running_loop()
-    began = loop.time()
+    began = fair_time()
     found = await group.get_many([f"k{number}" for number in range(1_500)], timeout=0.3)
-    assert loop.time() - began < 3.0, "six rounds of 256 have one deadline"
+    assert fair_time() - began < 3.0, "six rounds of 256 have one deadline"
     assert len(found.failed) == 1_500
     assert {type(error) for error in found.failed.values()} == {CallTimeout}
     source.open.set()
@@ -292,7 +293,7 @@ async def made_soon(node: Node, name: str, source: Source) -> CacheGroup:
 )
 async def test_invalidate_means_one_of_three(start_node: NodeFactory, meant: dict[str, Any]) -> None:
     group = CacheGroup(await start_node("a"), "scores", Source().load)
-    with pytest.raises(UsageError, match="invalidate takes a key, a prefix=, or all=True: one of them"):
+    with pytest.raises(UsageError, match="invalidate takes exactly one of: a key, prefix=, all=True"):
         await group.invalidate(**meant)
 
 
@@ -304,7 +305,7 @@ async def test_that_there_is_no_such_key_is_said_and_not_remembered(pair: list[N
     here, there = await groups_of(pair, source)
     key = owned(there)
     for group in (here, there):
-        with pytest.raises(UnknownKey, match=f"there is no '{key}' in the source of cache 'scores'") as failure:
+        with pytest.raises(UnknownKey, match=f"the source of cache 'scores' has no key '{key}'") as failure:
             await group.get(key)
         assert isinstance(failure.value, LookupError)
     source.values[key] = 1
@@ -357,7 +358,7 @@ async def test_who_gives_up_at_the_owner_ends_nothing_for_others(pair: list[Node
     await eventually(lambda: there.stats.served == 1)
     first.cancel()
     others[4].cancel()
-    await asyncio.wait([first, others[4]], timeout=5)
+    await asyncio.wait([first, others[4]], timeout=30)
     source.open.set()
     assert await asyncio.gather(*(each for each in others if not each.cancelled())) == ["value"] * 5
     assert source.asked == [key]
@@ -372,7 +373,7 @@ async def test_who_gives_up_at_the_asker_ends_nothing_for_others(pair: list[Node
     await source.is_asked()
     callers[0].cancel()  # who asks for all
     callers[2].cancel()
-    await asyncio.wait([callers[0], callers[2]], timeout=5)
+    await asyncio.wait([callers[0], callers[2]], timeout=30)
     source.open.set()
     assert await asyncio.gather(*(callers[each] for each in (1, 3, 4))) == ["value"] * 3
     assert source.asked == [key]
@@ -387,7 +388,7 @@ async def test_all_may_give_up_and_the_load_goes_on(pair: list[Node]) -> None:
     await source.is_asked()
     for caller in callers:
         caller.cancel()
-    await asyncio.wait(callers, timeout=5)
+    await asyncio.wait(callers, timeout=30)
     source.open.set()
     await eventually(lambda: there.stats.entries == 1)
     assert await here.fetch(key) == Fetched("value", "peer")
@@ -405,7 +406,7 @@ async def test_a_short_deadline_ends_only_its_own_caller(pair: list[Node], short
     patient = [asyncio.create_task(group.get(key)) for group in (here, there) for _ in range(3)]
     for error in await asyncio.gather(*hasty, return_exceptions=True):
         assert isinstance(error, CallTimeout)
-        assert str(error) == f"the deadline passed before {key!r} of cache 'scores' came"
+        assert str(error) == f"no value for {key!r} of cache 'scores' before the deadline"
         assert error.executed == "maybe"
     source.open.set()
     assert await asyncio.gather(*patient) == ["value"] * 6
@@ -417,7 +418,7 @@ async def test_a_get_ends_with_the_deadline_around_it(pair: list[Node]) -> None:
     source = Source(**{"*": "value"})
     source.open.clear()
     here, there = await groups_of(pair, source)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         for group in (here, there):
             with deadline(0.1), pytest.raises(CallTimeout):
                 await group.get(owned(there), timeout=60)
@@ -544,10 +545,9 @@ async def test_owners_that_name_each_other_answer_at_once(pair: list[Node]) -> N
     a, b = pair
     here = CacheGroup(a, "scores", source.load, picker=Pick(lambda _: b.id))
     there = CacheGroup(b, "scores", source.load, picker=Pick(lambda _: a.id))
-    loop = asyncio.get_running_loop()
-    began = loop.time()
+    began = fair_time()
     assert await asyncio.gather(*(group.get("x") for group in (here, there))) == ["value"] * 2
-    assert loop.time() - began < 1.0
+    assert fair_time() - began < 1.0
     assert len(source.asked) <= 2
 
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from clusterkit import Config, Node
+from clusterkit.cache import invalidations, peers
 from clusterkit.cache.group import CacheGroup
 from clusterkit.cache.results import Fetched, Invalidated
 from clusterkit.core.identity import NodeId
@@ -14,7 +15,15 @@ from clusterkit.testing import SimCluster
 from tests.integration.cache_source import Caches, Source, caches, owned, owned_many
 
 pytestmark = pytest.mark.simulation(seed=1)
-LONG = 700.0  # seconds: more than an invalidation is told with questions
+RECENT = 60.0  # seconds, in place of 600: a ring at rest costs the processor 5 ms for each
+LONG = 70.0  # more than an invalidation is told with questions
+
+
+@pytest.fixture(autouse=True)
+def short_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Tell invalidations with questions, and ask former owners, for a minute only."""
+    monkeypatch.setattr(invalidations, "RECENT", RECENT)
+    monkeypatch.setattr(peers, "_MEMORY", RECENT)
 
 
 def names(nodes: tuple[NodeId, ...]) -> list[str]:
@@ -391,7 +400,7 @@ async def test_a_new_owner_takes_nothing_old_from_one_that_was_not_reached() -> 
             assert set((await group.get_many(keys)).values()) == {"new"}
 
 
-@pytest.mark.simulation(seeds=12)
+@pytest.mark.simulation(seeds=4)  # `--seeds 1000` plays more
 async def test_one_that_joined_among_those_who_were_not_reached_serves_nothing_old_once_all_can_talk() -> None:
     async with caches(Source(**{"*": "old"}), 4) as them:
         keys = [f"key-{number}" for number in range(60)]

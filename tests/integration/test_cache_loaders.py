@@ -201,7 +201,7 @@ async def test_there_is_no_such_key(pair: list[Node], error: Exception, is_plain
         plain(key)
 
     for group in [CacheGroup(node, "scores", plain if is_plain else coroutine) for node in pair]:
-        with pytest.raises(UnknownKey, match="there is no 'x' in the source"):
+        with pytest.raises(UnknownKey, match="has no key 'x'"):
             await group.get("x")
 
 
@@ -237,7 +237,7 @@ async def test_a_value_as_large_as_a_message_comes_and_one_byte_more_is_refused(
             if name == "fits":
                 assert await group.get(key) == bytes(size)
                 continue
-            with pytest.raises(LoadFailed, match=f"its value of {size} bytes is over what a message carries"):
+            with pytest.raises(LoadFailed, match=f"the value has {size} bytes; the maximum is"):
                 await group.get(key)
         assert len(source.asked) == (1 if name == "fits" else 2)
         await groups[0].aclose()
@@ -285,7 +285,7 @@ async def test_a_loader_that_waits_for_its_own_key_ends_at_its_deadline(node: No
         return await group.get(key, timeout=0.2)
 
     group = CacheGroup(node, "scores", load)
-    with pytest.raises(LoadFailed, match="CallTimeout: the deadline passed before 'x'"):
+    with pytest.raises(LoadFailed, match="CallTimeout: no value for 'x'"):
         await group.get("x")
 
 

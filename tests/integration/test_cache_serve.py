@@ -15,7 +15,9 @@ import httpx
 import pytest
 
 from tests.certificates import Authority
+from tests.integration.cores import waited_for_a_core
 from tests.integration.test_cli import COMMAND, PATIENCE, cli, environment, eventually
+from tests.support import forked
 
 LOADS = "scores=tests.integration.http_front:load"
 BLOCKS = "blocked=tests.integration.http_front:block"
@@ -31,9 +33,7 @@ class Serving:
         self.log = folder / f"{name}.log"
         command = [*COMMAND, "cache", "serve", f"{name}@127.0.0.1:0", "--ring", "test", *options]
         with self.log.open("wb") as log:
-            self.process = subprocess.Popen(
-                command, env=environment(), stdin=subprocess.DEVNULL, stdout=log, stderr=log
-            )
+            self.process = forked.Popen(command, env=environment(), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def says(self, words: str) -> str:
         """Wait until it says these words; return what comes after them on the line."""
@@ -60,10 +60,14 @@ class Serving:
 
     def ends_at_once(self) -> str:
         """Send SIGTERM; it must end in order within the promised time. Return what it printed."""
-        began = time.monotonic()
+        began, waited = time.monotonic(), 0.0
         self.process.send_signal(signal.SIGTERM)
+        while self.process.poll() is None:
+            assert time.monotonic() < began + PATIENCE, self.log.read_text()
+            waited = max(waited, waited_for_a_core(self.process.pid))
+            time.sleep(0.005)
+        took = time.monotonic() - began - waited
         code = self.process.wait(PATIENCE)
-        took = time.monotonic() - began
         text = self.log.read_text()
         assert code == 0, text
         assert re.search("^(left|ended) after ", text, re.MULTILINE), text
@@ -136,7 +140,7 @@ def test_a_port_that_is_taken_is_said_so(start: Starter) -> None:
     assert done.returncode == 1
     assert done.stderr.splitlines() == [
         f"clusterkit: cannot serve HTTP on 127.0.0.1:{port}: address already in use",
-        "hint: take another port, or port 0 for a free one",
+        "hint: choose another port, or 0 for a free one",
     ]
 
 

@@ -137,7 +137,10 @@ async def test_a_loader_that_hangs_is_ended_at_the_load_timeout() -> None:
         began = them.now()
         for error in await asyncio.gather(*(them[name].get(key) for name in "ab"), return_exceptions=True):
             assert isinstance(error, LoadFailed)
-            assert str(error) == f"{key!r} of cache 'scores' could not be loaded: TimeoutError: no value within 3 s"
+            assert (
+                str(error)
+                == f"{key!r} of cache 'scores' could not be loaded: TimeoutError: the loader took longer than 3 s"
+            )
         assert them.now() - began == pytest.approx(3, abs=0.5)
         assert them.source.asked == [key]
         them.source.open.set()
@@ -164,7 +167,7 @@ async def test_a_get_ends_at_its_timeout_wherever_it_waits() -> None:
         them.source.open.clear()
         for name in "ab":
             key, began = them.key_of("a"), them.now()
-            with pytest.raises(CallTimeout, match="the deadline passed"):
+            with pytest.raises(CallTimeout, match="before the deadline"):
                 await them[name].get(key, timeout=7)
             assert them.now() - began == pytest.approx(7, abs=0.1)
         assert len(them.source.asked) == 1

@@ -64,7 +64,7 @@ def error_of(answer: httpx.Response) -> tuple[int, str]:
     told = answer.json()
     assert answer.headers["content-type"] == "application/json"
     assert set(told) == {"code", "message"}
-    assert len(answer.content) < 400
+    assert len(answer.content) < 300
     assert "Traceback" not in answer.text
     assert "password" not in answer.text
     return answer.status_code, told["code"]
@@ -350,11 +350,11 @@ async def test_a_server_that_gives_no_raw_path(front: Front) -> None:
 
 
 async def test_what_no_app_can_be_made_of(start_node: NodeFactory) -> None:
-    with pytest.raises(ConfigError, match="needs a CacheGroup"):
+    with pytest.raises(ConfigError, match="needs at least one CacheGroup"):
         cache_app()
     a, b = await start_node("a"), await start_node("b")
     groups = CacheGroup(a, "scores", load), CacheGroup(b, "scores", load)
-    with pytest.raises(ConfigError, match="two groups of one name"):
+    with pytest.raises(ConfigError, match="several groups have the same name"):
         cache_app(*groups)
     for timeout in (0, -1, float("inf"), float("nan")):
         with pytest.raises(ConfigError, match="timeout is"):
@@ -381,5 +381,5 @@ def test_without_the_extra_the_import_says_what_to_install() -> None:
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=30, check=False)
     assert done.stderr.strip().splitlines()[-1] == (
-        "ModuleNotFoundError: the HTTP front of a cache needs starlette: pip install starlette"
+        "ModuleNotFoundError: cache_app needs starlette: pip install starlette"
     )

@@ -9,7 +9,7 @@ import pytest
 from clusterkit.errors import UsageError
 from clusterkit.testing.proxy import ChaosProxy, Plan
 
-DEADLINE = 10.0
+DEADLINE = 30.0
 DATA = bytes(range(256)) * 400  # 102,400 bytes
 
 

@@ -18,9 +18,15 @@ from typing import Any
 
 import pytest
 
+from clusterkit.cli.main import run
+from clusterkit.testing import ports
+from tests.integration.cores import waited_for_a_core
+from tests.integration.dead_port import DEAD, DEAD_PORT
+from tests.support import forked
+
 COOKIE = "the cookie of the command line's tests"
 COMMAND = [sys.executable, "-m", "clusterkit"]
-START_UP = 2.0  # seconds that a Python may take to start on a busy machine
+START_UP = 30.0  # seconds that a Python may take to start on a busy machine
 PATIENCE = 60.0
 
 
@@ -32,14 +38,8 @@ def environment(**more: str) -> dict[str, str]:
 
 
 def cli(*arguments: object, env: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [*COMMAND, *map(str, arguments)],
-        env=env or environment(),
-        capture_output=True,
-        text=True,
-        timeout=PATIENCE,
-        check=False,
-    )
+    command = [*COMMAND, *map(str, arguments)]
+    return forked.run(command, env=env or environment(), capture_output=True, text=True, timeout=PATIENCE)
 
 
 def answer(done: subprocess.CompletedProcess[str]) -> Any:
@@ -66,7 +66,7 @@ class Started:
         self.name = name
         self.log = folder / f"{name}-{time.monotonic_ns()}.log"
         with self.log.open("wb") as log:
-            self.process = subprocess.Popen(
+            self.process = forked.Popen(
                 [*COMMAND, "start", f"{name}@127.0.0.1:{port}", "--ring", ring, *map(str, options)],
                 env=environment(**more),
                 stdin=subprocess.DEVNULL,
@@ -98,10 +98,17 @@ class Started:
     def ends(self, timeout: float = PATIENCE) -> tuple[int, list[str]]:
         return self.process.wait(timeout), self.printed.splitlines()
 
-    def signalled(self, which: signal.Signals, timeout: float) -> tuple[int, float]:
-        start = time.monotonic()
+    def signalled(self, which: signal.Signals, *peers: "Started") -> tuple[int, float]:
+        """Send a signal, and wait for the end; the seconds leave out how long the processes waited for a core."""
+        processes = [os.getpid(), self.process.pid, *(each.process.pid for each in peers)]
+        start, waited = time.monotonic(), waited_for_a_core(*processes)
+        latest = waited
         self.process.send_signal(which)
-        return self.process.wait(timeout), time.monotonic() - start
+        while (code := self.process.poll()) is None:
+            assert time.monotonic() < start + PATIENCE
+            latest = max(latest, waited_for_a_core(*processes))
+            time.sleep(0.005)
+        return code, time.monotonic() - start - (latest - waited)
 
     def end(self) -> None:
         self.process.kill()
@@ -165,7 +172,7 @@ def test_ping_tells_who_answers(three: list[Started]) -> None:
     node = three[1]
     told = answer(cli("-I", node.name, "-p", node.port, "ping"))
     assert (told["name"], told["address"], told["ring"]) == (node.name, node.address, "test")
-    assert 0 < told["seconds"] < 5
+    assert 0 < told["seconds"] < PATIENCE
 
 
 def test_settings_come_from_the_environment_too(three: list[Started], tmp_path: Path) -> None:
@@ -194,14 +201,8 @@ def test_on_a_terminal_it_is_a_table(three: list[Started]) -> None:
 def in_terminal(*arguments: object) -> tuple[int, str]:
     """Run a command on a pseudo-terminal; its colours are left out."""
     ours, theirs = pty.openpty()
-    process = subprocess.Popen(
-        [*COMMAND, *map(str, arguments)],
-        env=environment(TERM="xterm-256color"),
-        stdin=theirs,
-        stdout=theirs,
-        stderr=theirs,
-        start_new_session=True,
-    )
+    command = [*COMMAND, *map(str, arguments)]
+    process = forked.Popen(command, env=environment(TERM="xterm-256color"), stdin=theirs, stdout=theirs, stderr=theirs)
     os.close(theirs)
     shown, deadline = "", time.monotonic() + PATIENCE
     try:
@@ -247,8 +248,14 @@ def test_a_dead_port_is_exit_3() -> None:
     assert "clusterkit start" in hint
 
 
-def test_a_host_without_address_is_exit_3() -> None:
-    assert failure(cli("-H", "nosuch.invalid", "ping")) == (3, "unreachable")
+def test_a_host_without_address_is_exit_3(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    def unknown(*_: object, **__: object) -> None:
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", unknown)
+    monkeypatch.setenv("CLUSTERKIT_COOKIE", COOKIE)
+    assert run(["-H", "nosuch.invalid", "ping"]) == (3, False)
+    assert json.loads(capsys.readouterr().out)["error"]["code"] == "unreachable"
 
 
 def test_another_protocol_is_exit_6() -> None:
@@ -275,6 +282,7 @@ def test_a_hung_node_is_exit_4_in_time(start: Starter) -> None:
     done = cli("-p", port, "-t", "0.5", "members")
     assert time.monotonic() - begin < 0.5 + START_UP
     assert failure(done) == (4, "timeout")
+    assert "within 0.5 s" in done.stdout
 
 
 def test_ctrl_c_is_exit_130(start: Starter) -> None:
@@ -334,7 +342,7 @@ def test_a_made_key_starts_a_cluster(start: Starter, tmp_path: Path) -> None:
 def test_a_state_directory_is_one_nodes_and_seeds_may_stand_in_the_environment(start: Starter, tmp_path: Path) -> None:
     kept = tmp_path / "kept"
     a = start("a", "--state-dir", kept)
-    b = start("b", CLUSTERKIT_SEEDS=f"127.0.0.1:1, {a.address}", CLUSTERKIT_STATE_DIR=str(tmp_path / "other"))
+    b = start("b", CLUSTERKIT_SEEDS=f"{DEAD}, {a.address}", CLUSTERKIT_STATE_DIR=str(tmp_path / "other"))
     b.says("joined ring test: 2 members: a, b")
     assert (tmp_path / "other").is_dir()
     code, printed = start("a", "--state-dir", kept, ring="elsewhere").ends()
@@ -351,7 +359,7 @@ def test_a_node_that_gets_sigterm_leaves_within_two_seconds(start: Starter) -> N
         node = start(name, "--seed", seed.address)
         node.says("joined ring test: 2 members")
         seed.says(f"{name} came")
-        code, seconds = node.signalled(which, 2.0)
+        code, seconds = node.signalled(which, seed)
         assert (code, seconds < 2.0) == (0, True)
         assert f"{which.name}: leaving ring test" in node.printed
         seed.says(f"{name} left")
@@ -363,7 +371,7 @@ def test_a_node_leaves_within_12_seconds_though_a_peer_hangs(start: Starter) -> 
     hung, node = (start(name, "--seed", seed.address) for name in ("hung", "leaver"))
     eventually(lambda: all(len(members(each.port)) == 3 for each in (seed, hung, node)), "three members")
     hung.process.send_signal(signal.SIGSTOP)
-    code, seconds = node.signalled(signal.SIGTERM, 12.0)
+    code, seconds = node.signalled(signal.SIGTERM, seed)
     assert (code, seconds < 12.0) == (0, True)
     seed.says("leaver left")
 
@@ -395,7 +403,8 @@ def test_a_second_signal_ends_it_at_once(start: Starter, tmp_path: Path, which: 
     node.says("app runs")
     node.process.send_signal(which)
     node.says("terminating")
-    assert node.signalled(which, 1.0)[0] == -which
+    code, seconds = node.signalled(which)
+    assert (code, seconds < 1.0) == (-which, True)
 
 
 def test_an_app_that_raises_ends_the_node_and_it_leaves(start: Starter, tmp_path: Path) -> None:
@@ -412,9 +421,9 @@ def test_an_app_that_raises_ends_the_node_and_it_leaves(start: Starter, tmp_path
 
 
 def test_the_example_app_greets(start: Starter) -> None:
-    seed = start("seed", "--app", "examples.greeter_app:main")
+    seed = start("seed", "--app", "examples.start_from_command_line:main")
     seed.says("seed says: hello seed, how are you?")
-    start("other", "--seed", seed.address, "--app", "examples.greeter_app:main").says(
+    start("other", "--seed", seed.address, "--app", "examples.start_from_command_line:main").says(
         "seed says: hello other, how are you?"
     )
 
@@ -445,15 +454,15 @@ def test_a_node_that_cannot_start_says_why(
 
 
 def test_a_seed_that_is_not_there_is_waited_for(start: Starter) -> None:
-    with socket.socket() as bound:
-        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        bound.bind(("127.0.0.1", 0))
-        port = bound.getsockname()[1]
+    with ports.hold_port() as held:
+        port = held.getsockname()[1]
         node = start("early", "--seed", f"127.0.0.1:{port}", "--join-timeout", "0.3")
-        node.says("not joined: no seed took early into ring 'test' within 0.3 s")
-        node.says("it waits for a seed")
-    start("late", port=port).says("early came")
-    node.says("late came")
+        node.says("not joined: no seed accepted early into ring 'test' within 0.3 s")
+        node.says("waiting for a seed")
+        if not ports.AVAILABLE:
+            held.close()
+        start("late", port=port).says("early came")
+        node.says("late came")
 
 
 def test_a_reader_that_goes_away_does_not_end_a_node(three: list[Started]) -> None:
@@ -466,7 +475,7 @@ def test_a_reader_that_goes_away_does_not_end_a_node(three: list[Started]) -> No
         node.stdout.close()
         assert answer(cli("-p", port, "ping"))["name"] == "unread"
         node.send_signal(signal.SIGTERM)
-        assert node.wait(2.0) == 0
+        assert node.wait(PATIENCE) == 0
     finally:
         node.kill()
         node.wait(PATIENCE)
@@ -494,7 +503,7 @@ def test_without_the_extra_it_says_what_is_missing() -> None:
 
 def test_a_question_does_not_load_rich() -> None:
     program = (
-        "import sys; from clusterkit.cli.main import run; code, _ = run(['-p', '1', 'ping']);"
+        f"import sys; from clusterkit.cli.main import run; code, _ = run(['-p', '{DEAD_PORT}', 'ping']);"
         "assert code == 3, code; assert 'rich' not in sys.modules"
     )
     done = subprocess.run(

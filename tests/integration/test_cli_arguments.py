@@ -22,6 +22,10 @@ class Till(GenServer):
         self.sum = 0
 
     @call
+    async def ping(self) -> str:
+        return "pong"
+
+    @call
     async def total(self) -> int:
         return self.sum
 
@@ -75,6 +79,7 @@ async def test_a_handler_gets_any_number_of_arguments(ask: Ask, node: str) -> No
     assert await ask("call", node, "till", "put", "-5", "times=3", "by=Ada L.") == (0, [-5, 3, "Ada L."])
     assert await ask("call", node, "till", "put", "amount=1", 'by="2"') == (0, [1, 1, "2"])
     assert await ask("call", node, "till", "total") == (0, 1)
+    assert await ask("call", node, "till", "ping") == (0, "pong")
 
 
 async def test_one_value_or_none_arrives_as_ever(ask: Ask) -> None:
@@ -107,10 +112,10 @@ async def test_a_cast_to_an_actor_that_is_not_there_says_so(ask: Ask, node: str)
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["by=me", "5"], "5 stands behind by="),
+        (["by=me", "5"], "5 comes after by="),
         (["a=1", "a=2"], "a= is given twice"),
-        (["a={"], "this is no JSON"),
-        (["--tiemout", "5"], "--tiemout: this is no JSON"),
+        (["a={"], "invalid JSON"),
+        (["--tiemout", "5"], "--tiemout: invalid JSON"),
     ],
 )
 def test_a_slip_is_told_before_a_node_is_asked(

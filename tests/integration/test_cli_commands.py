@@ -22,9 +22,10 @@ from unittest.mock import patch
 import pytest
 
 from clusterkit.cli.ask.failure import Failure
-from clusterkit.cli.ask.question import Asked, Target, ask
+from clusterkit.cli.ask.question import Session, Target, ask
 from clusterkit.cli.main import run
 from tests.integration.test_cli import COMMAND, COOKIE, PATIENCE, START_UP, Started, environment, eventually
+from tests.support import forked
 
 APP = ("--app", "tests.integration.commands_app:main")
 SECONDS = 5.0  # of -t, as it is when nothing is said
@@ -70,13 +71,12 @@ def shown(*arguments: object, reply: tuple[str, str] | None = None, within: floa
     """Run it on a pseudo-terminal; ``reply`` is what is typed once a text is shown. Colours and carriage returns are left out."""
     ours, theirs = pty.openpty()
     begin = time.monotonic()
-    process = subprocess.Popen(
+    process = forked.Popen(
         [*COMMAND, *map(str, arguments)],
         env=environment(TERM="xterm-256color", COLUMNS="200", **more),
         stdin=theirs,
         stdout=theirs,
         stderr=theirs,
-        start_new_session=True,
     )
     os.close(theirs)
     try:
@@ -228,7 +228,7 @@ def test_the_ring_group(nodes: Nodes) -> None:
     assert {each["name"]: round(each["ideal"], 3) for each in balance["members"]} == dict.fromkeys(
         ("alpha", "bravo", "charlie"), 0.333
     )
-    assert on_terminal(a, "ring", "balance").lines[-1] == f"the most loaded has {balance['worst']:.2f}x of its ideal"
+    assert on_terminal(a, "ring", "balance").lines[-1] == f"the highest load is {balance['worst']:.2f}x the ideal"
     done = asked(a, "ring", "diff", "charlie")
     assert done.data == {"here": "alpha", "there": "charlie", "same": True, "differences": []}
     assert on_terminal(a, "ring", "diff", "charlie").lines == ["alpha and charlie see the same"]
@@ -277,9 +277,9 @@ def test_call(nodes: Nodes) -> None:
         ("bravo clerk nosuch", 1, "not-found", "NoSuchMethod"),
         ("bravo nosuch name", 1, "not-found", "NoSuchServer"),
         ("nosuch clerk name", 1, "not-found", "no member is named 'nosuch', as alpha sees it"),
-        ("bravo clerk echo {", 2, "usage", "this is no JSON"),
-        ("bravo clerk echo 123456789012345678901234567890", 2, "usage", "it cannot be sent"),
-        ('bravo clerk echo "\\ud800"', 2, "usage", "it cannot be sent"),
+        ("bravo clerk echo {", 2, "usage", "invalid JSON"),
+        ("bravo clerk echo 123456789012345678901234567890", 2, "usage", "cannot send the arguments"),
+        ('bravo clerk echo "\\ud800"', 2, "usage", "cannot send the arguments"),
     ],
 )
 def test_a_call_that_fails(nodes: Nodes, line: str, code: int, word: str, said: str) -> None:
@@ -296,7 +296,7 @@ def test_a_call_that_fails(nodes: Nodes, line: str, code: int, word: str, said: 
 def test_a_call_that_hangs_ends_in_time_and_says_that_it_may_have_run(nodes: Nodes) -> None:
     done = asked(nodes[0], "-t", 1, "call", "bravo", "sleeper", "hang", within=1.0)
     code, word, message, hint = done.error
-    assert (code, word, hint) == (4, "timeout", "it may have been carried out")
+    assert (code, word, hint) == (4, "timeout", "the handler may have run")
     assert "sleeper on bravo" in message
     assert on_terminal(nodes[0], "-t", 0.5, "call", "alpha", "sleeper", "hang", within=0.5).code == 4
 
@@ -329,7 +329,7 @@ def test_caches(nodes: Nodes) -> None:
     assert on_terminal(a, "cache", "stats").lines[0].split() == ["lengths"]
     told = asked(a, "cache", "invalidate", "lengths", "some").data
     assert told == {"reached": ["bravo", "charlie"], "missed": []}
-    assert on_terminal(a, "cache", "invalidate", "lengths", "--all").lines == ["2 other nodes know"]
+    assert on_terminal(a, "cache", "invalidate", "lengths", "--all").lines == ["invalidated on 2 other nodes"]
     assert asked(a, "cache", "invalidate", "lengths", "--prefix", "so").code == 0
     assert asked(a, "cache", "get", "lengths", "nosuch").error[:2] == (1, "not-found")
     for line in (("get", "nosuch", "k"), ("invalidate", "nosuch", "k"), ("stats", "nosuch")):
@@ -379,7 +379,7 @@ def test_minsert_and_mremove(nodes: Nodes, unused: list[int]) -> None:
     assert len(asked(a, "mremove", "-", stdin="echo\n").data) == 3
     code, word, message, _ = asked(a, "-o", "json", "minsert", "delta", "127.0.0.1", one, "echo", "127.0.0.1").error
     assert (code, word) == (2, "usage")
-    assert message == "echo 127.0.0.1: a part of the node is missing"
+    assert message == "echo 127.0.0.1: the host or the port is missing"
     assert len(asked(a, "nodes").data) == 3
     eventually(lambda: agree(a), "agreement")
 
@@ -436,7 +436,7 @@ def test_on_a_terminal_leave_asks(other: Started) -> None:
     question = f"Take the node at {other.address} out of its ring? [y/N]"
     done = on_terminal(other, "leave", reply=(question, "n\n"))
     assert done.code == 1
-    assert done.lines[-2:] == ["clusterkit: nothing was done", "hint: --yes does it without a question"]
+    assert done.lines[-2:] == ["clusterkit: nothing was done", "hint: --yes skips the question"]
     assert asked(other, "ping").data["ring"] == "test"
     done = on_terminal(other, "leave", reply=(question, "y\n"))
     assert (done.code, done.lines[-1]) == (0, "other has left its ring")
@@ -523,7 +523,7 @@ def target(node: Started, timeout: float = SECONDS) -> Target:
 
 
 def test_an_answer_that_came_counts_though_the_node_hangs_then(other: Started) -> None:
-    async def asking(asked: Asked) -> Any:
+    async def asking(asked: Session) -> Any:
         told = await asked.call("ping")
         other.process.send_signal(signal.SIGSTOP)  # and so it says no goodbye
         return told
@@ -532,16 +532,16 @@ def test_an_answer_that_came_counts_though_the_node_hangs_then(other: Started) -
 
 
 def test_a_fault_on_this_side_is_not_laid_on_the_node(other: Started) -> None:
-    async def faulty(asked: Asked) -> Any:
+    async def faulty(asked: Session) -> Any:
         return (await asked.call("ping"))["no such part"]
 
     with pytest.raises(KeyError):
         ask(target(other), faulty)
 
-    async def called_wrongly(asked: Asked) -> Any:
+    async def called_wrongly(asked: Session) -> Any:
         return await asked.call("ping", "too much")
 
-    with pytest.raises(Failure, match="other says no: TypeError") as caught:
+    with pytest.raises(Failure, match="other reports: TypeError") as caught:
         ask(target(other), called_wrongly)
     assert caught.value.code == "refused"
 

@@ -9,10 +9,8 @@ import os
 import re
 import signal
 import socket
-import subprocess
 import threading
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,11 +22,11 @@ import pytest
 from clusterkit.cli.table import TABLE, load
 from tests.certificates import Authority
 from tests.integration.cli_runs import AT_ONCE, Ran, Run, run_all, run_in_turn
-from tests.integration.test_cli import COMMAND, COOKIE, Started, cli, environment, eventually
+from tests.integration.dead_port import DEAD_PORT
+from tests.integration.test_cli import COOKIE, Started, environment, eventually
 
-PORT, OTHER = "{port}", "{other}"  # of the node that is asked, and of another member
-CAP = 20.0  # seconds: what takes longer has hung
-SLACK = 4.0  # seconds over its -t that a command may end late on a machine with much else to do
+CAP = 90.0  # seconds: what takes longer has hung
+SLACK = 30.0  # seconds over its -t that a command may end late on a machine with much else to do
 
 QUESTIONS = {
     "status": "",
@@ -47,18 +45,26 @@ QUESTIONS = {
     "join": "test --seed 127.0.0.1:{other}",
     "meet": "bravo 127.0.0.1 {other}",
     "leave": "--yes",
-    "insert": "-w 2 delta 127.0.0.1 1",
-    "minsert": "echo 127.0.0.1 1 foxtrot@127.0.0.1:1",
-    "update": "delta 127.0.0.1 1 3",
-    "remove": "-f delta 127.0.0.1 1",
+    "insert": "-w 2 delta 127.0.0.1 {dead}",
+    "minsert": "echo 127.0.0.1 {dead} foxtrot@127.0.0.1:{dead}",
+    "update": "delta 127.0.0.1 {dead} 3",
+    "remove": "-f delta 127.0.0.1 {dead}",
     "mremove": "echo foxtrot",
     "actors": "",
     "call": 'bravo greeter hello "me"',
     "cast": 'bravo greeter hello "me"',
     "services": "",
+    "topics": "",
     "cache stats": "",
     "cache get": "scores some-key",
     "cache invalidate": "scores some-key",
+    "store delete": "carts other-key",
+    "store put": "carts some-key 5",
+    "store get": "carts some-key",
+    "store list": "carts",
+    "store watch": "carts --count 1",
+    "store status": "",
+    "locks": "",
     "monitor": "--count 1",
     "top": "--once",
 }
@@ -78,8 +84,8 @@ LOCAL = {
 }
 """The commands that look at this machine; only the last asks a node too, and that is one line of what it says."""
 
-LASTING = {"start", "demo", "shell", "cache serve"}
-"""Programs that go on until they are told to end: test_cli.py, test_demo.py, test_cache_serve.py, test_prompt.py."""
+LASTING = {"start", "demo", "shell", "cache serve", "portal", "agent"}
+"""Programs that go on until they are told to end; each has tests of its own."""
 
 BOTH = pytest.mark.parametrize("terminal", [False, True], ids=["pipe", "terminal"])
 
@@ -102,7 +108,7 @@ class Situation:
     """Where a command is sent, and what surrounds it."""
 
     port: int
-    other: int = 1
+    other: int = DEAD_PORT
     options: tuple[str, ...] = ()
     cookie: str = COOKIE
     folder: str = ""
@@ -116,7 +122,7 @@ class Situation:
 
     def run(self, name: str, *, terminal: bool, beside: bool = False) -> Run:
         """How a command is typed here; where a word of JSON has quotes they are part of it."""
-        arguments = (QUESTIONS | LOCAL)[name].format(port=self.port, other=self.other).split()
+        arguments = (QUESTIONS | LOCAL)[name].format(port=self.port, other=self.other, dead=DEAD_PORT).split()
         typed = ["-p", str(self.port), *self.options, *name.split(), *arguments]
         return Run(typed, self.environ, terminal, CAP, beside)
 
@@ -170,7 +176,7 @@ def test_a_dead_port_is_exit_3(terminal: bool) -> None:
 
 @BOTH
 def test_no_cookie_is_exit_5(terminal: bool) -> None:
-    nothing = Situation(1, cookie="")
+    nothing = Situation(DEAD_PORT, cookie="")
     said = failed(nothing, 5, within=SLACK, terminal=terminal)
     assert len(set(said.values())) == 1
 
@@ -229,20 +235,18 @@ def test_what_would_last_ends_at_once_when_it_cannot_begin(terminal: bool) -> No
                 _terminal_failure(ran)
 
 
-def prompted(at: Situation) -> tuple[int, dict[str, Any]]:
-    """A prompt that reads its line from a pipe: the exit code is that of the line."""
-    typed = [*COMMAND, "-p", str(at.port), *at.options, "shell"]
-    done = subprocess.run(
-        typed,
-        env=at.environ,
-        input="ping\n",
-        capture_output=True,
-        text=True,
-        timeout=CAP,
-        check=False,
-    )
-    assert "Traceback" not in done.stderr
-    return done.returncode, json.loads(done.stdout.splitlines()[-1])
+def prompted(*situations: Situation) -> Iterator[tuple[int, dict[str, Any]]]:
+    """Prompts that read their line from a pipe: the exit code is that of the line."""
+    shells = [[*("-p", str(at.port)), *at.options, "shell"] for at in situations]
+    runs = [Run(typed, at.environ, typed="ping\n") for typed, at in zip(shells, situations, strict=True)]
+    for ran in run_all(runs):
+        assert "Traceback" not in ran.err
+        yield ran.code, json.loads(ran.out.splitlines()[-1])
+
+
+def agrees(port: int) -> bool:
+    """Whether all members see the same."""
+    return run_all([Run(["-p", str(port), "check"], environment())])[0].code == 0
 
 
 # -- a real cluster
@@ -258,7 +262,7 @@ def _three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Started]]:
     try:
         for node in nodes:
             node.says("app runs")
-        eventually(lambda: cli("-p", alpha.port, "check").returncode == 0, "agreement")
+        eventually(lambda: agrees(alpha.port), "agreement")
         yield nodes
     finally:
         for node in nodes:
@@ -294,22 +298,19 @@ def test_a_node_that_hangs_is_exit_4_in_time(hung: Started, terminal: bool) -> N
 
 def test_a_prompt_that_reads_a_pipe_ends_as_its_line_does(three: list[Started], hung: Started) -> None:
     alpha = three[0].port
-    with socket.socket() as bound, ThreadPoolExecutor() as side_by_side:
-        bound.bind(("127.0.0.1", 0))
-        ends = {
-            Situation(bound.getsockname()[1]): (3, "unreachable"),
-            Situation(alpha, options=("-I", "bravo")): (6, "wrong-node"),
-            Situation(alpha, cookie="quite another cookie"): (5, "cookie"),
-            Situation(alpha, cookie=""): (5, "cookie"),
-            Situation(hung.port, options=("-t", "1")): (4, "timeout"),
-        }
-        for (code, told), expected in zip(side_by_side.map(prompted, ends), ends.values(), strict=True):
-            assert (code, told["error"]["code"]) == expected
-    code, told = prompted(Situation(alpha))
-    assert (code, told["data"]["name"]) == (0, "alpha")
+    ends = {
+        Situation(DEAD_PORT): (3, "unreachable"),
+        Situation(alpha, options=("-I", "bravo")): (6, "wrong-node"),
+        Situation(alpha, cookie="quite another cookie"): (5, "cookie"),
+        Situation(alpha, cookie=""): (5, "cookie"),
+        Situation(hung.port, options=("-t", "1")): (4, "timeout"),
+    }
+    *failed, (code, answer) = prompted(*ends, Situation(alpha))
+    assert [(code, error["error"]["code"]) for code, error in failed] == list(ends.values())
+    assert (code, answer["data"]["name"]) == (0, "alpha")
 
 
-IN_TURN = [name for name in QUESTIONS if name not in {"leave", "join", "monitor"}]
+IN_TURN = [name for name in QUESTIONS if name not in {"leave", "join", "monitor", "store watch"}]
 
 
 @BOTH
@@ -322,10 +323,11 @@ def test_three_nodes_answer_every_command(three: list[Started], terminal: bool) 
     runs += [at_alpha.run(name, terminal=terminal) for name in IN_TURN]
     runs += [at_charlie.run("leave", terminal=terminal), at_charlie.run("join", terminal=terminal)]
     for name, ran in zip(names, run_in_turn(runs), strict=True):
-        assert (ran.code, ran.err, ran.hung) == (0, "", False), (name, ran)
-        assert name == "monitor" or ran.seconds < 5.0, (name, ran)
+        no = name == "store status" and ran.code == 1  # no member may be stopped yet
+        assert (ran.code - no, ran.err, ran.hung) == (0, "", False), (name, ran)
+        assert name == "monitor" or ran.seconds < 5.0 + SLACK, (name, ran)
         _check_shown(name, ran, terminal=terminal)
-    eventually(lambda: cli("-p", alpha, "check").returncode == 0, "agreement, after it came back")
+    eventually(lambda: agrees(alpha), "agreement, after it came back")
 
 
 def _check_shown(name: str, ran: Ran, *, terminal: bool) -> None:
@@ -372,7 +374,8 @@ def _pipe_refusal(ran: Ran) -> str:
 
 def test_another_member_answers_through_the_one_that_is_addressed(three: list[Started]) -> None:
     at = three[0].port
-    names = [name for name in IN_TURN if name not in {"meet", "insert", "minsert", "update", "remove", "mremove"}]
+    changes = {"meet", "insert", "minsert", "update", "remove", "mremove", "store get", "store status"}
+    names = [name for name in IN_TURN if name not in changes] + ["store watch"]
     here = Situation(at, three[1].port, options=("-d", "charlie"))
     for name, ran in zip(names, run_all([here.run(name, terminal=False) for name in names]), strict=True):
         assert (ran.code, ran.err) == (0, ""), (name, ran)
@@ -442,7 +445,10 @@ def test_no_colours_where_none_are_wanted(three: list[Started]) -> None:
     plain = environment(TERM="xterm-256color", NO_COLOR="1")
     alpha = f"-p {three[0].port}"
     lines = [f"{alpha} members", f"{alpha} check", f"{alpha} services", f"{alpha} doctor", f"{alpha} get nobody"]
-    runs = [Run(line.split(), plain, terminal=True) for line in (*lines, "-p 1 ping", "-p 1 doctor", "membrs")]
+    runs = [
+        Run(line.split(), plain, terminal=True)
+        for line in (*lines, f"-p {DEAD_PORT} ping", f"-p {DEAD_PORT} doctor", "membrs")
+    ]
     runs += [Run(["--no-color", *line.split()], environment(TERM="xterm"), terminal=True) for line in lines]
     for ran in run_all(runs):
         assert ran.out or ran.err

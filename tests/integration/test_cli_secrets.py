@@ -48,7 +48,7 @@ def test_tls_that_fails_is_exit_5(start: Starter, tmp_path: Path) -> None:
     code, _ = failure(cli("-p", node.port, "ping"))
     assert code == 6  # what a plain client sees is no protocol that it knows
     shown = cli("-o", "table", "-p", node.port, "ping")
-    assert "TLS on at one side only?" in shown.stderr
+    assert "only one side uses TLS" in shown.stderr
 
 
 def test_a_node_whose_certificate_is_for_another_name_is_not_asked(start: Starter, tmp_path: Path) -> None:
@@ -120,13 +120,13 @@ def test_a_fault_in_a_cookie_file_is_logged_and_the_old_cookies_stay(start: Star
     node.says("listens on")
     cookies.write(NEW, "short")
     node.process.send_signal(signal.SIGHUP)
-    said = node.says("error: the cookies stay as they are")
-    assert f"the cookie of {cookies.paths[1]} cannot be used" in said
+    said = node.says("error: cookies not reloaded")
+    assert f"invalid cookie in {cookies.paths[1]}" in said
     assert NEW not in said
     cookies.write(NEW, NEW)
     cookies.paths[0].chmod(0o644)
     node.process.send_signal(signal.SIGHUP)
-    node.says("others may read or write the cookie file")
+    node.says("other users may read or write the cookie file")
     assert answer(cli("-p", node.port, "ping", env=environment(CLUSTERKIT_COOKIE=OLD)))["name"] == "node"
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import COOKIE
+from tests.integration.dead_port import DEAD
 
 APP = """
 import asyncio
@@ -61,7 +62,7 @@ def test_a_second_signal_ends_it_while_it_waits_for_what_runs(tmp_path: Path, pr
 
 @pytest.mark.parametrize("program", [["-m", "clusterkit"], ["-c", AS_FIRST]], ids=["process", "process 1"])
 def test_a_signal_during_a_join_ends_it_in_order(tmp_path: Path, program: list[str]) -> None:
-    with start(tmp_path, program, "--seed", "127.0.0.1:1", "--join-timeout", "10m") as process:
+    with start(tmp_path, program, "--seed", DEAD, "--join-timeout", "10m") as process:
         read_until(process, "joining ring test")
         process.send_signal(signal.SIGTERM)
         read_until(process, "left after")

@@ -26,7 +26,7 @@ LONGER = replace(QUICK, client_linger=0.8)
 
 def clients(node: Node) -> list[Link]:
     """The links to clients that a node has or keeps."""
-    return list(node._open_kernel().links._clients.values())
+    return list(node.kernel.links._clients.values())
 
 
 def reaches(client: Client) -> bool:
@@ -164,7 +164,7 @@ async def test_past_the_limit_the_oldest_session_of_a_client_is_ended(start_node
         callers = {}
         for number in range(6):
             callers[number] = await broken(a, f"cli-{number}")
-            await eventually(lambda: not any(link.open for link in a._open_kernel().links))
+            await eventually(lambda: not any(link.open for link in a.kernel.links))
         assert a.stats()["sessions_evicted"] == 3
         assert await comes_back(a, member, "member", Role.NODE)  # the oldest of all, and a node's
         kept = [number for number, liar in callers.items() if await comes_back(a, liar, f"cli-{number}")]
@@ -176,6 +176,6 @@ async def test_sessions_that_were_ended_do_not_take_the_place_of_those_that_come
     async with asyncio.timeout(PATIENCE):
         for number in range(12):
             await broken(a, f"cli-{number}")
-            await eventually(lambda: not any(link.open for link in a._open_kernel().links))
+            await eventually(lambda: not any(link.open for link in a.kernel.links))
         assert a.stats()["sessions_evicted"] == 10
         await eventually(lambda: len(clients(a)) == 2)

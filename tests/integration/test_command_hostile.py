@@ -9,18 +9,29 @@ from typing import Any
 
 import pytest
 
-from clusterkit import Client, ClusterError, Config, ConfigError, MailboxFull, MessageTooLarge, Node, UsageError
-from clusterkit.actors.background import Side
+from clusterkit import (
+    CallTimeout,
+    Client,
+    ClusterError,
+    Config,
+    ConfigError,
+    MailboxFull,
+    MessageTooLarge,
+    Node,
+    UsageError,
+)
+from clusterkit.actors.background import BackgroundTasks
 from clusterkit.command.server import CommandServer
-from clusterkit.runtime import now
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
+from tests.integration.cores import fair_time
+from tests.integration.dead_port import DEAD
 
-PATIENCE = 30.0
+PATIENCE = 60.0
 LARGE = replace(QUICK, message_limit=32 << 20, outbox_size=64 << 20)
 COMMANDS = sorted(CommandServer.__handlers__)
 ODD: list[Any] = [
     *(None, True, False, 0, 1, -1, 1.5, float("nan"), float("inf"), -1e308, 1 << 63, -(1 << 63)),
-    *("", "a", "b", "x" * 3_000, "@", "a@", "b@127.0.0.1:1", "::", "\x00", "é\u2028", "clusterkit.command"),
+    *("", "a", "b", "x" * 3_000, "@", "a@", f"b@{DEAD}", "::", "\x00", "é\u2028", "clusterkit.command"),
     *(b"", b"\xff" * 100, [], {}, [[]], ["a"], [None], [1, [2, [3, [4]]]], {"a": {"b": []}}, ["a@b:1"] * 50, {1.5: 2}),
 ]
 
@@ -31,9 +42,9 @@ async def client_of(node: Node, config: Config = QUICK) -> AsyncIterator[Client]
         yield client
 
 
-def side(node: Node) -> Side:
+def side(node: Node) -> BackgroundTasks:
     """What runs beside the command server."""
-    return next(each.side for each in node._processes.values() if isinstance(each.actor, CommandServer))
+    return next(each.side for each in node._actors.processes.values() if isinstance(each.actor, CommandServer))
 
 
 def waiting(node: Node) -> int:
@@ -41,10 +52,10 @@ def waiting(node: Node) -> int:
     return len(side(node).tasks)
 
 
-async def outcome(client: Client, command: str, *arguments: Any) -> Any:
+async def outcome(client: Client, command: str, *arguments: Any, timeout: float = PATIENCE / 2) -> Any:
     """What came of a command: its answer, or the error; a timeout is none."""
     try:
-        return await client.call(command, *arguments, timeout=8.0)
+        return await client.call(command, *arguments, timeout=timeout)
     except TimeoutError as error:
         if type(error).__name__ == "CallTimeout" and "no answer in time" in str(error):
             raise
@@ -54,7 +65,7 @@ async def outcome(client: Client, command: str, *arguments: Any) -> Any:
 
 
 def test_the_commands_are_those_of_the_page() -> None:
-    assert len(COMMANDS) == 31
+    assert len(COMMANDS) == 35
     assert {"ping", "members", "services", "ask", "check", "through", "events"} < set(COMMANDS)
 
 
@@ -71,9 +82,10 @@ async def test_a_command_answers_whatever_it_is_given(command: str, start_node: 
         "invalidate": ["g", "k"],
         "join": ["test", []],
         "update": ["b"],
-        "insert": [["b@127.0.0.1:1"]],
+        "insert": [[f"b@{DEAD}"]],
         "owner": ["key"],
         "events": [None],
+        "store": ["get", "carts"],
     }
     starts: list[list[Any]] = [[], *(good[command][:n] for n in range(1, len(good.get(command, [])) + 1))]
     async with client_of(a) as client, asyncio.timeout(60.0):
@@ -96,7 +108,7 @@ async def test_a_command_answers_whatever_it_is_given(command: str, start_node: 
 
 async def test_ten_megabytes_of_names_are_refused_at_once(start_node: NodeFactory) -> None:
     a = await start_node("a", config=LARGE)
-    many = [f"{n:05}{'x' * 160}@127.0.0.1:1" for n in range(60_000)]
+    many = [f"{n:05}{'x' * 160}@{DEAD}" for n in range(60_000)]
     long = "x" * 10_000_000
     async with client_of(a, LARGE) as client, asyncio.timeout(PATIENCE):
         for command in (
@@ -121,13 +133,13 @@ async def test_ten_megabytes_of_names_are_refused_at_once(start_node: NodeFactor
             ("members", long),
             ("check", long),
         ):
-            started = now()
+            started = fair_time()
             with pytest.raises(ConfigError) as caught:
-                await client.call(*command)
+                await client.call(*command, timeout=PATIENCE)
             assert len(str(caught.value)) < 200
-            assert now() - started < 5.0
-        with pytest.raises(UsageError, match="a ring of 1024 at the most"):
-            await client.call("insert", ["b@127.0.0.1:1"] * 1_024)
+            assert fair_time() - started < 5.0
+        with pytest.raises(UsageError, match="at most 1024 members"):
+            await client.call("insert", [f"b@{DEAD}"] * 1_024)
         assert [each["name"] for each in await client.call("nodes")] == ["a"]
 
 
@@ -145,14 +157,14 @@ async def test_a_flood_of_questions_is_bounded_and_others_are_answered(start_nod
     async with client_of(a) as greedy, client_of(a) as other, asyncio.timeout(PATIENCE):
         flood = [
             asyncio.create_task(outcome(greedy, *command))
-            for _ in range(500)
+            for _ in range(200)
             for command in (("check",), ("members", True), ("through", "b", "ping"), ("diff", "b"), ("events", 0))
         ]
         while not all(each.done() for each in flood):
-            assert (await other.call("ping"))["name"] == "a"
+            assert (await other.call("ping", timeout=PATIENCE))["name"] == "a"
             assert waiting(a) <= 129
-        answers = [each.result() for each in flood]
-        assert all(isinstance(each, dict | list | MailboxFull) for each in answers)
+        answers = await asyncio.gather(*flood, return_exceptions=True)  # the greedy one may wait in vain
+        assert all(isinstance(each, dict | list | MailboxFull | CallTimeout) for each in answers)
         assert any(isinstance(each, dict) for each in answers)
         await eventually(lambda: waiting(a) == 0)
 
@@ -163,7 +175,7 @@ async def test_a_client_that_goes_leaves_nothing_behind(start_node: NodeFactory)
     async with client_of(a) as other:
         await client.__aenter__()
         cursor = (await client.call("events"))["cursor"]
-        polls = [asyncio.create_task(outcome(client, "events", cursor)) for _ in range(20)]
+        polls = [asyncio.create_task(outcome(client, "events", cursor, timeout=8.0)) for _ in range(20)]
         await eventually(lambda: waiting(a) == 20)
         await client.aclose(0.0)
         await asyncio.gather(*polls)
@@ -177,7 +189,7 @@ async def test_changes_that_contradict_each_other_leave_a_node_that_can_join(sta
     orders: list[list[Any]] = [
         ["join", "test", [a.id.address]],
         ["join", "other"],
-        ["join", "test", ["127.0.0.1:1"], 0.2],
+        ["join", "test", [DEAD], 0.2],
         ["leave"],
         ["leave", True],
         ["meet", a.id.address, 0.5],

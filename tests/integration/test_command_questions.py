@@ -1,8 +1,7 @@
 """What a node asks of the others for its clients: side by side, bounded in time, and in nobody's way."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+import os
 from typing import Any
 
 import pytest
@@ -27,15 +26,12 @@ from clusterkit import (
 from clusterkit.command.questions import fold
 from clusterkit.runtime import now
 from clusterkit.testing import ProcessCluster
-from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
+from tests.conftest import QUICK, NodeFactory, eventually
+from tests.integration.cores import fair_time
+from tests.integration.dead_port import DEAD
+from tests.support.clients import client_of
 
-PATIENCE = 20.0
-
-
-@asynccontextmanager
-async def client_of(node: Node) -> AsyncIterator[Client]:
-    async with Client("127.0.0.1", node.id.port, cookie=COOKIE, config=QUICK) as client:
-        yield client
+PATIENCE = 60.0
 
 
 @pytest.fixture
@@ -101,7 +97,7 @@ async def test_check_shows_a_view_that_differs(abc: list[Node]) -> None:
     """What one side has not heard yet: a member that is cut off is asked all the same, here before it is told."""
     a, b, c = abc
     async with client_of(a) as client:
-        links = b._open_kernel().links
+        links = b.kernel.links
         link = links.get("c")
         assert link is not None
         await links.forget("c", "test")
@@ -122,7 +118,7 @@ async def test_diff_tells_two_views(abc: list[Node]) -> None:
         with pytest.raises(UnknownNode):
             await client.call("diff", "x")
         await c.aclose(leave=False)
-        await eventually(lambda: str(a.ring.members[2].state) == "down", 15.0)
+        await eventually(lambda: str(a.ring.members[2].state) == "down")
         with pytest.raises(NodeDown, match="node c is down"):
             await client.call("diff", "c")
 
@@ -132,7 +128,7 @@ async def test_a_check_of_a_ring_that_one_answer_does_not_take_says_nothing_twic
     a = await start_node("a", config=config)
     b = await start_node("b", seeds=(a,), config=config)
     c = await start_node("c", seeds=(a,), config=config)
-    ghosts = [f"{n:03}-{'g' * 60}@127.0.0.1:1" for n in range(100)]
+    ghosts = [f"{n:03}-{'g' * 60}@{DEAD}" for n in range(100)]
     nodes = (a, b, c)
 
     def states() -> list[list[str]]:
@@ -140,8 +136,8 @@ async def test_a_check_of_a_ring_that_one_answer_does_not_take_says_nothing_twic
 
     async with client_of(a) as client:
         await client.call("insert", ghosts)
-        await eventually(lambda: states() == [["down"] * 100] * 3, 30.0)
-        checked = await client.call("check", 5.0, timeout=8.0)
+        await eventually(lambda: states() == [["down"] * 100] * 3)
+        checked = await client.call("check", 5.0, timeout=PATIENCE)
         assert sorted([*checked["silent"], "a", "b", "c"]) == [node.name for node in a.ring.nodes]
         whole, *folded = checked["views"]
         assert (whole["name"], len(whole["members"])) == ("a", 103)
@@ -215,7 +211,7 @@ async def test_changes_through_another_member(abc: list[Node], start_node: NodeF
     a, _, c = abc
     async with client_of(a) as client:
         assert [each["weight"] for each in await client.call("through", "b", "update", ["c", 5])] == [1, 1, 5]
-        assert len(await client.call("through", "b", "insert", [["ghost@127.0.0.1:1"]])) == 4
+        assert len(await client.call("through", "b", "insert", [[f"ghost@{DEAD}"]])) == 4
         assert len(await client.call("through", "b", "remove", [["c", "ghost"]])) == 2
         await eventually(lambda: len(a.ring) == 2 and c.ring.id == "")
         assert a.ring.has("b")
@@ -242,7 +238,8 @@ async def test_a_member_that_hangs_is_named_in_time_and_holds_up_nobody() -> Non
             while len((await client.call("check"))["views"]) < 3:
                 await asyncio.sleep(0.02)
             cluster["b"].stop()
-            started = now()
+            processes = os.getpid(), cluster["a"].pid
+            started = fair_time(*processes)
             slow = [
                 asyncio.create_task(client.call("check", 1.5)),
                 asyncio.create_task(client.call("members", True)),
@@ -253,7 +250,8 @@ async def test_a_member_that_hangs_is_named_in_time_and_holds_up_nobody() -> Non
             assert (await client.call("ping"))["name"] == "a"
             assert not any(each.done() for each in slow)
             results = await asyncio.gather(*slow, return_exceptions=True)
-            assert now() - started < 4.5  # 2 s at the most for each, side by side
+            took = fair_time(*processes) - started
+            assert took < 4.5  # 2 s at the most for each, side by side
             checked, members, pinged, asked, differs = results
             assert isinstance(checked, dict)
             assert isinstance(members, list)
@@ -265,9 +263,9 @@ async def test_a_member_that_hangs_is_named_in_time_and_holds_up_nobody() -> Non
             assert isinstance(pinged, CallTimeout | NodeDown)
             assert isinstance(differs, CallTimeout | NodeDown)
             assert asked["ok"] is False
-            started = now()
-            assert (await client.call("leave"))["ring"] == ""
-            assert now() - started < 5.0
+            started = fair_time(*processes)
+            assert (await client.call("leave", timeout=PATIENCE))["ring"] == ""
+            assert fair_time(*processes) - started < 5.0
             cluster["b"].go_on()
 
 
@@ -276,7 +274,7 @@ async def test_a_join_whose_seed_hangs_ends_in_the_time_of_its_client() -> None:
         cluster["a"].stop()
         async with Client("127.0.0.1", node.id.port, cookie=cluster.cookie) as client, asyncio.timeout(PATIENCE):
             with pytest.raises(JoinTimeout):
-                await client.call("join", "processes", [cluster.address("a")], timeout=2.0)
+                await client.call("join", "processes", [cluster.address("a")], timeout=5.0)
             assert (await client.call("leave"))["ring"] == ""
         cluster["a"].go_on()
 
@@ -309,7 +307,7 @@ async def test_what_waits_ends_when_the_node_does(abc: list[Node]) -> None:
 async def test_a_change_under_way_ends_when_the_node_does(start_node: NodeFactory) -> None:
     b = await start_node("b", ring=None)
     async with client_of(b) as client:
-        joining = asyncio.create_task(client.call("join", "test", ["127.0.0.1:1"], timeout=30.0))
+        joining = asyncio.create_task(client.call("join", "test", [DEAD], timeout=30.0))
         await eventually(lambda: b.ring.id == "test")
         await b.aclose()
         with pytest.raises((CallError, UsageError)):

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
@@ -28,15 +28,11 @@ from clusterkit import (
 from clusterkit.command.views import package_version
 from clusterkit.hashring.ring import HashRing
 from clusterkit.runtime import wall_time
-from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
+from tests.conftest import NodeFactory, eventually
+from tests.integration.dead_port import DEAD
+from tests.support.clients import client_of
 
-PATIENCE = 20.0
-
-
-@asynccontextmanager
-async def client_of(node: Node) -> AsyncIterator[Client]:
-    async with Client("127.0.0.1", node.id.port, cookie=COOKIE, config=QUICK) as client:
-        yield client
+PATIENCE = 60.0
 
 
 @pytest.fixture
@@ -277,7 +273,7 @@ async def test_a_join_that_finds_nobody_says_so_in_the_time_of_its_client_and_di
     await a.aclose()
     async with client_of(b) as client:
         async with asyncio.timeout(PATIENCE):
-            with pytest.raises(JoinTimeout, match=f"127.0.0.1:{port}: .*dialling goes on"):
+            with pytest.raises(JoinTimeout, match=f"127.0.0.1:{port}: .*still dialling"):
                 await client.call("join", "test", [f"127.0.0.1:{port}"], timeout=1.5)
             with pytest.raises(JoinTimeout):
                 await client.call("join", "test", [f"127.0.0.1:{port}"], 0.2)
@@ -312,7 +308,7 @@ async def test_meet_merges_two_rings_of_one_id(start_node: NodeFactory) -> None:
 async def test_insert_update_and_remove(abc: list[Node], client: Client, start_node: NodeFactory) -> None:
     b = abc[1]
     d = await start_node("d")
-    members = await client.call("insert", [f"d@{d.id.address}", "ghost@127.0.0.1:1"], 4)
+    members = await client.call("insert", [f"d@{d.id.address}", f"ghost@{DEAD}"], 4)
     assert {each["name"]: each["weight"] for each in members} == {"a": 1, "b": 1, "c": 1, "d": 4, "ghost": 4}
     await eventually(lambda: b.ring.has("d") and d.ring.has("b"))
     members = await client.call("update", "d", 9)
@@ -323,10 +319,10 @@ async def test_insert_update_and_remove(abc: list[Node], client: Client, start_n
         await client.call("remove", ["b", "nobody"])
     with pytest.raises(UnknownNode):
         await client.call("update", "nobody", 2)
-    with pytest.raises(UsageError, match="does not remove itself"):
+    with pytest.raises(UsageError, match="cannot remove itself"):
         await client.call("remove", ["a"])
     with pytest.raises(UsageError, match="b' is a member at"):
-        await client.call("insert", ["b@127.0.0.1:1"])
+        await client.call("insert", [f"b@{DEAD}"])
     assert await names(client) == ["a", "b", "c"]
 
 
@@ -341,13 +337,13 @@ async def test_a_node_in_no_ring_answers_for_itself(start_node: NodeFactory) -> 
         checked = await client.call("check")
         assert ([view["name"] for view in checked["views"]], checked["silent"]) == (["a"], {})
         commands: list[list[Any]] = [
-            ["insert", ["b@127.0.0.1:1"]],
+            ["insert", [f"b@{DEAD}"]],
             ["remove", ["b"]],
             ["update", "a", 2],
             ["meet", "h:1"],
         ]
         for command in commands:
-            with pytest.raises(UsageError, match="in no ring"):
+            with pytest.raises(UsageError, match="not in a ring"):
                 await client.call(*command)
 
 
@@ -404,7 +400,7 @@ async def test_caches_of_this_node(abc: list[Node], client: Client) -> None:
     assert await client.call("invalidate", "scores", "ada") == {"reached": ["b"], "missed": []}
     for arguments in ((None, "a", False), (None, None, True)):
         assert await client.call("invalidate", "scores", *arguments) == {"reached": ["b"], "missed": []}
-    with pytest.raises(UsageError, match="one of them"):
+    with pytest.raises(UsageError, match="exactly one of"):
         await client.call("invalidate", "scores")
     with pytest.raises(UnknownKey):
         await client.call("fetch", "scores", "none")

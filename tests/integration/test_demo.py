@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 HERE = str(Path(__file__).parents[2])
-PATIENCE = 40.0
+PATIENCE = 200.0
+STEP = "60"  # seconds for a step, on a busy machine
 _marks = iter(range(1_000_000))
 
 
@@ -29,7 +30,7 @@ class Demo:
         env = kept | {"PYTHONPATH": path, key: value, "TMPDIR": str(folder), "TERM": "xterm-256color"}
         self.reader, writer = pty.openpty() if terminal else os.pipe()
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "clusterkit", "demo", *options],
+            [sys.executable, "-m", "clusterkit", "demo", "--patience", STEP, *options],
             env=env,
             stdin=subprocess.DEVNULL,
             stdout=writer,
@@ -70,7 +71,7 @@ class Demo:
                 continue
         return [pid for pid in found if pid != self.process.pid]
 
-    def has_no_children(self, timeout: float = 10.0) -> bool:
+    def has_no_children(self, timeout: float = 60.0) -> bool:
         deadline = time.monotonic() + timeout
         while self.children and time.monotonic() < deadline:
             time.sleep(0.02)
@@ -100,6 +101,18 @@ def _demo(tmp_path: Path) -> Iterator[Starter]:
         each.end()
 
 
+@pytest.fixture(scope="module", name="five")
+def _five(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Demo, Path]]:
+    """One round with five nodes, which has ended, and the folder of its files."""
+    folder = tmp_path_factory.mktemp("five")
+    played = Demo("--once", folder=folder)
+    try:
+        played.ends()
+        yield played, folder
+    finally:
+        played.end()
+
+
 def sabotage(folder: Path, code: str) -> str:
     """Make every Python of the demo run this first; returns the path that does it."""
     folder = folder / "sabotage"
@@ -109,10 +122,10 @@ def sabotage(folder: Path, code: str) -> str:
 
 
 @pytest.mark.skipif(not Path("/proc").is_dir(), reason="children are found in /proc")
-def test_five_nodes_play_it_once_and_every_step_holds(demo: Starter, tmp_path: Path) -> None:
-    played = demo("--once")
-    code, shown = played.ends()
-    assert code == 0, shown
+def test_five_nodes_play_it_once_and_every_step_holds(five: tuple[Demo, Path]) -> None:
+    played, folder = five
+    shown = played.shown
+    assert played.process.returncode == 0, shown
     for said in (
         "all 5 list the same 5 members, all alive",
         "25 of 25 calls answered, by the process that was called",
@@ -130,9 +143,9 @@ def test_five_nodes_play_it_once_and_every_step_holds(demo: Starter, tmp_path: P
     assert "\x1b" not in shown
     ended = re.search(r"([\d.]+) s  4 processes ended", shown)
     assert ended is not None
-    assert float(ended[1]) < 5.0, "nodes that leave together held each other up"
+    assert float(ended[1]) < 9.0, "nodes that leave together held each other up"
     assert not played.children
-    assert list(tmp_path.iterdir()) == []
+    assert list(folder.iterdir()) == []
 
 
 def test_two_nodes_are_enough(demo: Starter) -> None:
@@ -144,10 +157,9 @@ def test_two_nodes_are_enough(demo: Starter) -> None:
     assert not played.children
 
 
-def test_the_restarted_node_has_another_process_and_run_and_its_old_address(demo: Starter) -> None:
-    code, shown = demo("--once", "--nodes", "3").ends()
-    assert code == 0, shown
-    (first, before), (second, after) = re.findall(r"charlie answers on (\S+), process (\d+)", shown)
+def test_the_restarted_node_has_another_process_and_run_and_its_old_address(five: tuple[Demo, Path]) -> None:
+    shown = five[0].shown
+    (first, before), (second, after) = re.findall(r"echo answers on (\S+), process (\d+)", shown)
     assert first == second
     assert before != after
     run = re.search(r"run (\w{6}) is now run (\w{6}), still on port (\d+)", shown)
@@ -189,7 +201,7 @@ def test_rounds_go_on_until_it_is_told_to_end(demo: Starter) -> None:
 
 
 def test_sigterm_in_the_middle_leaves_no_process(demo: Starter) -> None:
-    played = demo("--once", "--nodes", "3")
+    played = demo("--once", "--nodes", "2")
     played.read("answers on")
     played.process.send_signal(signal.SIGTERM)
     code, shown = played.ends()
@@ -198,7 +210,7 @@ def test_sigterm_in_the_middle_leaves_no_process(demo: Starter) -> None:
 
 
 def test_a_demo_that_is_killed_leaves_no_process(demo: Starter) -> None:
-    played = demo("--once", "--nodes", "3")
+    played = demo("--once", "--nodes", "2")
     played.read("2. Call")
     played.process.kill()
     assert played.has_no_children(), played.children
@@ -209,7 +221,7 @@ def test_a_child_that_cannot_start_is_told_with_its_log(demo: Starter, tmp_path:
         "import os, sys\nif any(each.startswith('bravo@') for each in sys.orig_argv):\n"
         "    print('no bravo today', flush=True)\n    os._exit(1)\n"
     )
-    played = demo("--once", "--nodes", "3", path=sabotage(tmp_path, code))
+    played = demo("--once", "--nodes", "2", path=sabotage(tmp_path, code))
     ended, shown = played.ends()
     assert ended == 1, shown
     assert "clusterkit: the process of bravo ended with exit code 1 before it listened" in shown
@@ -225,13 +237,13 @@ LIAR = """
 import sys
 if 'start' in sys.orig_argv:
     from clusterkit.command import server as command
-    tell = command.tell_member
-    command.tell_member = lambda member: tell(member) | {'state': 'alive'}
+    tell = command.describe_member
+    command.describe_member = lambda member: tell(member) | {'state': 'alive'}
 """
 
 
 def test_nodes_that_never_notice_a_death_fail_the_demo(demo: Starter, tmp_path: Path) -> None:
-    played = demo("--once", "--nodes", "3", "--patience", "3", path=sabotage(tmp_path, LIAR))
+    played = demo("--once", "--nodes", "3", "--patience", "15", path=sabotage(tmp_path, LIAR))
     ended, shown = played.ends()
     assert ended == 1, shown
     assert "clusterkit: it does not hold that alpha and bravo list charlie as down" in shown

@@ -27,9 +27,10 @@ async def test_a_node_without_descriptors_pauses_and_serves_again_when_there_are
             assert child.status is None
             for _, writer in crowd:
                 writer.transport.abort()
-        async with asyncio.timeout(5), Client("127.0.0.1", port, cookie=COOKIE) as client:
+        async with asyncio.timeout(30), Client("127.0.0.1", port, cookie=COOKIE) as client:
             assert (await client.call("ping"))["name"] == "few"
         before = reports(child, "pauses")[-1]
         await eventually(lambda: reports(child, "pauses")[-3:] == [before] * 3)  # it pauses no more
         logged = [(each["logged"], each["traceback"]) for each in child.reports if "logged" in each]
-        assert logged == [("WARNING", False)], reports(child, "text")
+        assert set(logged) == {("WARNING", False)}, reports(child, "text")
+        assert len(logged) < before  # one for each time that it runs out of them, not for each pause

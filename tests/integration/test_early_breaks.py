@@ -13,7 +13,7 @@ PATIENCE = 20.0
 
 def knows(node: Node, name: str) -> bool:
     """Whether a node keeps a link to another one."""
-    return node._open_kernel().links.get(name) is not None
+    return node.kernel.links.get(name) is not None
 
 
 async def test_what_was_delivered_counts_when_its_sender_comes_back(start_node: NodeFactory) -> None:

@@ -56,14 +56,14 @@ async def test_arguments_that_do_not_fit_stop_nobody(start_node: NodeFactory) ->
         with pytest.raises(TypeError, match="takes 1 positional"):
             await ref.call("total", 1)  # takes nothing
         assert await ref.call(Odd.total) == 0
-    assert a._open_kernel().counters["dead_letters"] == 2
+    assert a.kernel.counters["dead_letters"] == 2
 
 
 async def test_sends_to_a_link_that_is_being_left_are_refused_at_once(start_node: NodeFactory) -> None:
     a = await start_node("a")
     b = await start_node("b", seeds=(a,))
     await a.start(Odd(), name="odd")
-    link = b._open_kernel().links.get("a")
+    link = b.kernel.links.get("a")
     assert link is not None
     link.parting = True
     ref = b.ref(Odd, "odd", on="a")
@@ -99,7 +99,7 @@ async def test_a_handler_that_swallows_its_cancellation_holds_nobody_for_ever(ca
         stuck = asyncio.create_task(node.ref(Odd, "odd").with_(timeout=30).call(Odd.swallow))
         await eventually(lambda: odd._clusterkit_process is not None and odd._clusterkit_process.current)
         task = odd._clusterkit_process.task if odd._clusterkit_process else None
-        async with asyncio.timeout(8):
+        async with asyncio.timeout(30):
             await node.aclose()
     assert "swallows its cancellation" in caplog.text
     with pytest.raises(UsageError):
@@ -114,7 +114,7 @@ async def test_leaving_while_joining_ends_the_join_with_an_error(start_node: Nod
     a = await start_node("a", ring=None)
     b = await start_node("b", ring=None)  # in no ring: a's seed says so, again and again
     joining = asyncio.create_task(a.ring.join("test", seeds=[b.id.address], timeout=20))
-    await eventually(lambda: a.ring._seeker.failures)
+    await eventually(lambda: a.ring._joined.dialer.failures)
     await a.ring.leave()
     with pytest.raises(UsageError, match="while it was joining"):
         await joining
@@ -123,7 +123,7 @@ async def test_leaving_while_joining_ends_the_join_with_an_error(start_node: Nod
 async def test_an_incarnation_that_is_too_old_by_now_is_not_let_in_again(start_node: NodeFactory) -> None:
     a = await start_node("a")
     b = await start_node("b", seeds=(a,))
-    kernel = a._open_kernel()
+    kernel = a.kernel
     link = kernel.links.get("b")
     assert link is not None
     kernel.links.learn_boot("b", b.id.incarnation + 1)
@@ -150,7 +150,7 @@ async def test_from_another_event_loop_nothing_is_done(what: str, start_node: No
 
     def elsewhere() -> None:
         async def use() -> None:
-            async with asyncio.timeout(3):
+            async with asyncio.timeout(30):
                 await LIFE[what](node)
 
         asyncio.run(use())

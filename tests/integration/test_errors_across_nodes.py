@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from clusterkit import GenServer, LinkDown, call
-from clusterkit.kernel.faults import pack_exception, unpack_exception
+from clusterkit.kernel.exceptions import pack_exception, unpack_exception
 from tests.conftest import NodeFactory
 from tests.integration.places import place_of
 from tests.integration.real_errors import CASES, fail, prepare
@@ -67,7 +67,7 @@ async def test_200_kinds_of_exceptions_arrive_with_what_they_carried(start_node:
     lost: list[LinkDown] = []
     place.asker.on(LinkDown, lost.append)
     actor = Failing(tmp_path)
-    ref = await place.start(actor, "failing")
+    ref = (await place.start(actor, "failing")).with_(timeout=60.0)  # a program may import a large library first
     kinds, wrong = set(), []
     for number, program in enumerate(CASES):
         with pytest.raises(Exception) as caught:
@@ -93,7 +93,7 @@ async def test_200_kinds_of_exceptions_arrive_with_what_they_carried(start_node:
 
 BANK = """
 import sys
-from clusterkit.kernel.faults import pack_exception, unpack_exception
+from clusterkit.kernel.exceptions import pack_exception, unpack_exception
 
 
 class NoFunds(Exception):

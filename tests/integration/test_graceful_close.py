@@ -9,10 +9,10 @@ import pytest
 
 from clusterkit import CallError, Client, DeadLetter, NodeDown, ServerDown
 from clusterkit.errors import PeerLeaving
-from clusterkit.runtime import now
 from clusterkit.testing import Plan, ProcessCluster
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 from tests.integration.cluster_app import Witness
+from tests.integration.cores import fair_time
 from tests.integration.paths import Pair, Sink, pair
 
 PATIENCE = 30.0
@@ -37,9 +37,9 @@ async def test_who_dials_a_node_that_is_closing_is_told(start_node: NodeFactory)
         asked = asyncio.create_task(b.ref(Sink, "sink", on="a").call(Sink.wait))
         await eventually(lambda: sink._clusterkit_process is not None and sink._clusterkit_process.current is not None)
         closing = asyncio.create_task(a.aclose())
-        await eventually(lambda: a._open_kernel().links.leaving)
+        await eventually(lambda: a.kernel.links.leaving)
         with pytest.raises(PeerLeaving):
-            await c._open_kernel().links.dial("127.0.0.1", a.id.port, None)
+            await c.kernel.links.dial("127.0.0.1", a.id.port, None)
         with pytest.raises(PeerLeaving):
             async with Client("127.0.0.1", a.id.port, cookie=COOKIE):
                 pass
@@ -48,7 +48,7 @@ async def test_who_dials_a_node_that_is_closing_is_told(start_node: NodeFactory)
         assert await asked == "the answer"
         await closing
         with pytest.raises(ConnectionRefusedError):
-            await c._open_kernel().links.dial("127.0.0.1", a.id.port, None)
+            await c.kernel.links.dial("127.0.0.1", a.id.port, None)
 
 
 async def test_peers_tell_a_node_that_left_from_one_that_died() -> None:
@@ -147,8 +147,11 @@ async def test_a_close_whose_connections_are_reset_delivers_what_was_taken() -> 
 
 
 async def reset_for_ever(both: Pair) -> None:
+    """Reset the connections again and again, each time after 500 more have come: a busy machine is slow to dial."""
     while True:
-        await asyncio.sleep(0.15)
+        enough = len(both.a.sink.seen) + 500
+        while len(both.a.sink.seen) < enough:
+            await asyncio.sleep(0.005)
         both.reset()
 
 
@@ -184,9 +187,9 @@ async def test_a_close_ends_in_time_though_a_peer_stands_still_and_reports_what_
             cluster["a"].stop()
             for number in range(12_000):
                 await ref.send([number, KIB])
-            began = now()
+            began = fair_time()
             await node.aclose()
-            assert now() - began < budget.drain_timeout + GRACE
+            assert fair_time() - began < budget.drain_timeout + GRACE
             assert len(letters) == 12_000
             assert {letter.executed for letter in letters} == {"no", "maybe"}
         cluster["a"].go_on()
@@ -217,8 +220,8 @@ async def test_all_close_at_once_under_load(start_node: NodeFactory) -> None:
             if node is not peer
         ]
         await nodes[0].ping("b")
-        began = now()
+        began = fair_time()
         await asyncio.gather(*(node.aclose() for node in nodes))
-        assert now() - began < GRACE
+        assert fair_time() - began < GRACE
         await asyncio.wait(calls, timeout=1.0)
         assert all(call.done() for call in calls)

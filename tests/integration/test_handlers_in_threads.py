@@ -188,7 +188,7 @@ async def test_past_the_time_the_actor_ends_and_the_thread_goes_on_alone(
     await node.stop(ref, timeout=0.01)
     with pytest.raises(ServerDown):
         await waiting
-    assert "Press.wait was cancelled; its thread goes on" in caplog.text
+    assert "Press.wait was cancelled; its thread keeps running" in caplog.text
     actor.gate.set()
     await eventually(actor.after.is_set)
     assert (actor.seen, audit.notes) == (["waits", "cancelled"], [])

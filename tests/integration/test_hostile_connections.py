@@ -5,6 +5,7 @@ The suite runs a hundredth of each count; all of it, some minutes, with
 """
 
 import asyncio
+import os
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from itertools import count, takewhile
@@ -15,11 +16,10 @@ import pytest
 
 from clusterkit import Config
 from clusterkit.runtime import now
+from tests.integration.cores import fair_time
 from tests.integration.hostile import Visit, besieged, swarm
 from tests.integration.hostile_visits import CASTS, KINDS, RECORDINGS, Replayer, disturb, record_some, replay
 from tests.integration.hostile_wire import OPENING
-
-pytestmark = pytest.mark.quiet  # the honest member's calls are timed
 
 CONNECTIONS = 100_000
 REPLAYS = 1_000
@@ -98,13 +98,14 @@ async def test_half_open_and_slow_connections_keep_nobody_out(
     """One more member is in within a second, and all of them are closed when their time for a proof is over."""
     deadline, came, lives = Config(**config).proof_timeout, asyncio.Semaphore(0), list[float]()
     async with besieged(tmp_path, config=config) as siege:
+        processes = siege.pid, os.getpid()
 
         async def come(what: Callable[[Visit, bytes], Awaitable[None]]) -> None:
             async with siege.visit() as visit:
-                began = now()
+                began = fair_time(*processes)
                 came.release()
                 await what(visit, b"CKT1\x01" + siege.rng.randbytes(32))
-                lives.append(now() - began)
+                lives.append(fair_time(*processes) - began)
 
         async with asyncio.timeout(deadline + 20), asyncio.TaskGroup() as visitors:
             for what in [hold] * half_open + [drip] * slow:

@@ -82,7 +82,6 @@ def test_of_the_six_messages_no_bit_can_be_flipped() -> None:
         assert isinstance(a.error, ClusterError | ConnectionResetError), place
 
 
-@pytest.mark.quiet
 @pytest.mark.parametrize("every", BITS)
 async def test_nor_can_one_on_the_way_to_a_node_that_works(every: int, tmp_path: Path) -> None:
     async with besieged(tmp_path) as siege:
@@ -267,7 +266,6 @@ def test_reflected_and_relayed_handshakes_open_nothing_that_both_ends_do_not_agr
 # -- reflected and relayed, to a node that works ---------------------------------------------
 
 
-@pytest.mark.quiet
 @pytest.mark.parametrize("scale", SCALES)
 async def test_a_node_that_dials_somebody_in_the_middle_is_not_deceived(scale: int, tmp_path: Path) -> None:
     """The one between sends it its own words, or passes it on to its own port, or to a member that it did not mean."""
@@ -293,7 +291,6 @@ async def test_a_node_that_dials_somebody_in_the_middle_is_not_deceived(scale: i
         await siege.held()
 
 
-@pytest.mark.quiet
 async def test_who_joins_through_somebody_in_the_middle_is_a_member_like_others(tmp_path: Path) -> None:
     async with besieged(tmp_path) as siege, Tap(siege) as tap:
         assert await siege.late_comer(port=tap.port) < 5.0

@@ -102,7 +102,6 @@ def test_spoiled_records_and_what_follows_them_are_not_taken(scale: int) -> None
     assert refused > 0.8 * sum(done.values())  # the others wait for the end of a record that is said to be longer
 
 
-@pytest.mark.quiet
 @pytest.mark.parametrize("scale", SCALES)
 async def test_a_node_that_works_takes_none_of_them(scale: int, tmp_path: Path) -> None:
     async with besieged(tmp_path, config={}) as siege:

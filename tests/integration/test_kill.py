@@ -22,7 +22,6 @@ from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
-from functools import partial
 from random import Random
 from typing import Any, cast
 
@@ -30,10 +29,12 @@ import pytest
 
 from clusterkit import CallError, Config, DeadLetter, LinkDown, LinkFull, Node, Ref
 from clusterkit.core.identity import NodeId
+from clusterkit.runtime import now
 from clusterkit.testing import ChaosProxy, Child, Plan, Processes
 from clusterkit.testing.history import History
 from tests.conftest import eventually
 from tests.integration.cast_app import Behind
+from tests.integration.cores import waited_for_a_core
 from tests.integration.kill_app import Ledger, serve
 
 ALL = 50  # kills
@@ -42,9 +43,10 @@ SENDERS = ("ledger-0", "ledger-1", "ledger-2", "ledger-3")  # each casts to the 
 BURST, PACE = 5, 0.02  # casts of each sender, and seconds between two bursts
 LOADS = (0, 50, 500, 2_000, 5_000)  # reports of a life before it is killed: of all that comes, and all that runs
 APART = (-0.5, 0.5)  # seconds without the process after its calls have ended; below zero it is back before
-PATIENCE = 30.0  # seconds that a call may wait,
+PATIENCE = 90.0  # seconds that a call may wait,
 SHORT = 0.03  # and how long one in four of them may
-AT_ONCE = 15.0  # of them, how many it waits when its process is killed
+AT_ONCE = 45.0  # of them, how many it waits at most when its process is killed
+START = 60.0  # seconds in which a process starts, on a busy machine too
 QUICK = Config(redial_first=0.02, redial_most=0.2, down_after=1.0)
 
 
@@ -177,8 +179,8 @@ class Victim:
         }
         child = await self.processes.start("a", f"{serve.__module__}:{serve.__name__}", argument)
         if self.proxy is not None:
-            self.proxy.target = "127.0.0.1", (await child.reported("listening"))["listening"]
-        self.address = NodeId.parse((await child.reported("node", timeout=20.0))["node"]).address
+            self.proxy.target = "127.0.0.1", (await child.reported("listening", timeout=START))["listening"]
+        self.address = NodeId.parse((await child.reported("node", timeout=START))["node"]).address
         return child
 
 
@@ -218,7 +220,7 @@ async def killed_under_load(kills: int, chance: Random, way: Way, told: Told) ->
                 await reports_of(child, chance.choice(LOADS))
                 lives.append(await killed(child, before))
                 if (apart := chance.uniform(*APART)) > 0:
-                    await eventually(partial(told.waiting.isdisjoint, frozenset(told.waiting)), AT_ONCE)
+                    await ended_at_once(told, frozenset(told.waiting))
                     await asyncio.sleep(apart)
                 before = Counter(told.sent)
                 child = await victim.start(dials=chance.random() < 0.5)
@@ -229,6 +231,14 @@ async def killed_under_load(kills: int, chance: Random, way: Way, told: Told) ->
         await all_has_come(node)
         lives.append(await killed(child, before))
     return lives
+
+
+async def ended_at_once(told: Told, calls: frozenset[int]) -> None:
+    """Wait until calls have ended; the time in which other processes had the cores does not count."""
+    began, waited = now(), waited_for_a_core(os.getpid())
+    while not told.waiting.isdisjoint(calls):
+        assert now() - began - (waited_for_a_core(os.getpid()) - waited) < AT_ONCE
+        await asyncio.sleep(0.005)
 
 
 async def reports_of(child: Child, count: int) -> None:

@@ -8,16 +8,18 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.conftest import COOKIE
+from tests.support import forked
 
 ROOT = Path(__file__).parents[2]
-SECONDS = 10.0
 
 
 class Worker:
     """A child process, spoken to in lines."""
 
-    def __init__(self, process: asyncio.subprocess.Process) -> None:
+    def __init__(self, process: forked.Process) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
         self.process, self.stdin, self.stdout = process, process.stdin, process.stdout
@@ -27,7 +29,7 @@ class Worker:
         environment = os.environ | {"CLUSTERKIT_COOKIE": COOKIE, "PYTHONPATH": str(ROOT)}
         program = Path(__file__).with_name("load_worker.py")
         return cls(
-            await asyncio.create_subprocess_exec(
+            await forked.start(
                 sys.executable, program, name, *seeds, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment
             )
         )
@@ -40,7 +42,8 @@ class Worker:
         self.stdin.write(text.encode() + b"\n")
 
 
-async def test_three_processes_lose_and_double_nothing() -> None:
+@pytest.mark.parametrize("seconds", [2.0, pytest.param(10.0, marks=pytest.mark.long)])
+async def test_three_processes_lose_and_double_nothing(seconds: float) -> None:
     workers: list[Worker] = []
     try:
         workers.append(await Worker.start("a"))
@@ -49,8 +52,8 @@ async def test_three_processes_lose_and_double_nothing() -> None:
         for worker in workers[1:]:
             assert await worker.line()
         for worker in workers:
-            worker.say(f"go {SECONDS} {len(workers)}")
-        reports: list[list[dict[str, Any]]] = [json.loads(await worker.line(SECONDS + 30)) for worker in workers]
+            worker.say(f"go {seconds} {len(workers)}")
+        reports: list[list[dict[str, Any]]] = [json.loads(await worker.line(seconds + 30)) for worker in workers]
         for worker in workers:
             worker.say("finished")
         ledgers: list[dict[str, Any]] = [json.loads(await worker.line()) for worker in workers]

@@ -15,6 +15,7 @@ import pytest
 
 from clusterkit.testing import LocalCluster, ProcessCluster
 from tests.integration.terminals import PATIENCE, Cluster, Terminals, cookie_of, environment, in_pipe, port, terminals
+from tests.support import forked
 
 RFC_3339 = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z")
 
@@ -22,7 +23,7 @@ RFC_3339 = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z")
 class Monitor:
     """A monitor whose lines a program reads."""
 
-    def __init__(self, process: asyncio.subprocess.Process) -> None:
+    def __init__(self, process: forked.Process) -> None:
         self.process = process
         self.seen: list[dict[str, Any]] = []
 
@@ -42,7 +43,7 @@ class Monitor:
 async def monitor(folder: Path, cluster: Cluster, *options: str, name: str = "alpha") -> AsyncIterator[Monitor]:
     command = [sys.executable, "-m", "clusterkit", "-p", port(cluster, name), *options]
     pipe, env = asyncio.subprocess.PIPE, environment(folder, cookie_of(cluster))
-    process = await asyncio.create_subprocess_exec(*command, env=env, stdout=pipe, stderr=pipe)
+    process = await forked.start(*command, env=env, stdout=pipe, stderr=pipe)
     try:
         yield Monitor(process)
     finally:

@@ -16,7 +16,7 @@ from tests.conftest import QUICK, eventually
 from tests.integration.cluster_app import Witness
 from tests.integration.paths import Pair, Sink, pair
 
-PATIENCE = 10.0
+PATIENCE = 30.0
 KIB = bytes(1024)
 FEW = replace(QUICK, outbox_messages=8, down_after=60.0)
 SMALL = replace(QUICK, outbox_size=64 << 10, message_limit=64 << 10, down_after=60.0)
@@ -183,7 +183,7 @@ async def test_calls_that_end_with_their_peer_down_leave_their_room_to_casts() -
 
 async def test_answers_may_fill_it_twice_and_what_is_over_that_is_reported() -> None:
     async with asyncio.timeout(PATIENCE), pair(FEW) as both:
-        calls = [asyncio.create_task(both.to_b.with_(timeout=1.0).call(Sink.wait)) for _ in range(24)]
+        calls = [asyncio.create_task(both.to_b.with_(timeout=4.0).call(Sink.wait)) for _ in range(24)]
         sink = both.b.sink
         await eventually(lambda: sink._clusterkit_process is not None and len(sink._clusterkit_process.mailbox) == 23)
         both.stall()

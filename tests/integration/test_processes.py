@@ -18,7 +18,7 @@ FLOOD = "tests.integration.children:flood"
 ENV = "tests.integration.children:env"
 
 
-async def echo(port: int, data: bytes, timeout: float = 5.0) -> bytes:
+async def echo(port: int, data: bytes, timeout: float = 30.0) -> bytes:
     async with asyncio.timeout(timeout):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         try:

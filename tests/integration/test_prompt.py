@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from clusterkit.testing import LocalCluster, ProcessCluster
+from tests.integration.dead_port import DEAD_PORT
 from tests.integration.terminals import (
     CTRL_C,
     CTRL_D,
@@ -68,7 +69,7 @@ async def test_lines_are_the_same_commands(terminal: Terminals, local: LocalClus
     await prompt.sees(f"bravo@{address(local, 'bravo')}")
     await prompt.enters("-d charlie ping")
     await prompt.sees("pong from charlie@")
-    await prompt.enters("-p 1 -o json ping")
+    await prompt.enters(f"-p {DEAD_PORT} -o json ping")
     await prompt.sees('"code": "unreachable"')
     await prompt.enters("exit")
     assert await prompt.ends() == 0
@@ -82,9 +83,9 @@ SLIPS = {
     "start_cluster x@127.0.0.1:0": ("this prompt addresses a node that runs elsewhere", "hint: "),
     "shell": ("this is the prompt already", "hint: "),
     "help get": ("Usage: get", "NAME"),
-    "help join_cluster": ("Let it join", "join_cluster IP PORT"),
-    "join_cluster --help": ("Usage: join_cluster", "Let it join"),
-    "help": ("Usage:", "members", "Here:", "start_cluster"),
+    "help join_cluster": ("Join the ring", "join_cluster IP PORT"),
+    "join_cluster --help": ("Usage: join_cluster", "Join the ring"),
+    "help": ("Usage:", "members", "Only in the prompt:", "start_cluster"),
 }
 
 
@@ -128,7 +129,8 @@ async def test_a_hung_node_ends_the_line_in_time_and_ctrl_c_before(terminal: Ter
         await prompt.enters("nodes")
         await prompt.sees("no answer from", "hint: ", "clusterkit ")
         assert time.monotonic() - start < 2 + PATIENCE / 2
-        await prompt.enters("-t 600 nodes")
+        await prompt.enters("--debug -t 600 nodes")
+        await prompt.sees("selector")  # it asks now
         await prompt.interrupts()
         await prompt.sees("^C", "clusterkit ")
         one["alpha"].go_on()
@@ -144,23 +146,23 @@ async def test_tab_completes_commands_options_and_names(terminal: Terminals, loc
     await prompt.types(f"weigh{TAB}")
     await prompt.sees("weight")
     await prompt.types(f"{CTRL_C}mem{TAB}")
-    await prompt.sees("mem", "bers")
+    await prompt.completes("mem", "bers")
     await prompt.types(ENTER)
     await prompt.sees("3 members")
     await prompt.types(f"get br{TAB}")
-    await prompt.sees("get br", "avo")
+    await prompt.completes("br", "avo")
     await prompt.types(ENTER)
     await prompt.sees(f"bravo@{address(local, 'bravo')}")
     await prompt.types(f"inspect --fu{TAB}")
-    await prompt.sees("--fu", "ll")
+    await prompt.completes("--fu", "ll")
     await prompt.types(f"{CTRL_C}")
     await prompt.sees(">")
     await prompt.types(f"ring ow{TAB}")
-    await prompt.sees("ring ow", "ner")
+    await prompt.completes("ow", "ner")
     await prompt.types(f" my-key{ENTER}")
     await prompt.sees("my-key")
     await prompt.types(f"ring owner my{TAB}")
-    await prompt.sees("owner my", "-key")
+    await prompt.completes("my", "-key")
     await prompt.types(f"{CTRL_C}{CTRL_D}")
     assert await prompt.ends() == 0
 
@@ -191,7 +193,7 @@ async def test_lines_are_remembered_by_the_next_session_and_by_nobody_else(
 async def test_without_a_place_for_the_history_it_says_so_and_runs(terminal: Terminals, tmp_path: Path) -> None:
     (tmp_path / "state").write_text("a file where a folder should be")
     prompt = terminal(cookie=COOKIE)
-    await prompt.sees("lines are not kept for the next session", "clusterkit>")
+    await prompt.sees("the history is not saved", "clusterkit>")
     await prompt.types(CTRL_D)
     assert await prompt.ends() == 0
 
@@ -258,7 +260,7 @@ async def test_another_cookie_is_told_once(terminal: Terminals, local: LocalClus
 async def test_two_terminals_and_four_lines_make_a_cluster(terminal: Terminals) -> None:
     """All four lines are without what must be known before: the second is what the first one says."""
     one, two = terminal(cookie=COOKIE), terminal(cookie=COOKIE)
-    await one.sees("start_cluster hosts a node here", "clusterkit>")
+    await one.sees("start_cluster starts a node here", "clusterkit>")
     await two.sees("clusterkit>")
     await one.enters("start_cluster one@127.0.0.1:0")
     await one.sees("one@127.0.0.1:", "is the first member of ring cluster", "next: ")
@@ -267,7 +269,7 @@ async def test_two_terminals_and_four_lines_make_a_cluster(terminal: Terminals) 
     await one.sees("clusterkit one@127.0.0.1:")
     await two.enters(next_line)
     await two.sees("joined ring cluster: 2 members: ")
-    await one.sees(" came, from 127.0.0.1:", "clusterkit one@")
+    await one.sees(" joined from 127.0.0.1:", "clusterkit one@")
     for each in (one, two):
         await each.enters("cluster_members")
         await each.sees("NAME", "one", "2 members: 2 alive, as ")
@@ -292,11 +294,11 @@ async def test_a_hosted_node_joins_the_ring_of_any_node(terminal: Terminals, loc
     await prompt.enters(f"join_cluster 127.0.0.1 {port(local)}")
     await prompt.sees("joined ring demo: 4 members: alpha, bravo, charlie, mine")
     await prompt.types(f"get al{TAB}")
-    await prompt.sees("get al", "pha")
+    await prompt.completes("al", "pha")
     await prompt.types(ENTER)
     await prompt.sees(f"alpha@{address(local, 'alpha')}")
     await prompt.enters("start_cluster other")
-    await prompt.sees("this prompt hosts mine@127.0.0.1:", "already")
+    await prompt.sees("this prompt runs mine@127.0.0.1:", "already")
     await prompt.types(CTRL_D)
     await prompt.sees("mine left ring demo")
     assert await prompt.ends() == 0
@@ -311,7 +313,7 @@ async def test_a_signal_ends_it_and_the_node_leaves(
     await prompt.sees("clusterkit>")
     await prompt.enters(f"join_cluster 127.0.0.1 {port(local)}")
     await prompt.sees("joined ring demo")
-    await watcher.sees(" came, from ")
+    await watcher.sees(" joined from ")
     prompt.sends(which)
     assert await prompt.ends() == 128 + which
     await watcher.sees(" left")
@@ -324,7 +326,7 @@ async def test_a_terminal_that_is_closed_lets_the_node_leave(terminal: Terminals
     await prompt.sees("clusterkit>")
     await prompt.enters(f"join_cluster 127.0.0.1 {port(local)}")
     await prompt.sees("joined ring demo")
-    await watcher.sees(" came, from ")
+    await watcher.sees(" joined from ")
     prompt.close()
     await watcher.sees(" left")
     assert await prompt.ends() == 128 + signal.SIGHUP
@@ -340,7 +342,7 @@ async def test_a_node_that_cannot_be_hosted_says_why(terminal: Terminals) -> Non
             "join_cluster 127.0.0.1 x": "'x' is not a valid integer",
             "start_cluster a@b": "no port",
             f"start_cluster a@127.0.0.1:{taken}": "address already in use",
-            f"-p {dead} ping": "no node is hosted here yet: start_cluster",
+            f"-p {dead} ping": "no node runs in this prompt yet: start_cluster",
         }
         prompt = terminal(cookie=COOKIE)
         await prompt.sees("clusterkit>")

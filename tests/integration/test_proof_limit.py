@@ -9,6 +9,7 @@ from clusterkit import AuthFailed, Client, Node
 from clusterkit.config import Config
 from clusterkit.runtime import now
 from clusterkit.transport.base import Stream
+from clusterkit.transport.inflow import Inflow
 from clusterkit.transport.tcp import TcpNetwork, TcpStream
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 
@@ -26,7 +27,7 @@ class From(TcpNetwork):
 
     async def connect(self, host: str, port: int) -> Stream:
         stream = TcpStream(host)
-        stream._carry(*await asyncio.open_connection(host, port, local_addr=(self._source, 0)))
+        stream._carry(*await Inflow.connect(host, port, local_addr=(self._source, 0)))
         return stream
 
 
@@ -84,7 +85,7 @@ async def test_who_gives_up_gives_its_turn_back(start_node: NodeFactory) -> None
         for task in many:
             task.cancel()
         await asyncio.wait(many)
-        await eventually(lambda: not a._open_kernel().links._unproven)
+        await eventually(lambda: not a.kernel.links._unproven)
         assert await prove(a, "127.0.0.1") < 2.0
 
 

@@ -20,7 +20,6 @@ from clusterkit import (
 from clusterkit.command.client import Client
 from clusterkit.errors import NoOffer, OfferTimeout
 from clusterkit.gossip.members import Lagged
-from clusterkit.registry.events import ServiceStream
 from clusterkit.registry.offers import (
     META_KEY,
     Offer,
@@ -29,7 +28,7 @@ from clusterkit.registry.offers import (
     ServiceOffline,
     ServiceOnline,
 )
-from clusterkit.registry.services import Registration
+from clusterkit.registry.services import Registration, ServiceStream
 from tests.conftest import COOKIE, NodeFactory, eventually
 
 KINDS: tuple[type[ServiceEvent], ...] = (ServiceOnline, ServiceOffline, ServiceChanged)
@@ -163,11 +162,11 @@ async def test_what_cannot_be_registered_changes_nothing(start_node: NodeFactory
         await services.register("store", "data", meta=["load"])  # type: ignore[arg-type]
     with pytest.raises(UnsupportedPayload, match="'load'"):
         await services.register("store", "data", meta={"load": object()})
-    with pytest.raises(UsageError, match="a node tells 4096 of itself"):
+    with pytest.raises(UsageError, match="the maximum is 4096"):
         await services.register("other", "data", meta={"large": "x" * 4_090})
-    with pytest.raises(UsageError, match="a node tells 4096 of itself"):
+    with pytest.raises(UsageError, match="the maximum is 4096"):
         await services.register("other", "data", meta={"large": "x" * 4_090}, health=lambda: True)
-    with pytest.raises(UsageError, match="a node tells 4096 of itself"):
+    with pytest.raises(UsageError, match="the maximum is 4096"):
         await store.update(meta={"large": "x" * 4_090})
     with pytest.raises(UnsupportedPayload):
         await store.update(meta={"load": object()})
@@ -176,7 +175,7 @@ async def test_what_cannot_be_registered_changes_nothing(start_node: NodeFactory
     with pytest.raises(ConfigError, match="health"):
         await services.register("store", "data", health=True)  # type: ignore[arg-type]
     assert (seen(b), b.services.offers()[0].meta, told) == (["b/store/data"], {"load": 1}, [])
-    await eventually(lambda: len(services._tasks) == 0)
+    await eventually(lambda: len(services._own._tasks) == 0)
     await store.update(requirements=["log"])  # and the rest is as it was
     await eventually(lambda: a.services.unmet("b") == ["log"])
     assert a.services.offers()[0].meta == {"load": 1}
@@ -367,11 +366,11 @@ async def test_a_check_that_raises_or_hangs_says_no_and_ends_with_its_service(
     assert (registration.healthy, seen(b)) == (False, [])
     await b.services.register("store", "data")
     await eventually(lambda: seen(a))
-    await eventually(lambda: len(b.services._tasks) == 0)
+    await eventually(lambda: len(b.services._own._tasks) == 0)
     before = asked
     registration = await b.services.register("store", "data", health=lambda: asked == before, interval=0.02)
     await registration.deregister()
-    await eventually(lambda: len(b.services._tasks) == 0)
+    await eventually(lambda: len(b.services._own._tasks) == 0)
     assert asked == before
     assert caplog.text.count("no disk") == 1
 
@@ -391,10 +390,10 @@ async def test_who_gives_up_a_registration_leaves_nothing(start_node: NodeFactor
             await a.services.register("store", "data", health=never, interval=30.0)
     with pytest.raises(UsageError, match="ended before it answered"):
         await a.services.register("store", "data", health=cancelled)
-    await eventually(lambda: len(a.services._tasks) == 0)
+    await eventually(lambda: len(a.services._own._tasks) == 0)
     assert a.services.nodes() == []
     registering = asyncio.ensure_future(a.services.register("store", "data", health=never, interval=30.0))
-    await eventually(lambda: len(a.services._tasks) == 1)
+    await eventually(lambda: len(a.services._own._tasks) == 1)
     await a.aclose()
     with pytest.raises(UsageError, match="closing"):
         await registering
@@ -451,7 +450,7 @@ async def test_the_least_busy_is_chosen_and_among_equals_each_in_turn(start_node
     assert least(6) == "abcabc"
     a.services.resolve("data", "ring", key="x")
     calls = [asyncio.ensure_future(a.ref(Store, "store", on="b").call(Store.wait)) for _ in range(2)]
-    await eventually(lambda: (link := a._open_kernel().links.get("b")) is not None and len(link.waiting) == 2)
+    await eventually(lambda: (link := a.kernel.links.get("b")) is not None and len(link.waiting) == 2)
     assert sorted(least(2)) == ["a", "c"]
     assert least(4) in ("acac", "caca")
     calls += [asyncio.ensure_future(a.ref(Store, "store").call(Store.wait)) for _ in range(3)]
@@ -526,7 +525,7 @@ async def test_what_came_while_the_loop_stood_still_is_there(start_node: NodeFac
 async def test_who_waits_in_vain_is_told_for_what(start_node: NodeFactory) -> None:
     a = await start_node("a")
     await a.services.register("gate", "gate", ["data", "log"])
-    with pytest.raises(OfferTimeout, match="within 0.05 s nobody offered 'data', 'log'") as raised:
+    with pytest.raises(OfferTimeout, match="within 0.05 s no member offered 'data', 'log'") as raised:
         await a.services.wait_for(timeout=0.05)
     assert raised.value.missing == ("data", "log")
     with pytest.raises(TimeoutError):
@@ -623,8 +622,8 @@ async def test_callbacks_hear_in_order_whatever_they_do_themselves(
     [offer] = a.services.offers()
     assert (told[2:], late, never) == (["online a/store/data"], [ServiceOnline(offer)], [])
     assert await anext(streams[0]) == ServiceOnline(offer)  # and nothing of what was before
-    assert streams[0]._backlog.take() is None
-    with pytest.raises(UsageError, match="services tell of ServiceOnline, ServiceOffline, ServiceChanged"):
+    assert streams[0]._queue.take() is None
+    with pytest.raises(UsageError, match="the events are ServiceOnline, ServiceOffline, ServiceChanged"):
         a.services.on(MemberLeft, print)
 
 

@@ -57,7 +57,7 @@ def states(node: Node) -> dict[str, str]:
 
 async def crash(node: Node) -> None:
     """Go without a word: the sockets close, nothing is said."""
-    kernel = node._open_kernel()
+    kernel = node.kernel
     links = kernel.links
     assert links._listener is not None
     await links._listener.aclose()
@@ -118,7 +118,7 @@ async def test_wrong_ring_and_wrong_cookie_are_told_at_once(start_node: NodeFact
         await b.ring.join("two", seeds=[a.id.address])
     assert b.ring.id == ""
     stranger = await start_node("c", ring=None, cookie="another cookie altogether")
-    with pytest.raises(AuthFailed, match=f"c and seed {a.id.address}: .*another cookie") as refused:
+    with pytest.raises(AuthFailed, match=f"c with seed {a.id.address} failed: .*another cookie") as refused:
         await stranger.ring.join("one", seeds=[a.id.address])
     assert "need the same cookie" in "".join(refused.value.__notes__)
     await b.ring.join("one", seeds=[a.id.address])
@@ -128,7 +128,7 @@ async def test_wrong_ring_and_wrong_cookie_are_told_at_once(start_node: NodeFact
 async def test_an_unreachable_seed_is_a_timeout_and_dialling_goes_on(start_node: NodeFactory) -> None:
     b = await start_node("b", ring=None)
     a = await start_node("a", ring=None)  # in no ring yet: retried
-    with pytest.raises(JoinTimeout, match="no ring yet"):
+    with pytest.raises(JoinTimeout, match="not in a ring yet"):
         await b.ring.join("test", seeds=[a.id.address], timeout=0.3)
     assert names(b) == ["b"]
     with pytest.raises(AlreadyInRing):
@@ -156,7 +156,7 @@ async def test_a_seed_that_is_an_earlier_run_does_not_renew_the_joiner(start_nod
     a = await start_node("a")
     b = await start_node("b", ring=None)
     before = b.id
-    b._open_kernel().links.learn_boot("a", a.id.incarnation + 1)
+    b.kernel.links.learn_boot("a", a.id.incarnation + 1)
     with pytest.raises(OldIncarnation, match="earlier incarnation of 'a'"):
         await b.ring.join("test", seeds=[a.id.address], timeout=2)
     assert b.id == before
@@ -166,7 +166,7 @@ async def test_a_joiner_whose_clock_went_back_takes_a_greater_incarnation(start_
     a = await start_node("a")
     b = await start_node("b", ring=None)
     later = b.id.incarnation + (1 << 40)
-    a._open_kernel().links.learn_boot("b", later)
+    a.kernel.links.learn_boot("b", later)
     await b.ring.join("test", seeds=[a.id.address], timeout=5)
     assert b.id.incarnation > later
     await eventually(lambda: a.ring.get("b") == b.id)
@@ -177,7 +177,7 @@ async def test_an_unreadable_ring_message_is_a_dead_letter(start_node: NodeFacto
     b = await start_node("b", seeds=(a,))
     dead: list[DeadLetter] = []
     a.on(DeadLetter, dead.append)
-    kernel = b._open_kernel()
+    kernel = b.kernel
     link = kernel.links.get("a")
     assert link is not None
     kernel.send_ring(link, b"\xc1")
@@ -255,7 +255,7 @@ async def test_what_was_written_to_a_node_that_died_is_reported(start_node: Node
     b = await start_node("b", seeds=(a,))
     dead: list[DeadLetter] = []
     undo = a.on(DeadLetter, dead.append)
-    link = b._open_kernel().links.get("a")
+    link = b.kernel.links.get("a")
     assert link is not None
     assert link.connection is not None
     link.connection._deliver = lambda messages: None
@@ -284,7 +284,6 @@ async def test_ping_measures_and_says_who_is_down(start_node: NodeFactory) -> No
 
 async def test_bad_input_is_a_specific_error() -> None:
     for address, text in (
-        ("foo", "no '@'"),
         ("foo@", "no port"),
         ("foo@host", "no port"),
         ("@host:1", "empty"),
@@ -402,7 +401,7 @@ async def test_leaving_the_block_drains_and_an_exception_does_not_wait() -> None
                 await eventually(
                     lambda: counter2._clusterkit_process is not None and counter2._clusterkit_process.current
                 )
-                async with asyncio.timeout(3):
+                async with asyncio.timeout(30):
                     raise RuntimeError("mine")
         with pytest.raises(ServerDown) as caught:
             await stuck

@@ -103,7 +103,7 @@ async def test_a_node_that_is_inserted_before_it_joins_is_down_with_that_reason_
     await ring.start("x", ring=None)
     await ring["a"].order("insert", ring["x"].address, weight=4)
     views = await ring.agrees("ab", {**alive("ab"), "x": "down"})
-    assert all("no ring" in view.members["x"].why for view in views.values()), views
+    assert all("not in a ring" in view.members["x"].why for view in views.values()), views
     await ring["x"].order("join", RING)  # nobody told it of a seed: it is dialled
     views = await ring.agrees("abx", alive("abx"))
     assert views["x"].members["x"].weight == 4

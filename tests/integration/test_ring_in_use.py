@@ -8,7 +8,6 @@ import pytest
 
 from clusterkit import ConfigError, EmptyRing, MemberUpdated, Node
 from clusterkit.gossip import ring as gossip_ring
-from clusterkit.gossip.events import Notify
 from clusterkit.gossip.members import Member, MemberJoined
 from tests.conftest import COOKIE, NodeFactory, eventually
 
@@ -106,7 +105,7 @@ async def test_a_mesh_that_is_full_is_warned_of_once(
     for name in "bcd":
         await a.ring.insert(f"{name}@127.0.0.1:1")
         assert caplog.text.count("over 2 members") == (name != "b")
-    a.ring._notify(Notify(MemberJoined(Member(a.id))))  # four are no news
+    a.ring._notify(MemberJoined(Member(a.id)))  # four are no news
     assert caplog.text.count("over 2 members") == 1
 
 
@@ -131,7 +130,7 @@ async def test_what_a_node_announces_its_members_read(start_node: NodeFactory) -
     await b.ring.converged()
     assert (m := b.ring.member("a")) is not None
     assert m.meta == {"zone": "x"}
-    with pytest.raises(ConfigError, match="'clusterkit.x' is no key"):
+    with pytest.raises(ConfigError, match="invalid metadata key 'clusterkit.x'"):
         a.ring.announce("clusterkit.x", 1)
 
 

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from clusterkit.core.liveness_timers import Timers
+from clusterkit.config import Timers
 from tests.integration.real_ring import RealRing, alive, together
 
 FEW, MANY = "abcde", "abcdefghijklmnop"

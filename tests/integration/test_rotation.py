@@ -255,7 +255,7 @@ async def test_a_peer_that_does_not_know_our_cookie_is_reported(caplog: pytest.L
             await both.to_b.call(Inbox.echo, 1)
         assert caught.value.executed == "no"
         both.b.node.set_cookies([OLD, NEW])
-        await eventually(lambda: both.b.sink.seen == [1])
+        await eventually(lambda: both.b.sink.seen == [1] and both.b.link("a").open)
         assert await both.to_a.call(Inbox.echo, 1) == 1
         assert {down.lost for side in (both.a, both.b) for down in side.downs} == {0}
 

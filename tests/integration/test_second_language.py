@@ -1,4 +1,4 @@
-"""examples/client.mjs, a client for node.js: it gives the bytes of docs/wire.md, and does and refuses what the page says."""
+"""examples/call_from_javascript.mjs, a client for node.js: it gives the bytes of docs/wire.md, and does and refuses what the page says."""
 
 import asyncio
 import hashlib
@@ -29,7 +29,7 @@ from tests.conftest import COOKIE, NodeFactory, eventually
 NODE_JS = shutil.which("node") or ""
 pytestmark = pytest.mark.skipif(not NODE_JS, reason="node.js is not installed")
 ROOT = Path(__file__).parents[2]
-CLIENT, PAGE = ROOT / "examples" / "client.mjs", (ROOT / "docs" / "wire.md").read_text(encoding="utf-8")
+CLIENT, PAGE = ROOT / "examples" / "call_from_javascript.mjs", (ROOT / "docs" / "wire.md").read_text(encoding="utf-8")
 SECRET = bytes(range(32))
 
 
@@ -221,7 +221,7 @@ async def test_ping_members_and_ask_of_a_ring_of_two(start_node: NodeFactory) ->
     assert (value, nothing) == ((0, data, ""), (0, None, ""))
     assert refused == (1, None, "ValueError: no tea at this desk (executed: maybe)\n")
     assert (unknown[0], unknown[2].split(" ")[0]) == (1, "NoSuchMethod:")
-    await eventually(lambda: not a._open_kernel().links._clients)  # they said goodbye
+    await eventually(lambda: not a.kernel.links._clients)  # they said goodbye
     assert a.stats()["dead_letters"] == 0  # and had acknowledged
 
 
@@ -249,7 +249,7 @@ async def test_a_call_outlives_its_connections_and_answers_ping(start_node: Node
         await eventually(lambda: proxy.resets)
         proxy.plan = Plan()
         await eventually(lambda: desk.heard)
-        [link] = a._open_kernel().links._clients.values()
+        [link] = a.kernel.links._clients.values()
         for _ in range(20):
             assert await link.alive(5.0)
         proxy.stall()

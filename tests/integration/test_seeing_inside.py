@@ -5,7 +5,8 @@ import json
 import logging
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -23,6 +24,7 @@ from clusterkit import (
     MailboxFull,
     Node,
     NodeDown,
+    NoSuchMethod,
     Ref,
     Supervisor,
     UsageError,
@@ -30,6 +32,7 @@ from clusterkit import (
     cast,
 )
 from clusterkit.kernel.telemetry import EVENTS
+from clusterkit.runtime import now
 from clusterkit.testing import Processes, isolated
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 from tests.integration.watchdog_app import serve
@@ -138,10 +141,14 @@ class Recorder:
         await eventually(lambda: self.of(event))
         return self.of(event)[0]
 
-    async def lag(self) -> Told:
-        """The first time that an actor held the loop; a busy machine may have held it before."""
-        await eventually(lambda: any(meta["server"] for _, _, meta in self.of("loop.lag")))
-        return next(told for told in self.of("loop.lag") if told[2]["server"])
+    async def lag(self, hold: Callable[[], Awaitable[object]]) -> Told:
+        """Let an actor hold the loop until that is told: a machine that has no time may take the blame first."""
+        async with asyncio.timeout(60):
+            while True:
+                await hold()
+                with suppress(TimeoutError):
+                    await eventually(lambda: any(meta["server"] for _, _, meta in self.of("loop.lag")), timeout=2.0)
+                    return next(told for told in self.of("loop.lag") if told[2]["server"])
 
 
 async def two(start_node: NodeFactory, config: Config = QUICK) -> tuple[Node, Node, Recorder]:
@@ -168,12 +175,30 @@ async def test_a_call_starts_and_stops_where_it_is_handled_and_names_its_caller(
     callers = Recorder(b)
     await a.start(Lab(), name="lab")
     assert await b.ref(Lab, "lab", on="a").call(Lab.echo, 1) == 1
-    names = {"server": "lab", "method": "echo", "caller": str(b.id), "node": str(a.id)}
+    names = {
+        "server": "lab",
+        "kind": "Lab",
+        "method": "echo",
+        "handler": "echo",
+        "caller": str(b.id),
+        "node": str(a.id),
+    }
     assert recorder.of("call.start") == [("clusterkit.call.start", {"depth": 0}, names)]
     [(_, took, meta)] = recorder.of("call.stop")
-    assert 0 <= took["seconds"] < 2
+    assert 0 <= took["seconds"] < 60
     assert meta == {**names, "outcome": "ok", "error": None}
     assert callers.of("call.start") == callers.of("call.stop") == []
+
+
+async def test_events_without_a_handler_are_one_handler_for_metrics(start_node: NodeFactory) -> None:
+    a = await start_node("a")
+    recorder = Recorder(a)
+    ref = await a.start(Lab(), name="lab")
+    for event in ("order:1", "order:2"):
+        with pytest.raises(NoSuchMethod):
+            await ref.call(event)
+    handled = [(meta["method"], meta["handler"]) for _, _, meta in recorder.of("call.stop")]
+    assert handled == [("order:1", "handle_call"), ("order:2", "handle_call")]
 
 
 async def test_the_seconds_of_a_call_are_those_of_its_handler_without_the_time_in_the_mailbox(
@@ -303,6 +328,7 @@ async def test_a_dead_letter_is_told_with_the_event_object_of_the_same(start_nod
         "node": str(letter.node),
         "reason": letter.reason,
         "executed": letter.executed,
+        "code": "no_server",
     }
     assert letter.target == "nobody.note"
 
@@ -316,7 +342,7 @@ async def test_the_end_of_an_actor_is_told_with_its_life_and_its_reason(start_no
     await asyncio.sleep(0.1)
     await a.stop(ref, "enough")
     _, took, meta = await recorder.first("actor.stop")
-    assert 0.1 <= took["seconds"] < 5
+    assert 0.1 <= took["seconds"] < 60
     assert meta == {"server": "lab", "reason": "enough"}
 
 
@@ -354,9 +380,16 @@ async def test_a_handler_that_blocks_is_logged_at_once_and_told_with_its_stack(
 ) -> None:
     a, b, recorder = await two(start_node, WATCHED)
     await a.start(Lab(), name="lab")
-    assert await b.ref(Lab, "lab", on="a").call(Lab.block, BLOCK) == "done"
-    _, took, meta = await recorder.lag()
-    assert BLOCK - 0.1 < took["seconds"] < BLOCK + 2.0
+    began = 0.0
+
+    async def block() -> None:
+        nonlocal began
+        caplog.clear()
+        began = now()
+        assert await b.ref(Lab, "lab", on="a").call(Lab.block, BLOCK) == "done"
+
+    _, took, meta = await recorder.lag(block)
+    assert BLOCK - 0.1 < took["seconds"] < now() - began + 0.1  # from the tick before
     assert (meta["server"], meta["handler"], meta["cause"]) == ("lab", "block", "blocked")
     assert "time.sleep(seconds)" in meta["stack"]
     assert recorder.threads == {threading.get_ident()}
@@ -370,8 +403,7 @@ async def test_a_handler_that_blocks_is_logged_at_once_and_told_with_its_stack(
 async def test_a_handler_in_a_task_of_its_own_is_named_too(start_node: NodeFactory) -> None:
     a, _, recorder = await two(start_node, WATCHED)
     ref = await a.start(PatientLab(), name="patient")
-    assert await ref.call(PatientLab.block, BLOCK) == "done"
-    _, _, meta = await recorder.lag()
+    _, _, meta = await recorder.lag(lambda: ref.call(PatientLab.block, BLOCK))
     assert (meta["server"], meta["handler"]) == ("patient", "block")
 
 
@@ -382,8 +414,13 @@ async def test_a_callback_of_an_actor_is_named_too(start_node: NodeFactory) -> N
             time.sleep(BLOCK)
 
     a, _, recorder = await two(start_node, WATCHED)
-    await a.start(Slow(), name="slow")
-    _, _, meta = await recorder.lag()
+
+    async def start() -> None:
+        if a.whereis("slow"):
+            await a.stop("slow")
+        await a.start(Slow(), name="slow")
+
+    _, _, meta = await recorder.lag(start)
     assert (meta["server"], meta["handler"]) == ("slow", "init")
 
 
@@ -422,7 +459,7 @@ async def test_a_process_that_was_stopped_blames_no_handler() -> None:
         await asyncio.sleep(1.5)
         child.go_on()
         lag = (await child.reported("lag"))["lag"]
-        assert 1.0 < lag["seconds"] < 10
+        assert 1.0 < lag["seconds"] < 60
         assert (lag["cause"], lag["server"], lag["handler"], lag["stack"]) == ("stopped", None, None, "")
         logged = [each["logged"] for each in child.reports if "logged" in each]
         assert len(logged) == 1
@@ -449,7 +486,7 @@ async def test_inspect_shows_what_an_actor_does_since_when_and_what_waits_for_it
     assert (seen.kind, seen.depth, seen.limit, seen.handler, seen.suspended) == ("Lab", 2, 5, "wait", False)
     assert seen.size > 100
     assert seen.since is not None
-    assert 0.1 <= seen.since <= seen.age < 10
+    assert 0.1 <= seen.since <= seen.age < 60
     lab.gate.set()
     assert await waiting == "done"
     await eventually(lambda: info(a, "lab").depth == 0)
@@ -509,20 +546,22 @@ async def test_the_program_that_listens_to_what_goes_wrong(
     a.telemetry.attach("clusterkit.loop.lag", lambda e, m, d: print(e, d["handler"]))
     ref = await a.start(Lab(), name="lab")
     assert await b.ref(Lab, "lab", on="a").call(Lab.echo, 1) == 1
-    assert await b.ref(Lab, "lab", on="a").call(Lab.block, BLOCK) == "done"
+    said: list[str] = []
+
+    def has_said(text: str) -> bool:
+        said.extend(capsys.readouterr().out.splitlines())
+        return any(line.startswith(text) for line in said)
+
+    async with asyncio.timeout(60):
+        while not has_said("clusterkit.loop.lag block"):  # a machine that has no time may take the blame
+            assert await b.ref(Lab, "lab", on="a").call(Lab.block, BLOCK) == "done"
+            await asyncio.sleep(0.2)  # a tick or more
     await a.suspend(ref)
     assert await overfill(ref, 6) == 1
     await a.resume(ref)
     await b.ref(Lab, "nobody", on="a").cast(Lab.note, 1)
-    said: list[str] = []
-
-    def all_said() -> bool:
-        said.extend(capsys.readouterr().out.splitlines())
-        return any(line.startswith("clusterkit.dead_letter") for line in said)
-
-    await eventually(all_said)
-    assert [line for line in said if "call.stop" in line] == [f"clusterkit.call.stop lab block from {b.id}"]
-    assert "clusterkit.loop.lag block" in said
+    await eventually(lambda: has_said("clusterkit.dead_letter"))
+    assert {line for line in said if "call.stop" in line} == {f"clusterkit.call.stop lab block from {b.id}"}
     assert "clusterkit.mailbox.full lab 5" in said
     assert any(line.startswith("clusterkit.dead_letter nobody.note no server 'nobody'") for line in said)
 

@@ -30,7 +30,7 @@ TYPED = {
     "call NodeDown no",
     "call NodeDown maybe",
 }
-SHORT = {"ping_after": 0.3, "cut_after": 1.0, "write_stall": 1.0, "handshake_timeout": 1.0, "proof_timeout": 1.0}
+SHORT = {"ping_after": 0.5, "cut_after": 2.0, "write_stall": 2.0, "handshake_timeout": 1.0, "proof_timeout": 1.0}
 SHORT |= {"redial_first": 0.02, "redial_most": 0.1, "down_after": 0.5, "connect_timeout": 1.0, "call_timeout": 0.5}
 
 

@@ -18,18 +18,19 @@ from clusterkit.errors import StateError
 from clusterkit.storage.state_file import Saved, StateFile
 from tests.integration import saving_app
 from tests.integration.saving_app import SIZE, WALL, content
+from tests.support import forked
 
 ROOT = Path(__file__).parents[2]
 FILE = "clusterkit.sqlite"
 KILLS = 50
 HOT = bytes.fromhex("d9d505f920a163d7")  # how a journal begins that a crash left: the save was not finished
-TIMEOUT = 20
+TIMEOUT = 60
 
 
 @contextmanager
 def process(directory: Path, task: str, name: str = "a") -> Iterator[subprocess.Popen[str]]:
     """A process with the directory, which is dead when the block is left."""
-    with subprocess.Popen(
+    with forked.Popen(
         [sys.executable, "-m", saving_app.__name__, str(directory), name, task],
         cwd=ROOT,
         stdin=subprocess.PIPE,

@@ -9,7 +9,7 @@ import click
 import pytest
 
 from clusterkit import Client, Config, GenServer, Node, NoSuchMethod, cast
-from clusterkit.cli.ask.question import Asked, Target
+from clusterkit.cli.ask.question import Session, Target
 from clusterkit.cli.commands.status import show_status
 from clusterkit.cli.commands.status_reports import ask_status
 from clusterkit.command import status
@@ -37,7 +37,7 @@ async def look(node: Node, timeout: float = 5.0, period: float = 600.0, through:
     """Ask as the command line does; see that what it says can be shown."""
     async with Client("127.0.0.1", node.id.port, cookie=COOKIE) as client:
         target = Target("127.0.0.1", node.id.port, COOKIE.encode(), timeout, through=through)
-        told = await ask_status(Asked(client, target, now() + timeout), period)
+        told = await ask_status(Session(client, target, now() + timeout), period)
     assert all(line.isprintable() for line in click.unstyle(show_status(told)).splitlines())
     return told
 
@@ -82,7 +82,7 @@ async def test_a_crashed_actor_is_shown_until_one_of_its_name_runs(start_node: N
     assert (problem["node"], problem["what"], problem["harmless"]) == ("b", "greeter (Greeter) crashed", False)
     assert problem["why"] == "ValueError: no greeting for Ada\x1b[2J\n"
     assert (told["well"], row(told, "actors")["state"]) == (False, "fail")
-    assert "not well: actors" in show_status(told)
+    assert "unhealthy: actors" in show_status(told)
     await b.start(Greeter(), name="greeter")
     told = await look(a)
     assert (told["well"], row(told, "actors")["state"]) == (True, "warn")
@@ -126,7 +126,7 @@ async def test_a_command_that_was_cut_short_is_no_lost_message(start_node: NodeF
     async with Client("127.0.0.1", a.id.port, cookie=COOKIE) as client:
         cursor = (await client.call("events"))["cursor"]
         waiting = asyncio.create_task(client.call("events", cursor, 0.3))
-        await eventually(lambda: any(link.waiting or link.session.received > 1 for link in a._open_kernel().links))
+        await eventually(lambda: any(link.waiting or link.session.received > 1 for link in a.kernel.links))
         await client.aclose(0.0)
         await asyncio.wait({waiting})
         assert waiting.exception() is not None
@@ -170,7 +170,7 @@ async def test_members_that_do_not_reach_each_other_are_named(
     b = await start_node("b", seeds=(a,))
     c = await start_node("c", seeds=(a,))
     linked = command_views.is_linked
-    cut = {(b._open_kernel(), "c"), (c._open_kernel(), "b")}
+    cut = {(b.kernel, "c"), (c.kernel, "b")}
     monkeypatch.setattr(
         command_views, "is_linked", lambda kernel, name: (kernel, name) not in cut and linked(kernel, name)
     )
@@ -184,7 +184,7 @@ async def test_members_that_do_not_reach_each_other_are_named(
 
 async def test_a_node_outside_a_ring_is_not_well(start_node: NodeFactory) -> None:
     told = await look(await start_node("a", ring=None))
-    assert (told["well"], row(told, "members")["text"]) == (False, "a is in no ring")
+    assert (told["well"], row(told, "members")["text"]) == (False, "a is not in a ring")
 
 
 class Older(CommandServer):
@@ -196,7 +196,7 @@ class Older(CommandServer):
 
 @pytest.fixture(name="older")
 def _older(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
-    return lambda: monkeypatch.setattr("clusterkit.node.CommandServer", Older)
+    return lambda: monkeypatch.setattr("clusterkit.command.server.CommandServer", Older)
 
 
 async def test_members_of_an_older_release_tell_what_they_can(
@@ -257,7 +257,7 @@ async def test_a_row_is_one_line_more(monkeypatch: pytest.MonkeyPatch, start_nod
 async def test_what_a_node_remembers_is_bounded(start_node: NodeFactory) -> None:
     a = await start_node("a")
     for number in range(2 * MOST_KINDS):
-        a._open_kernel().dead(a.id, f"server-{number}.hello", "no server", "no")
+        a.kernel.dead(a.id, f"server-{number}.hello", "no server", "no", "no_server")
     letters = row(await look(a), "dead letters")
     assert len(letters["problems"]) + letters["left_out"] == MOST_KINDS
     assert letters["problems"][0]["what"] == f"message to server-{2 * MOST_KINDS - 1}.hello"

@@ -1,4 +1,4 @@
-"""The screens of `clusterkit status` in docs/cli.md are what a cluster of three processes prints today."""
+"""The screens of `clusterkit status` in docs/command-line.md are what a cluster of three processes prints today."""
 
 import re
 import signal
@@ -7,19 +7,19 @@ from pathlib import Path
 
 import pytest
 
-from docs.cli_transcripts import APP, Same
-from docs.make_cli_page import PAGE
-from tests.integration.test_cli import PATIENCE, Started, eventually
+from docs.cli_transcripts import Same
+from docs.make_cli_page import PAGE, programs
+from tests.integration.test_cli import Started, eventually
 from tests.integration.test_cli_commands import Done, piped
 
-SECTION = PAGE.read_text().partition("### status\n")[2].partition("\n### ")[0]
-SCREENS = re.findall(r"^```console\n\$ clusterkit status\n(.*?)^```$", SECTION, re.MULTILINE | re.DOTALL)
+TEXT = PAGE.read_text()
+HEALTHY, UNHEALTHY = re.findall(r"^```console\n\$ clusterkit status\n(.*?)^```$", TEXT, re.MULTILINE | re.DOTALL)
 
 
 @pytest.fixture(name="three")
 def _three(tmp_path: Path) -> Iterator[dict[str, Started]]:
     """The cluster of the page, on ports that the system chose."""
-    (tmp_path / "greetings.py").write_text(APP)
+    (tmp_path / "greetings.py").write_text(programs(TEXT)["greetings.py"])
     nodes: dict[str, Started] = {}
     try:
         for name in ("alpha", "bravo", "charlie"):
@@ -49,16 +49,14 @@ def _without_loops(screen: str) -> str:
     return re.sub(r"^\w+ +event loop.*\n(?: .*\n)*", "", screen.partition("\n\n")[0] + "\n", flags=re.MULTILINE)
 
 
-def test_the_screens_of_a_cluster_that_is_well_and_of_a_crash_are_todays(three: dict[str, Started]) -> None:
-    alpha, (healthy, _, crashed) = three["alpha"], SCREENS
-    eventually(lambda: shows(status(alpha), healthy), f"this screen: {healthy}")
+def test_the_screens_before_and_after_a_crash_are_todays(three: dict[str, Started]) -> None:
+    alpha = three["alpha"]
+    eventually(lambda: shows(status(alpha), HEALTHY), f"this screen: {HEALTHY}")
+    for key in ("ada", "bob"):  # as on the page
+        assert piped("-p", alpha.port, "store", "put", "carts", key, "1").code == 0
     assert piped("-p", alpha.port, "cast", "bravo", "greeter", "hello", '""').code == 0
-    eventually(lambda: shows(status(alpha), crashed), f"this screen: {crashed}")
-
-
-def test_the_screen_of_a_member_that_was_killed_is_todays(three: dict[str, Started]) -> None:
-    three["charlie"].signalled(signal.SIGKILL, PATIENCE)
-    eventually(lambda: shows(status(three["alpha"]), SCREENS[1]), f"this screen: {SCREENS[1]}")
+    three["charlie"].signalled(signal.SIGKILL)
+    eventually(lambda: shows(status(alpha), UNHEALTHY), f"this screen: {UNHEALTHY}")
 
 
 def test_members_that_hang_are_named_in_time(three: dict[str, Started]) -> None:

@@ -73,7 +73,7 @@ async def test_2000_garbage_connections_leave_nothing_behind(
     start_node: NodeFactory, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
-    config = Config(proof_timeout=0.15)
+    config = Config(proof_timeout=0.15, watchdog=None)
     a = await start_node("a", config=config)
     b = await start_node("b", seeds=(a,))
     echo = Echo()
@@ -86,28 +86,28 @@ async def test_2000_garbage_connections_leave_nothing_behind(
         assert await ref.call(Echo.echo, 1) == 1  # the node goes on
     await eventually(lambda: descriptors() <= before and len(asyncio.all_tasks()) <= tasks)
     assert echo.calls == 40
-    assert a._open_kernel().counters["dead_letters"] == 0
+    assert a.kernel.counters["dead_letters"] == 0
     assert not caplog.records, caplog.text
-    assert a._open_kernel().links.counters["accepted"] >= 2000
+    assert a.kernel.links.counters["accepted"] >= 2000
 
 
 async def test_half_open_strangers_do_not_keep_a_member_out(start_node: NodeFactory) -> None:
     a = await start_node("a", config=Config(unproven_limit=64, proof_timeout=1.0))
     idle = [await asyncio.open_connection("127.0.0.1", a.id.port) for _ in range(300)]
-    async with asyncio.timeout(3):
+    async with asyncio.timeout(30):
         b = await start_node("b", seeds=(a,))
         await b.ping("a")
     for _, writer in idle:
         writer.transport.abort()
-    assert a._open_kernel().links.counters["evicted"] >= 200
-    await eventually(lambda: not a._open_kernel().links._unproven)
+    assert a.kernel.links.counters["evicted"] >= 200
+    await eventually(lambda: not a.kernel.links._unproven)
 
 
 async def test_a_stranger_sees_37_bytes_that_say_nothing(start_node: NodeFactory) -> None:
     a = await start_node("secret-name", ring="secret-ring", config=Config(proof_timeout=0.3))
     reader, writer = await asyncio.open_connection("127.0.0.1", a.id.port)
     writer.write(b"CKT1\x01" + bytes(32))
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         seen = await reader.read(-1)
     assert len(seen) == 37
     assert seen.startswith(b"CKT1\x02")
@@ -125,7 +125,7 @@ async def member_link(node: Node, cookie: str = COOKIE, name: str = "forger", **
 
 async def read_to_end(stream: Any) -> bytes:
     data = b""
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         try:
             while more := await stream.read(65536):
                 data += more
@@ -181,7 +181,7 @@ async def test_what_cannot_be_read_fails_its_own_call_only(start_node: NodeFacto
     good_call = b"\x96\x01\x08\xa4echo\xa4echo\xcd\x13\x88\xc4\x02\x91\x05"
     stream.write(writer.seal([part(Kind.DATA, b"\x92" + bad_call + good_call)]))
     seen = b""
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while b"\x93\x04\x08\xc4\x01\x05" not in seen:
             seen += await stream.read(65536)
     assert b"bad_arguments" in seen
@@ -227,7 +227,7 @@ async def test_a_replayed_session_is_refused(start_node: NodeFactory) -> None:
     for _ in range(100):
         reader, raw = await asyncio.open_connection(a.id.host, a.id.port)
         raw.write(b"".join(sent))
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             try:
                 seen = await reader.read(-1)
             except ConnectionError:
@@ -252,7 +252,7 @@ async def test_reflected_bytes_are_refused(start_node: NodeFactory) -> None:
     server = await asyncio.start_server(mirror, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
     with pytest.raises(Exception, match=r"AUTH|proof|handshake|cookie|closed|wrong"):
-        await a._open_kernel().links.dial_seed("127.0.0.1", port)
+        await a.kernel.links.dial_seed("127.0.0.1", port)
     assert taken == 1
     server.close()
 

@@ -70,7 +70,7 @@ async def test_who_hears_of_an_end_on_another_node_finds_the_restarted_child(sta
         serial = await ref.call(Worker.serial)
         async with a.monitor(ref) as down:
             await a.ref(Worker, "w0", on="b").cast(Worker.end, "boom")
-            assert (await asyncio.wait_for(down, 5)).reason in ("boom", "shutdown")
+            assert (await asyncio.wait_for(down, 30)).reason in ("boom", "shutdown")
         assert await ref.call(Worker.serial) > serial  # at once, and without a second try
 
 

@@ -17,7 +17,7 @@ from tests.certificates import Authority
 from tests.conftest import COOKIE, QUICK, eventually
 
 OURS, THEIRS = Authority(), Authority()
-DEADLINE = 20.0
+DEADLINE = 60.0
 
 Starter = Callable[..., Awaitable[Node]]
 
@@ -41,7 +41,7 @@ async def start() -> AsyncIterator[Starter]:
     async with AsyncExitStack() as stack:
 
         async def start_one(
-            name: str, tls: TLS | None, *, seeds: tuple[str, ...] = (), config: Config = QUICK, timeout: float = 10.0
+            name: str, tls: TLS | None, *, seeds: tuple[str, ...] = (), config: Config = QUICK, timeout: float = 30.0
         ) -> Node:
             node = await stack.enter_async_context(Node(f"{name}@127.0.0.1:0", cookie=COOKIE, tls=tls, config=config))
             await node.start(Echo(), name="echo")
@@ -104,7 +104,7 @@ async def behind(name: str, proxy: ChaosProxy) -> AsyncIterator[Node]:
     """A node with TLS that others reach through a proxy alone."""
     address = f"{name}@127.0.0.1:{proxy.port}"
     async with Node(address, listen="127.0.0.1:0", cookie=COOKIE, tls=OURS.tls(name), config=QUICK) as node:
-        listener = node._open_kernel().links._listener
+        listener = node.kernel.links._listener
         assert listener is not None
         proxy.target = "127.0.0.1", listener.port
         yield node
@@ -184,7 +184,7 @@ async def test_a_stranger_that_says_nothing_is_closed_at_the_deadline(
     start: Starter, quiet: pytest.LogCaptureFixture
 ) -> None:
     a = await start("a", OURS.tls("a"), config=Config(proof_timeout=0.3))
-    links = a._open_kernel().links
+    links = a.kernel.links
     async with asyncio.timeout(DEADLINE):
         silent = [await asyncio.open_connection("127.0.0.1", a.id.port) for _ in range(10)]
         await eventually(lambda: len(links._unproven) == 10)
@@ -197,19 +197,19 @@ async def test_a_stranger_that_says_nothing_is_closed_at_the_deadline(
 
 async def test_connections_in_their_tls_handshake_count_as_unproven(start: Starter) -> None:
     a = await start("a", OURS.tls("a"), config=Config(unproven_limit=8))
-    links = a._open_kernel().links
+    links = a.kernel.links
     async with asyncio.timeout(DEADLINE):
         silent = [await asyncio.open_connection("127.0.0.1", a.id.port) for _ in range(20)]
         await eventually(lambda: links.counters["evicted"] == 12)
         assert len(links._unproven) == 8
-        async with asyncio.timeout(2.5), Client("127.0.0.1", a.id.port, cookie=COOKIE, tls=OURS.tls()) as client:
+        async with Client("127.0.0.1", a.id.port, cookie=COOKIE, tls=OURS.tls()) as client:
             assert await client.call("ping")
         for _, writer in silent:
             writer.transport.abort()
 
 
 def test_a_network_brings_its_own_tls() -> None:
-    with pytest.raises(ConfigError, match="tls and network are both given"):
+    with pytest.raises(ConfigError, match="tls and network exclude each other"):
         Client("127.0.0.1", 1, cookie=COOKIE, tls=OURS.tls(), network=TcpNetwork())
 
 

@@ -79,7 +79,7 @@ async def test_a_node_that_dies_is_said_to_be_lost_and_comes_back(terminal: Term
     await three["alpha"].ended()
     await shown.sees("trying again")
     await three.start("alpha")
-    await shown.sees("connected to another run of the node")
+    await shown.sees("connected; the node was restarted")
     await shown.sees("3/3 alive")
     await shown.types("q")
     assert await shown.ends() == 0

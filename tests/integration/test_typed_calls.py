@@ -15,7 +15,7 @@ import pytest
 from pydantic import BaseModel
 
 from clusterkit import GenServer, NoReply, Stop, UnsupportedPayload, call, cast, on, register_type
-from clusterkit.command.sending import ask_server
+from clusterkit.command.sending import call_actor
 from clusterkit.testing import isolated
 from tests.conftest import NodeFactory, eventually
 from tests.integration.places import Place, place_of
@@ -222,5 +222,5 @@ async def test_the_command_line_shows_plain_values_of_actors_here_and_there(star
     place = await place_of(start_node, "there")
     for node in (place.asker, place.home):
         await node.start(Shop(), name="shop")
-        answer = await ask_server(place.asker, node.id.name, "shop", "event", [[1]], {}, 5.0)
+        answer = await call_actor(place.asker, node.id.name, "shop", "event", [[1]], {}, 5.0)
         assert answer["value"] == "3.140"

@@ -77,7 +77,7 @@ async def test_the_senders_node_tells_why_and_logs_it_once(
     for letter in (*letters["here"], *letters["there"]):
         assert (letter.node.name, letter.target, letter.executed) == ("home", target, "no")
         assert reason in letter.reason
-    logged = [record.getMessage() for record in caplog.records if "reached nobody" in record.getMessage()]
+    logged = [record.getMessage() for record in caplog.records if "not delivered" in record.getMessage()]
     assert len(logged) == 2, "once by each node"
     assert all(target in line and reason in line for line in logged)
 
@@ -92,7 +92,7 @@ async def test_on_one_node_it_is_logged_once(start_node: NodeFactory, caplog: py
             await till.cast("note")
         await eventually(lambda: len(letters) == 5)
     assert "missing 1 required positional argument" in letters[0].reason
-    assert len([record for record in caplog.records if "reached nobody" in record.getMessage()]) == 1
+    assert len([record for record in caplog.records if "not delivered" in record.getMessage()]) == 1
 
 
 async def test_names_without_end_do_not_fill_the_log(start_node: NodeFactory, caplog: pytest.LogCaptureFixture) -> None:
@@ -104,7 +104,7 @@ async def test_names_without_end_do_not_fill_the_log(start_node: NodeFactory, ca
         for number in range(400):
             await till.cast(f"unknown-{number}")
         await eventually(lambda: len(letters) == 400)
-    assert len([record for record in caplog.records if "reached nobody" in record.getMessage()]) == 257
+    assert len([record for record in caplog.records if "not delivered" in record.getMessage()]) == 257
     assert "no more kinds are logged" in caplog.text
 
 

@@ -1,37 +1,59 @@
-"""The web application of docs/guarantees.md runs as it is written, and a killed worker does not stay in the ring."""
+"""The web application of docs/deployment.md runs as it is written, and a killed worker is replaced under its name."""
 
 import os
+import runpy
 import signal
+import subprocess
+from functools import partial
 from pathlib import Path
+from typing import Any
 
+import httpx
 import pytest
 
-from clusterkit import Config, Node
-from tests.conftest import COOKIE, eventually
-from tests.integration.test_web_workers import PATIENCE, serving, workers
+from clusterkit import Node
+from tests.conftest import eventually
+from tests.integration.test_web_workers import PATIENCE, serving
 
-PAGE = Path(__file__).parents[2] / "docs" / "guarantees.md"
+PAGE = Path(__file__).parents[2] / "docs" / "deployment.md"
 
 
-def written_application(seed: str) -> str:
-    """The program of the page, with another seed and less patience."""
-    code = PAGE.read_text(encoding="utf-8").split("### Web workers")[1].split("```python\n")[1].split("```")[0]
-    assert code.count("127.0.0.1:7022") == code.count("auto_remove_after=60") == 1
-    return code.replace("127.0.0.1:7022", seed).replace("auto_remove_after=60", "auto_remove_after=1")
+@pytest.fixture(autouse=True)
+def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Write the program of the page to a file, and keep its group apart from others of this machine."""
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    for name in ("CLUSTERKIT_COOKIE", "CLUSTERKIT_COOKIE_FILE", "CLUSTERKIT_SEEDS"):
+        monkeypatch.delenv(name, raising=False)
+    code = PAGE.read_text(encoding="utf-8").split("## Web workers")[1].split("```python\n")[1].split("```")[0]
+    (path := tmp_path / "web.py").write_text(code, encoding="utf-8")
+    return path
+
+
+async def with_state(app: Any, state: Any, scope: Any, *rest: Any) -> None:
+    """Hand on the state of the lifespan, as servers do."""
+    await app({**scope, "state": dict(state)}, *rest)
+
+
+async def test_a_worker_answers_with_the_names_of_all(program: Path) -> None:
+    app = runpy.run_path(str(program))["app"]
+    async with (
+        app.router.lifespan_context(app) as state,
+        httpx.AsyncClient(
+            transport=httpx.ASGITransport(partial(with_state, app, state)), base_url="http://web"
+        ) as client,
+    ):
+        assert (await client.get("/workers")).json() == ["web-1"]
 
 
 @pytest.mark.timeout(5 * PATIENCE)
-async def test_a_killed_worker_of_the_page_is_removed_and_another_takes_its_place(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("CLUSTERKIT_COOKIE", COOKIE)
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    async with Node("seed@127.0.0.1:0", config=Config(auto_remove_after=1)) as node:
-        await node.ring.join("web")
-        (tmp_path / "web_page.py").write_text(written_application(node.id.address), encoding="utf-8")
-        async with serving("uvicorn", node.id.address, "web_page:app"):
-            await eventually(lambda: len(workers(node)) == 4, PATIENCE)
-            killed = min(workers(node))
-            os.kill(int(killed.removeprefix("web-")), signal.SIGKILL)
-            await eventually(lambda: not node.ring.has(killed) and len(workers(node)) == 4, PATIENCE)
-        await eventually(lambda: len(node.ring) == 1, PATIENCE)
+async def test_a_killed_worker_is_replaced_under_its_name() -> None:
+    async with Node("web") as node, serving("uvicorn", "", "web:app") as server:
+        names = [f"web-{number}" for number in range(1, 6)]
+        await eventually(lambda: [each.name for each in node.ring.alive] == names, PATIENCE)
+        workers = subprocess.check_output(["pgrep", "-P", str(server.pid), "-f", "spawn_main"], timeout=60).split()
+        incarnations = {each.incarnation for each in node.ring.alive}
+        os.kill(int(workers[0]), signal.SIGKILL)
+        await eventually(lambda: len({each.incarnation for each in node.ring.alive} - incarnations) == 1, PATIENCE)
+        await eventually(lambda: [each.name for each in node.ring.alive] == names, PATIENCE)
+        assert len(node.ring) == 5

@@ -146,7 +146,7 @@ async def keep_targets(evidence: Ends, node: Node, name: str) -> None:
 
 
 async def end_target(node: Node, ref: Any, life: Life, reason: str) -> None:
-    process = node._processes.get(int(ref.address.to))
+    process = node._actors.processes.get(int(ref.address.to))
     if process is None:
         return  # it has ended by itself
     if reason != "killed":
@@ -241,7 +241,7 @@ async def watch_some(evidence: Ends, node: Node) -> None:
 async def answered_before_it_is_down(evidence: Ends, node: Node, target: str, to: str, reason: str) -> None:
     """Monitor a target and end it by a call: the answer comes first, then Down, with that reason."""
     ref, asked, told, down = node.ref(Target, target, on=to), now(), list[str](), asyncio.Event()
-    monitors, loop = node._open_kernel().monitors, asyncio.get_running_loop()
+    monitors, loop = node.kernel.monitors, asyncio.get_running_loop()
 
     def note(reason: str) -> None:
         told.append(f"Down {reason}")
@@ -292,7 +292,7 @@ async def actor_ends() -> Ends:
 
 async def end_partners(node: Node) -> None:
     """End in good order all who still live."""
-    for process in list(node._processes.values()):
+    for process in list(node._actors.processes.values()):
         if isinstance(process.actor, Partner | Target):
             with suppress(NoSuchServer):  # one linked to it was stopped just now
                 await node.stop(process.ref, "normal")
@@ -300,14 +300,14 @@ async def end_partners(node: Node) -> None:
 
 def watchers_left(node: Node) -> Iterator[str]:
     """Who watches, though all who were watched have ended."""
-    for link, peer in node._open_kernel().monitors._peers.items():
+    for link, peer in node.kernel.monitors._peers.items():
         if peer.ours or peer.theirs or peer.linked:
             counts = f"{len(peer.ours)} monitors, watched by {len(peer.theirs)}, linked by {len(peer.linked)}"
             yield f"{counts} of {link.peer.name}"
-    for process in node._processes.values():
-        ties, watchers = process.ties, process.mailbox.watchers
-        if watchers or ties._links or ties._monitors:
-            counts = f"{len(watchers)}, {len(ties._links)}, {len(ties._monitors)}"
+    for process in node._actors.processes.values():
+        watching, watchers = process.watching, process.mailbox.watchers
+        if watchers or watching._links or watching._monitors:
+            counts = f"{len(watchers)}, {len(watching._links)}, {len(watching._monitors)}"
             yield f"{process.mailbox.shown} has watchers, links, monitors: {counts}"
 
 

@@ -361,6 +361,6 @@ async def actor_rules() -> Requests:
 
 def held_open(node: Node) -> Iterator[str]:
     """Calls that a server keeps for an answer, and tasks of it that work."""
-    for process in node._processes.values():
+    for process in node._actors.processes.values():
         if process.handlers.open or process.beside or process.current is not None:
             yield f"{process.mailbox.shown} holds {len(process.handlers.open)} calls, and {process.beside} tasks"

@@ -142,7 +142,7 @@ async def end_keeper(node: Node, ref: Ref[Keeper], *, kill: bool) -> None:
     if not kill:
         with suppress(NoSuchServer):  # it gave up
             await node.stop(ref)
-    elif (process := node._processes.get(int(ref.address.to))) is not None:
+    elif (process := node._actors.processes.get(int(ref.address.to))) is not None:
         process.kill()
 
 
@@ -150,7 +150,7 @@ async def end_one(evidence: Trees, node: Node, name: str, reason: str) -> None:
     ref = node.whereis(name)
     if ref is None:
         return  # it is being started again
-    process = node._processes[int(ref.address.to)]
+    process = node._actors.processes[int(ref.address.to)]
     if name == "below":
         evidence.ends_of(name, node)
     if reason == "killed" or name == "below":
@@ -201,7 +201,7 @@ async def actor_trees() -> Trees:
 
 
 def kids_left(node: Node) -> list[Any]:
-    return [each.mailbox for each in node._processes.values() if isinstance(each.actor, Kid | Keeper)]
+    return [each.mailbox for each in node._actors.processes.values() if isinstance(each.actor, Kid | Keeper)]
 
 
 # -- the verdict --------------------------------------------------------------------------

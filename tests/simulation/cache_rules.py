@@ -399,7 +399,7 @@ async def caches_under_faults() -> Caches:
 async def look_at_rest(sim: SimCluster, evidence: Caches) -> None:
     """When nothing changes any more, no node holds what the source has not, and all are answered with what it has."""
     for name, group in evidence.held.items():
-        for room in (group.store.own, group.store.copies):
+        for room in (group._store.own, group._store.copies):
             for key in room:
                 entry = room.peek(key)
                 assert entry is not None

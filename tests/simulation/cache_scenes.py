@@ -10,8 +10,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import count
 from typing import Any
+from unittest.mock import patch
 
 from clusterkit import Node
+from clusterkit.cache import invalidations, peers
 from clusterkit.cache.group import CacheGroup
 from clusterkit.cache.results import Invalidated
 from clusterkit.core.identity import NodeId
@@ -372,6 +374,8 @@ async def one_that_began_beyond_a_cut_and_an_invalidator_that_died() -> list[str
     return await one_that_began_beyond_a_cut(orphaned=True)
 
 
+@patch.object(invalidations, "RECENT", LONG / 2)
+@patch.object(peers, "_MEMORY", LONG / 2)
 async def one_who_was_out_of_the_ring() -> list[str]:
     """b leaves the ring with what it holds, and joins again later than anybody repeats what was invalidated."""
     stage = Stage()
@@ -380,12 +384,14 @@ async def one_who_was_out_of_the_ring() -> list[str]:
         await stage.get("b", key)
         await sim.run("b", sim["b"].ring.leave())
         expect(await stage.change("a", key), "")
-        await asyncio.sleep(10 * LONG)
+        await asyncio.sleep(LONG)
         await sim.run("b", sim["b"].ring.join("simulation", [sim.address("a")]))
         await sim.settle()
         return [*await stage.look("b", key), *await stage.look("a", key)]
 
 
+@patch.object(invalidations, "RECENT", LONG / 2)
+@patch.object(peers, "_MEMORY", LONG / 2)
 async def one_who_was_removed() -> list[str]:
     """b is cut off and removed, and inserted again when it can be reached."""
     stage = Stage()
@@ -397,7 +403,7 @@ async def one_who_was_removed() -> list[str]:
         await asyncio.sleep(GONE)
         await sim["a"].ring.remove("b")
         expect(await stage.change("a", key), "")
-        await asyncio.sleep(10 * LONG)
+        await asyncio.sleep(LONG)
         await sim["a"].ring.insert(before)
         sim.heal()
         await asyncio.sleep(2 * GONE)
@@ -413,7 +419,7 @@ async def more_than_anybody_remembers() -> list[str]:
         sim.partition("b")
         await asyncio.sleep(GONE)
         for group in stage.groups.values():
-            group.store.log._most = 10
+            group._store.log._max_count = 10
         expect(await stage.change("a", key), "b")
         for number in range(20):
             await stage.change("c", f"another {number}")

@@ -13,9 +13,10 @@ from itertools import count
 from random import Random
 
 from clusterkit.core.identity import NodeId
-from clusterkit.gossip.events import Begun, Event, Heard, Reweigh, Send, Tick
+from clusterkit.gossip.events import Event, MessageReceived, Send, SetWeight, Started, Tick
 from clusterkit.gossip.membership import Membership
-from clusterkit.gossip.messages import News, RingMessage, State, Update, pack
+from clusterkit.gossip.messages import FullState, News, RingMessage, Update, pack
+from clusterkit.gossip.peers import Peer
 from clusterkit.gossip.replication.entry import Actor
 from clusterkit.gossip.replication.state import RingState
 
@@ -62,7 +63,7 @@ class Spread:
 
     def _member(self, name: str, boot: int) -> Membership:
         machine = Membership(NodeId(name, "10.0.0.1", 1024 + boot, boot), self.chance, lambda: _WALL + self.now)
-        machine.step(Begun(), 0.0)
+        machine.step(Started(), 0.0)
         return machine
 
     def _introduce(self) -> None:
@@ -71,10 +72,9 @@ class Spread:
         for machine in self.machines.values():
             everything.merge(machine.ring.full(), _WALL)
         full = everything.full()
-        boots = {name: machine.me.incarnation for name, machine in self.machines.items()}
         for name, machine in self.machines.items():
-            machine._open.update((other, boot) for other, boot in boots.items() if other != name)
-            machine.step(Heard("nobody", 1, State(full)), 0.0)
+            machine._peers.update((other, Peer()) for other in self.machines if other != name)
+            machine.step(MessageReceived("nobody", 1, FullState(full)), 0.0)
             self._arm(name)
 
     # -- what is asked of it
@@ -92,7 +92,7 @@ class Spread:
         machine = self.machines[by]
         self._origin, self._weight, self._begun = by, machine.members[by].weight % 900 + 1, self.now
         self._hop = 0
-        self._step(by, Reweigh(by, self._weight))
+        self._step(by, SetWeight(by, self._weight))
         waiting = len(self.names) - len(self.hung)
         while len(told.at) < waiting and self.now < self._begun + within:
             self._next()
@@ -160,7 +160,7 @@ class Spread:
         if dst in self.hung:
             return
         self._hop = hop if self._carries(message) else -1
-        self._step(dst, Heard(src, self.machines[src].me.incarnation, message))
+        self._step(dst, MessageReceived(src, self.machines[src].me.incarnation, message))
 
     def _carries(self, message: RingMessage) -> bool:
         """Whether the change that is followed is in a message."""

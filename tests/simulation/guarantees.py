@@ -112,7 +112,7 @@ class Scene:
     async def process_there(self) -> Ref[Server]:
         """A process of b, as a refers to it."""
         ref = await self.sim["b"].start(Server())
-        to, kernel = ref.address.to, self.sim["a"]._open_kernel()
+        to, kernel = ref.address.to, self.sim["a"].kernel
         return Ref(kernel, Server, Address(self.sim["b"].id, to, pinned=True))
 
     async def no_connection(self) -> None:

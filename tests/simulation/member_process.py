@@ -10,31 +10,31 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from clusterkit.core.identity import NodeId
-from clusterkit.gossip.broadcast import NewsDesk
+from clusterkit.gossip.broadcast import Broadcast
 from clusterkit.gossip.events import (
     Accepted,
-    Begun,
+    ConnectFailed,
+    DialNow,
     Effect,
+    EndLink,
     Event,
-    Forget,
-    Heard,
-    Hurry,
+    GoodbyeReceived,
     Insert,
-    Invited,
-    Judge,
+    JoinAgain,
+    KeepLink,
     Leave,
-    LeaveKnown,
+    LeaveAcknowledged,
     LinkLost,
     LinkOpened,
-    Meet,
+    MessageReceived,
+    NameTaken,
     Notify,
-    Outnamed,
-    Parted,
-    Renew,
     Send,
+    SetVerdict,
+    StartAgain,
+    Started,
     Stopped,
     Tick,
-    Unreached,
 )
 from clusterkit.gossip.members import (
     Member,
@@ -144,7 +144,7 @@ class Process:
         self.verdicts.clear()
         self._stream.clear()
         alone = not (again or self._find_seeds()) and (saved is None or len(saved.entries) < 2)
-        self.step(Begun(saved, seeds=not alone))
+        self.step(Started(saved, seeds=not alone))
         self.accepted = alone
         self._seek()
 
@@ -175,24 +175,24 @@ class Process:
                 world.sees(self, name, message)
                 if (place := self._links.get(name)) is not None:
                     self._door.send(place, message)
-            case Meet(node=node):
+            case KeepLink(node=node):
                 self._meet(node)
-            case Hurry(name=name):
+            case DialNow(name=name):
                 for place in [place for place, node in self.meant.items() if node.name == name]:
                     self._door.hurry(place)
-            case Judge(name=name, why=why):
+            case SetVerdict(name=name, why=why):
                 self.verdicts[name] = why
-            case Forget(name=name, gone=gone):
+            case EndLink(name=name, gone=gone):
                 world.soon(self, lambda: self._forget(name, gone=gone))
             case Notify(event=event):
                 self._told(event)
             case Accepted():
                 self.accepted = True
-            case Renew(after=after):
+            case StartAgain(after=after):
                 world.soon(self, lambda: self.outbid(after))
-            case Invited(name=name):
+            case JoinAgain(name=name):
                 world.soon(self, lambda: self._join_again(name))
-            case LeaveKnown():
+            case LeaveAcknowledged():
                 world.soon(self, self._leave_ends)
             case Stopped():
                 self._drop_seeds()
@@ -307,7 +307,7 @@ class Process:
         if before is not None and before != peer:
             del self._peers[before]
             self._door.forget(before)
-        self.step(LinkOpened(name, boot))
+        self.step(LinkOpened(name))
 
     def heard(self, peer: str, message: Message, now: float) -> None:
         if (proven := self._peers.get(peer)) is None:
@@ -316,7 +316,7 @@ class Process:
             self._goodbyes[peer] = message.left
         elif not self.left:
             self.world.counts[type(message).__name__] += 1
-            self.step(Heard(*proven, message))
+            self.step(MessageReceived(*proven, message))
 
     def lost(self, peer: str, now: float) -> None:
         self._end(peer)
@@ -332,7 +332,7 @@ class Process:
     def parted(self, peer: str, now: float) -> None:
         left = self._goodbyes.pop(peer, False)
         if (proven := self._end(peer)) is not None and not self.left:
-            self.step(Parted(*proven, left))
+            self.step(GoodbyeReceived(*proven, left))
 
     def down(self, peer: str, now: float) -> None:
         """Not told to a ring: it has its own detector."""
@@ -362,11 +362,11 @@ class Process:
         later = int(why.removeprefix(_OLD)) if why.startswith(_OLD) else 0
         node = self.meant.get(peer)
         if node is not None and later and self.membership.settled:
-            self.step(Heard(node.name, node.incarnation, Closed(0, later)))
+            self.step(MessageReceived(node.name, node.incarnation, Closed(0, later)))
         elif node is not None:
             if why is _TAKEN:
-                self.step(Outnamed())
-            self.step(Unreached(node, why, refused=why in (REFUSED, _OUT_OF_RING, _WRONG_NODE)))
+                self.step(NameTaken())
+            self.step(ConnectFailed(node, why, refused=why in (REFUSED, _OUT_OF_RING, _WRONG_NODE)))
         if peer in self._seeds and not self.accepted:
             if later:
                 self.outbid(later)
@@ -400,20 +400,20 @@ class Process:
             self.world.is_down(self, member)
 
 
-class Recorder(NewsDesk):
+class Recorder(Broadcast):
     """Writes down each change that a process makes, whether anybody hears of it or not."""
 
     def __init__(self, process: Process, direct: int) -> None:
         super().__init__(process.me.name, process.me.incarnation, direct)
         self._process = process
 
-    def changed(self, change: Change) -> None:
+    def add_change(self, change: Change) -> None:
         self._process.world.record(self._process, change)
-        super().changed(change)
+        super().add_change(change)
 
-    def farewell(self, leave: Change) -> News:
+    def leave_news(self, leave: Change) -> News:
         self._process.world.record(self._process, leave)
-        return super().farewell(leave)
+        return super().leave_news(leave)
 
 
 def _disorder(before: Member | None, event: MemberEvent) -> str | None:

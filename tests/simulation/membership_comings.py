@@ -5,7 +5,7 @@ As in `membership_scenarios`: one function a scenario, which plays one seed and 
 
 from itertools import pairwise
 
-from clusterkit.gossip.events import Ready
+from clusterkit.gossip.events import SetReady
 from clusterkit.gossip.replication.frames import Verdict
 from tests.simulation.member_process import Process
 from tests.simulation.membership_scenarios import HOUR, Scenario, a_cluster, back_in, change, changes, some_of
@@ -135,13 +135,13 @@ def readiness_changes(seed: int) -> list[str]:
     chance = world.chance
     for _ in range(12):
         process = chance.choice(world.members)
-        process.step(Ready(chance.random() < 0.5))
+        process.step(SetReady(chance.random() < 0.5))
         if chance.random() < 0.3:
             world.pause(chance.choice(world.members), chance.choice([0.3, 2.0]))
         world.run(chance.choice([0.0, 0.001, 0.3, 1.0]))
     world.run(4.0)
     for process in world.members:
-        process.step(Ready(True))
+        process.step(SetReady(True))
     return world.rest()
 
 

@@ -22,14 +22,14 @@ from dataclasses import dataclass, replace
 from itertools import count
 from random import Random
 
+from clusterkit.config import Timers
 from clusterkit.core.identity import NodeId, draw_incarnation
-from clusterkit.core.liveness_timers import Timers
 from clusterkit.errors import UsageError
 from clusterkit.gossip.events import (
     Event,
     Insert,
     Remove,
-    Reweigh,
+    SetWeight,
 )
 from clusterkit.gossip.members import (
     Member,
@@ -225,7 +225,7 @@ class Memberships:
 
     def reweigh(self, by: Process, name: str, weight: int) -> None:
         if name in by.membership.members:
-            self._ask(by, Reweigh(name, weight))
+            self._ask(by, SetWeight(name, weight))
 
     def _ask(self, by: Process, event: Event) -> None:
         try:

@@ -152,7 +152,7 @@ def reference(node: Node, to: str, where: NodeId | None) -> Ref[Any]:
     """The inbox of a node, or of that incarnation of it and no other."""
     if where is None:
         return node.ref(Inbox, "inbox", on=to)
-    return Ref(node._open_kernel(), Inbox, Address(where, "inbox", pinned=True))
+    return Ref(node.kernel, Inbox, Address(where, "inbox", pinned=True))
 
 
 def ends_of(stream: str) -> tuple[str, str, str]:
@@ -181,10 +181,11 @@ async def come_to_rest(sim: SimCluster, evidence: Evidence) -> None:
 
 def still_waiting(node: Node) -> Iterator[str]:
     """What is queued, unacknowledged, or waiting for an answer, for room or for a deadline."""
-    kernel = node._open_kernel()
+    kernel = node.kernel
     for link in kernel.links:
         session, peer = link.session, link.peer.name
-        kept = [*session._unacked, *session._again, *(message for lane in session._lanes for message in lane)]
+        written = [message for record in session._unacked for message in record.messages]
+        kept = [*written, *session._again, *(message for lane in session._lanes for message in lane)]
         probing = sum(len(message.body) for message in kept if message.lane == Lane.CONTROL)  # which never rests
         if others := [message for message in kept if message.lane != Lane.CONTROL]:
             yield f"{len(session)} messages for {peer}, {len(others)} held"

@@ -10,8 +10,8 @@ from typing import Any
 
 from clusterkit import GenServer, Node, ServiceChanged, ServiceOffline, ServiceOnline
 from clusterkit.gossip.members import Lagged
-from clusterkit.registry.events import ServiceStream
 from clusterkit.registry.offers import ServiceEvent
+from clusterkit.registry.services import ServiceStream
 from clusterkit.runtime import now, rng
 from tests.simulation import actor_faults
 from tests.simulation.service_histories import Key, Told

@@ -183,9 +183,9 @@ async def befall(sim: SimCluster, evidence: Restarts) -> None:
 
 
 async def crash(sim: SimCluster, evidence: Restarts, name: str, pause: float, *, reset: bool) -> None:
-    mailbox = sim[name]._open_kernel().find("inbox")
+    mailbox = sim[name].kernel.find("inbox")
     assert mailbox is not None
-    evidence.buried.update(message_of(letter[1]) for letter in mailbox._user)
+    evidence.buried.update(message_of(request.handler) for request in mailbox._user)
     evidence.crashes[evidence.life(name)] = now()
     sim.crash(name, reset=reset)
     await asyncio.sleep(pause)
@@ -206,7 +206,7 @@ async def leave(sim: SimCluster, name: str, pause: float) -> None:
     async def work() -> None:
         await node.ring.leave()
         await asyncio.sleep(pause)
-        while len(node._open_kernel().find("inbox") or ()):  # what came for this incarnation is taken by it
+        while len(node.kernel.find("inbox") or ()):  # what came for this incarnation is taken by it
             await asyncio.sleep(BEAT)
         with contextlib.suppress(JoinTimeout):  # it dials on
             await node.ring.join(ring, seeds)

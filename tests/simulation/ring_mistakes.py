@@ -14,7 +14,7 @@ from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.gossip.replication import map as ring_map
 from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full, Safeguards
-from clusterkit.gossip.replication.history import History
+from clusterkit.gossip.replication.history import ReplicaHistory
 from clusterkit.gossip.replication.map import RingMap
 from clusterkit.gossip.replication.replica import Replica
 from clusterkit.gossip.replication.state import RingState
@@ -80,13 +80,13 @@ def closed_boots_accepted(patch: pytest.MonkeyPatch) -> Safeguards:
 
 def winner_chosen_at_merge(patch: pytest.MonkeyPatch) -> Safeguards:
     """R2: of concurrent entries only the newest is kept."""
-    settle = RingMap.settle
+    settle = RingMap.set_siblings
 
     def judge(self: RingMap, name: str, siblings: Mapping[Dot, Entry]) -> None:
         newest = max(siblings, key=lambda dot: (siblings[dot].boot, siblings[dot].announced), default=None)
         settle(self, name, {} if newest is None else {newest: siblings[newest]})
 
-    patch.setattr(RingMap, "settle", judge)
+    patch.setattr(RingMap, "set_siblings", judge)
     return SAFE
 
 
@@ -139,7 +139,7 @@ def stamp_not_above_what_it_replaces(patch: pytest.MonkeyPatch) -> Safeguards:
 
 def floors_cover_nothing(patch: pytest.MonkeyPatch) -> Safeguards:
     """Section 1: events of retired boots count as unknown."""
-    patch.setattr(History, "covers", lambda self, actor, n: self.counts.get(actor, 0) >= n)
+    patch.setattr(ReplicaHistory, "covers", lambda self, actor, n: self.counts.get(actor, 0) >= n)
     patch.setattr(Clock, "covers", lambda self, actor, n: self.counts.get(actor, 0) >= n)
     return SAFE
 
@@ -192,8 +192,8 @@ def claims_fall(patch: pytest.MonkeyPatch) -> Safeguards:
         self._claims.pop(name, None)
         return whole(self, name, claim)
 
-    whole = RingMap.hear
-    patch.setattr(RingMap, "hear", hear)
+    whole = RingMap.merge_claim
+    patch.setattr(RingMap, "merge_claim", hear)
     return SAFE
 
 
@@ -236,7 +236,7 @@ def retirement_without_its_context(patch: pytest.MonkeyPatch) -> Safeguards:
 
 def removal_forgets_without_a_frontier(patch: pytest.MonkeyPatch) -> Safeguards:
     """R8: dropping a record leaves no trace."""
-    patch.setattr(History, "_forget_to", lambda self, actor, n: None)
+    patch.setattr(ReplicaHistory, "_forget_to", lambda self, actor, n: None)
     return SAFE
 
 

@@ -6,12 +6,18 @@ islands form and meet. What they tell each other is lost, doubled, late and out 
 taken from the code under test to judge it: the record knows of every event what it replaced and which
 processes have it. `ring_rest.run` plays one seed and returns what was wrong, in sentences that begin with:
 
-- ``lost``: an entry that nobody replaced or removed is missing where its event is known;
-- ``back``: one that was replaced or removed is there, or one whose event is not known;
-- ``fence``, ``floor``, ``claim``, ``read``, ``dot``, ``rest``: the other invariants of docs/membership.md.
+- ``lost``, ``back``: an entry is there if, and only if, its event is known, no known event replaced it, and its
+  boot is above the fence of its name;
+- ``dot``: no event is written twice;
+- ``fence``: it is at least the highest boot that its writer knew, and there is none without a removal;
+- ``claim``: it never falls;
+- ``read``: of several entries of a name, the address is that of the highest boot and the weight the latest;
+- ``floor``: at rest the clock has one count for each member;
+- ``rest``: after one exchange of each pair all states are equal, each member that runs is listed with its own boot
+  and address, and is not accused.
 
-The one exception that the rules have is followed exactly: what a retirement covers though its writer
-did not know it (the limits of docs/membership.md) may be there or not.
+One exception is followed exactly: events that a retirement (rule R9 of docs/wire.md) covers though its writer did not
+know them may be there or not.
 """
 
 from collections.abc import Callable
@@ -20,8 +26,8 @@ from random import Random
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.frames import (
     Change,
+    ChangeOutcome,
     Clock,
-    Delivery,
     Delta,
     Full,
     Known,
@@ -232,7 +238,7 @@ class World:
             case Change():
                 delivery = process.state.deliver(told.frame, self.wall(process))
                 self.taken(process)
-                if delivery is Delivery.NEW and self.chance.random() < 0.3:
+                if delivery is ChangeOutcome.NEW and self.chance.random() < 0.3:
                     self.push(process, told.frame, process.had)
             case Clock():
                 self.reply(process, told)
@@ -253,7 +259,7 @@ class World:
     # -- liveness
 
     def believe(self, process: Process, name: str, claim: Claim) -> None:
-        process.state.hear(name, claim)
+        process.state.merge_claim(name, claim)
         self.heed(process, name, claim)
         self.taken(process)
 

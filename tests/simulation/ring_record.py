@@ -7,11 +7,11 @@ Sentences of `Wrong` begin as `tests.simulation.ring_model` says.
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from clusterkit.gossip.replication.entry import Claim, Dot, Entry, Stamp
+from clusterkit.gossip.replication.entry import Claim, Dot, Entry, WriteStamp
 from clusterkit.gossip.replication.frames import Change
 from clusterkit.gossip.replication.state import RingState
 
-_NEVER = Stamp(0, "", 0)
+_NEVER = WriteStamp(0, "", 0)
 
 
 class Wrong(AssertionError):
@@ -37,8 +37,8 @@ class Event:
     after: int = 0  # those, and what replaced them in turn
     forsaken: int = 0  # what it retires without knowing it
     floor: int = 0
-    best_weight: Stamp = _NEVER
-    best_node: tuple[int, Stamp] = (0, _NEVER)
+    best_weight: WriteStamp = _NEVER
+    best_node: tuple[int, WriteStamp] = (0, _NEVER)
 
     def __post_init__(self) -> None:
         for each in self.replaced:

@@ -149,7 +149,7 @@ async def for_a_while(condition: Callable[[], object]) -> None:
 
 def are_linked(sim: SimCluster, one: str, other: str) -> bool:
     """Whether both ends have the connection open."""
-    links = [sim[home]._open_kernel().links.get(to) for home, to in ((one, other), (other, one))]
+    links = [sim[home].kernel.links.get(to) for home, to in ((one, other), (other, one))]
     return all(link is not None and link.open for link in links)
 
 

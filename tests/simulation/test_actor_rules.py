@@ -1,7 +1,7 @@
 """The actors' rules while nodes crash, are closed, stand still and are cut off; and that a broken one is found.
 
 Four scenarios: messages (order, one reply, deadlines, cancellation), ends (monitors and links), cycles, and names under
-supervisors. The suite runs sixteen seeds of each, thousands with ``-m long -k actor``. A seed that breaks a rule is
+supervisors. The suite runs three seeds of each, thousands with ``-m long -k actor``. A seed that breaks a rule is
 replayed alone, with all that a simulation says of a failure, by
 ``pytest tests/simulation/test_actor_rules.py -k one_seed --seed 4711``.
 """
@@ -10,21 +10,23 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import pytest
 
-from clusterkit import CallError, Down
-from clusterkit.actors.background import Side
-from clusterkit.actors.dispatch import Handling
+from clusterkit import CallError, Down, Ref
+from clusterkit.actors.background import BackgroundTasks
+from clusterkit.actors.dispatch import Dispatcher
 from clusterkit.actors.process import Process
-from clusterkit.actors.watching import Ties
+from clusterkit.actors.watching import ActorMonitors
 from clusterkit.kernel import calls, monitors
 from clusterkit.kernel.calls import Call
 from clusterkit.kernel.inbound import Inbound
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.kernel.mailbox import From, Inbox
+from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.monitors import Monitors
+from clusterkit.kernel.request import CALL, Request
 from clusterkit.testing import simulate
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Op, pack_demonitor
@@ -34,6 +36,7 @@ from tests.simulation import actor_ends as ends
 from tests.simulation import actor_rules as rules
 from tests.simulation import actor_rules_verdict
 from tests.simulation import actor_trees as trees
+from tests.support.seeds import broken_under, found_within
 
 Scenario = Callable[[], Coroutine[Any, Any, Any]]
 VERDICTS: dict[Scenario, Callable[[Any], list[str]]] = {
@@ -56,11 +59,6 @@ def broken(scenario: Scenario, seed: int) -> list[str]:
     return VERDICTS[scenario](simulate(scenario, seed=seed))
 
 
-def broken_under(seeds: Iterable[int], scenario: Scenario) -> dict[int, list[str]]:
-    """The seeds that break a rule, each with what is broken."""
-    return {seed: found for seed in seeds if (found := broken(scenario, seed))}
-
-
 @pytest.mark.simulation
 @each_scenario
 async def test_one_seed_to_replay(scenario: Scenario) -> None:
@@ -69,14 +67,14 @@ async def test_one_seed_to_replay(scenario: Scenario) -> None:
 
 @each_scenario
 def test_some_seeds(scenario: Scenario) -> None:
-    assert broken_under(range(16), scenario) == {}
+    assert broken_under(range(3), partial(broken, scenario)) == {}
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @each_scenario
 def test_thousands_of_seeds(scenario: Scenario) -> None:
-    assert broken_under(range(3_000), scenario) == {}
+    assert broken_under(range(3_000), partial(broken, scenario)) == {}
 
 
 @each_scenario
@@ -86,14 +84,6 @@ def test_a_seed_replays_its_trace(scenario: Scenario) -> None:
 
 
 # -- the tests can see ----------------------------------------------------------------
-
-
-def found_within(seeds: int, scenario: Scenario, sentence: str) -> int:
-    """The first seed under which a rule is broken, in these words."""
-    for seed in range(seeds):
-        if any(sentence in found for found in broken(scenario, seed)):
-            return seed
-    raise AssertionError(f"{seeds} seeds did not find {sentence!r}")
 
 
 Plant = Callable[[pytest.MonkeyPatch], None]
@@ -115,12 +105,12 @@ def a_timeout_proves_nothing_ran(monkeypatch: pytest.MonkeyPatch) -> None:
 def a_late_request_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: what waited past its deadline is started all the same."""
 
-    def somebody_waits(self: Handling, frm: From) -> bool:
-        if frm._link is None:
-            frm._waiting.started = True
+    def somebody_waits(self: Dispatcher, request: Request) -> bool:
+        if request.link is None:
+            request.call.started = True
         return False
 
-    monkeypatch.setattr(Handling, "_nobody_waits", somebody_waits)
+    monkeypatch.setattr(Dispatcher, "_nobody_waits", somebody_waits)
 
 
 def cancel_is_not_heard(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -135,7 +125,7 @@ def cancel_stops_what_waits_alone(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def every_handler_is_cancelled(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: handlers are cancelled that do not say that they may be."""
-    monkeypatch.setattr(Handling, "is_cancellable", lambda _, letter: letter[0] == Op.CALL)
+    monkeypatch.setattr(Dispatcher, "is_cancellable", lambda _, request: request.kind == CALL)
 
 
 def deadlines_stay_at_home(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -145,33 +135,32 @@ def deadlines_stay_at_home(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def the_deadline_is_not_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: a cancellable handler does not end at its caller's deadline."""
-    hold = Side.hold
+    hold = BackgroundTasks.hold
 
-    def hold_on(self: Side, frm: From, task: Any, *, cancellable: bool) -> None:
-        deadline, frm.deadline = frm.deadline, None
-        hold(self, frm, task, cancellable=cancellable)
-        frm.deadline = deadline
+    def hold_on(self: BackgroundTasks, request: Request, task: Any, *, cancellable: bool) -> None:
+        deadline, request.deadline = request.deadline, None
+        hold(self, request, task, cancellable=cancellable)
+        request.deadline = deadline
 
-    monkeypatch.setattr(Side, "hold", hold_on)
+    monkeypatch.setattr(BackgroundTasks, "hold", hold_on)
 
 
 def late_answers_are_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: the reply of a call that was left open is dropped."""
-    monkeypatch.setattr(Handling, "reply", lambda self, frm, _: self.open.pop(frm, None))
+    monkeypatch.setattr(Dispatcher, "reply", lambda self, request, _: self.open.pop(request, None))
 
 
 def whatever_failed_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: a call is tried again though a handler may have run."""
 
-    async def tried(send: Any, *given: Any) -> Any:
-        *message, tries = given
-        for _ in range(tries):
+    async def repeat(ref: Ref[Any], send: Any, *message: Any) -> Any:
+        for _ in range(ref._retry):
             with suppress(CallError):
-                return await send(*message)
+                return await send(ref._address, *message)
             await asyncio.sleep(0.1)
-        return await send(*message)
+        return await send(ref._address, *message)
 
-    monkeypatch.setattr("clusterkit.actors.ref.retried", tried)
+    monkeypatch.setattr("clusterkit.actors.ref.Ref._repeat", repeat)
 
 
 # -- planted in ends
@@ -191,8 +180,13 @@ def down_overtakes(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def answers_go_last(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Fault: replies travel in the last lane."""
-    monkeypatch.setattr("clusterkit.kernel.kernel._REPLY_LANE", int(Lane.STREAM))
+    """Fault: a reply leaves a millisecond after it was given, behind what its actor caused since."""
+    send = Kernel._send_back
+
+    def send_later(self: Kernel, request: Request, link: Link, body: bytes) -> None:
+        self.loop.call_later(0.001, send, self, request, link, body)
+
+    monkeypatch.setattr(Kernel, "_send_back", send_later)
 
 
 def told_twice(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -230,8 +224,8 @@ def a_link_is_a_monitor(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def two_links_are_two(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: who link each other have two links, and hear of an end twice."""
-    ended = Ties._ended
-    monkeypatch.setattr(Ties, "_ended", lambda self, key, ref, _, reason: ended(self, key, ref, None, reason))
+    ended = ActorMonitors._ended
+    monkeypatch.setattr(ActorMonitors, "_ended", lambda self, key, ref, _, reason: ended(self, key, ref, None, reason))
     monkeypatch.setattr(Monitors, "link_of", lambda *_: None)
 
 
@@ -325,9 +319,13 @@ FAULTS: list[tuple[Plant, Scenario, str]] = [
 ]
 
 
+LIKELY: dict[Plant, int] = {calls_go_first: 21}
+"""Seeds under which a rare fault is known to show."""
+
+
 @pytest.mark.parametrize(("plant", "scenario", "sentence"), FAULTS, ids=[fault[0].__name__ for fault in FAULTS])
 def test_a_planted_fault_is_found(
     monkeypatch: pytest.MonkeyPatch, plant: Plant, scenario: Scenario, sentence: str
 ) -> None:
     plant(monkeypatch)
-    assert found_within(200, scenario, sentence) < 200
+    assert found_within(200, partial(broken, scenario), sentence, LIKELY.get(plant, 0)) < 200

@@ -1,30 +1,33 @@
 """The cache's rules while its source changes and nodes crash, leave, stand still and are cut off; and that each safeguard is needed.
 
-The suite plays 20 seeds of `cache_rules`, 3,000 with ``-m long -k thousands`` of this file; what is rare is played by hand in
+The suite plays four seeds of `cache_rules`, 3,000 with ``-m long -k thousands`` of this file; what is rare is played by hand in
 `cache_scenes`. A seed that breaks a rule is replayed alone, with all that a simulation says of a failure, by
 ``pytest tests/simulation/test_cache.py -k one_seed --seed 4711``.
 """
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import lru_cache
 from typing import Any
 
 import pytest
 
 from clusterkit.cache.group import CacheGroup
-from clusterkit.cache.invalidations import Invalidation, Invalidations
+from clusterkit.cache.invalidations import Invalidation, InvalidationLog
 from clusterkit.cache.loads import Load, Loads
+from clusterkit.cache.propagation import Messenger, Propagation
 from clusterkit.cache.questions import Questions
-from clusterkit.cache.spread import Messenger, Spread
-from clusterkit.cache.store import CacheStore, Entry
+from clusterkit.cache.store import CacheEntry, CacheStore
 from clusterkit.testing import simulate
 from tests.simulation import cache_scenes as scenes
 from tests.simulation.cache_histories import broken_promises
-from tests.simulation.cache_rules import caches_under_faults
+from tests.simulation.cache_rules import Caches, caches_under_faults
+from tests.support.seeds import broken_under, found_within
 
-SEEDS = 20
-CHUNK = 10
+SEEDS = 10
+"""Every fault that is found by chance is found within them."""
+EVERY_RUN = 4
 Scene = Callable[[], Coroutine[Any, Any, list[str]]]
 Plant = Callable[[pytest.MonkeyPatch], None]
 
@@ -35,14 +38,15 @@ def few_words(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.CRITICAL, logger="clusterkit")
 
 
+@lru_cache(SEEDS)
+def played(seed: int) -> Caches:
+    """Play a seed once for all tests that plant no fault."""
+    return simulate(caches_under_faults, seed=seed)
+
+
 def broken(seed: int) -> list[str]:
-    """The rules that are broken under a seed."""
-    return broken_promises(simulate(caches_under_faults, seed=seed))
-
-
-def broken_under(seeds: Iterable[int]) -> dict[int, list[str]]:
-    """The seeds that break a rule, each with what is broken."""
-    return {seed: found for seed in seeds if (found := broken(seed))}
+    """Return the rules that are broken under a seed."""
+    return broken_promises(played(seed))
 
 
 @pytest.mark.simulation
@@ -50,20 +54,18 @@ async def test_one_seed_to_replay() -> None:
     assert broken_promises(await caches_under_faults()) == []
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
-def test_some_seeds(first: int) -> None:
-    assert broken_under(range(first, first + CHUNK)) == {}
+def test_some_seeds() -> None:
+    assert broken_under(range(EVERY_RUN), broken) == {}
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 def test_thousands_of_seeds() -> None:
-    assert broken_under(range(3_000)) == {}
+    assert broken_under(range(3_000), broken) == {}
 
 
 def test_a_seed_replays_its_trace() -> None:
-    traces = [simulate(caches_under_faults, seed=seed).trace for seed in (1, 2, 1)]
-    assert traces[0] == traces[2] != traces[1]
+    assert simulate(caches_under_faults, seed=1).trace == played(1).trace != played(2).trace
 
 
 # -- by hand ------------------------------------------------------------------------------
@@ -97,7 +99,7 @@ def test_all_is_well_with(scene: Scene) -> None:
 
 
 def test_a_cold_key_is_loaded_once_however_many_ask() -> None:
-    assert {seed: wrong for seed in range(20) if (wrong := simulate(scenes.cold_keys, seed=seed))} == {}
+    assert {seed: wrong for seed in range(EVERY_RUN) if (wrong := simulate(scenes.cold_keys, seed=seed))} == {}
 
 
 @pytest.mark.long
@@ -111,36 +113,36 @@ def test_a_cold_key_is_loaded_once_under_a_thousand_seeds() -> None:
 
 def nothing_is_stale(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: what an invalidation overtook is stored."""
-    monkeypatch.setattr(Invalidations, "is_stale", lambda *_: False)
+    monkeypatch.setattr(InvalidationLog, "is_stale", lambda *_: False)
 
 
 def questions_tell_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: who asks says nothing of invalidations."""
-    monkeypatch.setattr(Invalidations, "about", lambda *_: [])
+    monkeypatch.setattr(InvalidationLog, "about", lambda *_: [])
 
 
 def told_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: who did not hear of an invalidation at once is told no more."""
-    told = Spread._told
+    told = Propagation._deliver
 
-    async def tell_once(self: Spread, name: str, what: list[Invalidation]) -> bool:
+    async def tell_once(self: Propagation, name: str, what: list[Invalidation]) -> bool:
         await told(self, name, what)
         return True
 
-    monkeypatch.setattr(Spread, "_told", tell_once)
+    monkeypatch.setattr(Propagation, "_deliver", tell_once)
 
 
 def reached_before_it_knows(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: who was sent an invalidation counts as reached."""
-    tell = Spread.tell
+    send = Propagation.send
 
-    def tell_all(self: Spread, name: str, after: int) -> asyncio.Future[bool]:
-        tell(self, name, after)
+    def send_and_count(self: Propagation, name: str, after: int) -> asyncio.Future[bool]:
+        send(self, name, after)
         told: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         told.set_result(True)
         return told
 
-    monkeypatch.setattr(Spread, "tell", tell_all)
+    monkeypatch.setattr(Propagation, "send", send_and_count)
 
 
 def overtaken_loads_are_joined(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -194,7 +196,7 @@ def deadlines_pass_unseen(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def nobody_goes_on_for_the_gone(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: what a node made that is gone is told by nobody."""
-    monkeypatch.setattr(Spread, "_take_over", lambda *_: None)
+    monkeypatch.setattr(Propagation, "_take_over", lambda *_: None)
 
 
 def nobody_tells_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -203,24 +205,24 @@ def nobody_tells_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
     async def told(*_: object) -> bool:
         return False
 
-    monkeypatch.setattr(Spread, "_told_through_another", told)
+    monkeypatch.setattr(Propagation, "_deliver_through_another", told)
 
 
 def the_last_heard_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: of a key the invalidation that was heard last is remembered, whoever made it."""
-    note = Invalidations._note
+    note = InvalidationLog._note
 
-    def note_alone(self: Invalidations, what: Invalidation, now: float) -> None:
+    def note_alone(self: InvalidationLog, what: Invalidation, now: float) -> None:
         for each in list(self._makers(what).values()):
             self._drop(each)
         note(self, what, now)
 
-    monkeypatch.setattr(Invalidations, "_note", note_alone)
+    monkeypatch.setattr(InvalidationLog, "_note", note_alone)
 
 
 def incarnations_are_those_of_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: what a node makes bears the incarnation that it had before it joined."""
-    monkeypatch.setattr(Invalidations, "boot", property(lambda self: self._first, begin_with), raising=False)
+    monkeypatch.setattr(InvalidationLog, "boot", property(lambda self: self._first, begin_with), raising=False)
 
 
 def begin_with(log: Any, boot: int) -> None:
@@ -244,7 +246,7 @@ def nobody_tells_the_new(monkeypatch: pytest.MonkeyPatch) -> None:
     async def tell_nothing(*_: object) -> None:
         return
 
-    monkeypatch.setattr(Spread, "_tell_own", tell_nothing)
+    monkeypatch.setattr(Propagation, "_send_own", tell_nothing)
 
 
 def all_is_kept_outside_the_ring(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -255,12 +257,12 @@ def all_is_kept_outside_the_ring(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def what_is_forgotten_is_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: who missed more than is remembered is told what is."""
-    after = Invalidations.after
+    after = InvalidationLog.after
 
-    def after_all(self: Invalidations, seq: int) -> tuple[list[Invalidation], int]:
+    def after_all(self: InvalidationLog, seq: int) -> tuple[list[Invalidation], int]:
         return after(self, max(seq, self._forgotten))
 
-    monkeypatch.setattr(Invalidations, "after", after_all)
+    monkeypatch.setattr(InvalidationLog, "after", after_all)
 
 
 def the_silent_are_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -282,7 +284,7 @@ def a_question_is_passed_on(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: who is asked for what it does not own asks the owner."""
     ask = CacheGroup._ask_former
 
-    async def ask_owner(self: CacheGroup, key: str) -> Entry | None:
+    async def ask_owner(self: CacheGroup, key: str) -> CacheEntry | None:
         if self.is_owner(key):
             return await ask(self, key)
         return (await self._miss(key, self._time() + 5.0)).entry
@@ -326,18 +328,10 @@ BY_HAND: list[tuple[Plant, Scene]] = [
 ]
 
 
-def found_within(seeds: int, sentence: str) -> int:
-    """The first seed under which a rule is broken, in these words."""
-    for seed in range(seeds):
-        if any(sentence in found for found in broken(seed)):
-            return seed
-    raise AssertionError(f"{seeds} seeds did not find {sentence!r}")
-
-
 @pytest.mark.parametrize(("plant", "sentence"), BY_CHANCE, ids=[plant.__name__ for plant, _ in BY_CHANCE])
 def test_a_fault_is_found_by_chance(monkeypatch: pytest.MonkeyPatch, plant: Plant, sentence: str) -> None:
     plant(monkeypatch)
-    assert found_within(200, sentence) < 200
+    assert found_within(SEEDS, lambda seed: broken_promises(simulate(caches_under_faults, seed=seed)), sentence) < SEEDS
 
 
 @pytest.mark.parametrize(

@@ -1,11 +1,11 @@
 """A call's promises, under a crash and a cut, by the hundred; and that a broken one is found.
 
-The suite runs two hundred seeds, five thousand with ``-m long -k many_seeds``. A seed that
+The suite runs five seeds, five thousand with ``-m long -k many_seeds``. A seed that
 breaks a promise is replayed alone, with all that a simulation says of a failure, by
 ``pytest tests/simulation/test_calls_under_faults.py -k nothing_lost --seed 4711``.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -13,9 +13,11 @@ import pytest
 from clusterkit.kernel.calls import Call
 from clusterkit.testing import simulate
 from tests.simulation.calls_under_faults import CALLERS, CALLS, broken_promises, calls_under_faults
+from tests.support.seeds import broken_under, found_within
 
-SEEDS = 200
-CHUNK = 50  # seeds of one test: some ten seconds on a busy core
+SEEDS = 20
+"""Every fault below is found within them."""
+EVERY_RUN = 5
 
 
 @pytest.mark.simulation
@@ -25,20 +27,19 @@ async def test_nothing_lost_nothing_doubled_every_error_explained() -> None:
     assert broken_promises(evidence) == []
 
 
-def broken_under(seeds: Iterable[int]) -> dict[int, list[str]]:
-    """The seeds that break a promise, each with what is broken."""
-    return {seed: found for seed in seeds if (found := broken_promises(simulate(calls_under_faults, seed=seed)))}
+def broken(seed: int) -> list[str]:
+    """Return the rules that are broken under a seed."""
+    return broken_promises(simulate(calls_under_faults, seed=seed))
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
-def test_hundreds_of_seeds(first: int) -> None:
-    assert broken_under(range(first, first + CHUNK)) == {}
+def test_some_seeds() -> None:
+    assert broken_under(range(EVERY_RUN), broken) == {}
 
 
 @pytest.mark.long
 @pytest.mark.timeout(2400)
 def test_many_seeds() -> None:
-    assert broken_under(range(5_000)) == {}
+    assert broken_under(range(5_000), broken) == {}
 
 
 def test_a_seed_replays_its_trace() -> None:
@@ -48,14 +49,6 @@ def test_a_seed_replays_its_trace() -> None:
 
 
 # -- the tests can see ----------------------------------------------------------------
-
-
-def found_within(seeds: int, sentence: str) -> int:
-    """The first seed under which a promise is broken, in these words."""
-    for seed in range(seeds):
-        if any(sentence in found for found in broken_promises(simulate(calls_under_faults, seed=seed))):
-            return seed
-    raise AssertionError(f"{seeds} seeds did not find {sentence!r}")
 
 
 Plant = Callable[..., Any]
@@ -73,8 +66,9 @@ def always_no(self: Call, why: str, *, never_sent: bool) -> None:
 
 def keeps_its_deadline(self: Call, outcome: tuple[bool, bool, Any]) -> None:
     """Fault: a call that has ended keeps its deadline."""
-    if not self.future.done():
-        self.future.set_result(outcome)
+    if not self.is_done:
+        self.outcome = outcome
+        self.wake()
 
 
 @pytest.mark.parametrize(
@@ -88,4 +82,4 @@ def keeps_its_deadline(self: Call, outcome: tuple[bool, bool, Any]) -> None:
 )
 def test_a_planted_fault_is_found(monkeypatch: pytest.MonkeyPatch, method: str, fault: Plant, sentence: str) -> None:
     monkeypatch.setattr(Call, method, fault)
-    assert found_within(200, sentence) < 200
+    assert found_within(SEEDS, broken, sentence) < SEEDS

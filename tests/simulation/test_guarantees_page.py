@@ -6,8 +6,8 @@ import pytest
 
 from clusterkit import Config, GenServer, Mailbox, Stop, Supervisor, call, cast
 from clusterkit.actors import supervisor_loop as supervising
-from clusterkit.actors import watching as ties
-from clusterkit.kernel import calls, faults, mailbox, monitors, pushback, turns
+from clusterkit.actors import watching
+from clusterkit.kernel import calls, exceptions, mailbox, monitors, pushback, turns
 from clusterkit.testing import SimCluster
 from tests.simulation.guarantees import LONG, PAGE, Scenario, Scene, table
 
@@ -92,7 +92,7 @@ ENDS: dict[str, tuple[Scenario, str]] = {
 @pytest.mark.simulation(seed=7)
 @pytest.mark.parametrize("how", ENDS)
 async def test_how_an_actor_ends(how: str) -> None:
-    runs, waits, terminates = table("| what runs")[how]
+    runs, waits, terminates = table("| the running handler")[how]
     end, cast_first = ENDS[how]
     async with SimCluster(2) as sim, asyncio.TaskGroup() as group:
         actor, scene = Witness(), Scene(sim, group)
@@ -108,8 +108,8 @@ async def test_how_an_actor_ends(how: str) -> None:
     first = cast_first or "first"
     assert (f"{first} ended" in actor.seen) == (runs != "is cancelled")
     assert (f"{first} was cancelled" in actor.seen) == (runs == "is cancelled")
-    assert ("second ended" in actor.seen) == (waits == "is handled first")
-    assert (outcome is None) == (waits == "is handled first")
+    assert ("second ended" in actor.seen) == (waits == "are handled first")
+    assert (outcome is None) == (waits == "are handled first")
     if outcome is not None:
         assert (type(outcome).__name__, outcome.executed) == ("ServerDown", "no")
     assert any("terminate" in each for each in actor.seen) == terminates.startswith("runs")
@@ -117,7 +117,7 @@ async def test_how_an_actor_ends(how: str) -> None:
 
 
 def test_every_end_of_the_page_is_played() -> None:
-    assert set(ENDS) == set(table("| what runs"))
+    assert set(ENDS) == set(table("| the running handler"))
 
 
 REASONS: dict[str, Scenario] = {
@@ -165,13 +165,13 @@ def test_the_numbers_of_the_page_are_those_of_the_code() -> None:
     for said in (
         f"behind each {pushback.LEAST_WINDOW >> 10} to {pushback.WINDOW >> 10} KiB of casts to that server",
         f"each message counts {pushback.MESSAGE_COST} bytes more",
-        f"for its first {(pushback._FIRST + pushback._UNSURE) >> 10} KiB",
-        f"up to {mailbox._AHEAD:,} messages or {mailbox._AHEAD_SIZE >> 20} MiB over its limit",
+        f"A sender may send {(pushback._FIRST + pushback._UNSURE) >> 10} KiB before it learns that the mailbox blocks",
+        f"may exceed its limit by up to {mailbox._AHEAD:,} messages or {mailbox._AHEAD_SIZE >> 20} MiB",
         f"A chain names {turns._MOST_CHAIN} turns",
         f"at most {monitors._MOST:,} monitors and links",
         f"up to {calls._TICK * 1000:g} ms late",
-        f"at most {ties._MOST_NEWS:,} wait",
-        f"{faults._TEXT_LIMIT >> 10} KiB each",
-        f"up to {faults._MOST_GROUPED} errors",
+        f"at most {watching._MOST_EVENTS:,} wait",
+        f"{exceptions._TEXT_LIMIT >> 10} KiB each",
+        f"up to {exceptions._MOST_GROUPED} errors",
     ):
         assert said in text, said

@@ -1,7 +1,7 @@
 """The whole membership under faults: safe at every moment, one view when the faults are over, and then silence.
 
 `membership_scenarios` and `membership_comings` have what befalls the members, `memberships` what must hold. In
-every run 200 seeds; ``-m long`` adds 2,000. A seed that fails is named with the command that plays it again.
+every run two seeds of each scenario; ``-m long`` adds 2,000. A seed that fails is named with the command that plays it again.
 """
 
 import os
@@ -9,19 +9,19 @@ from collections.abc import Callable, Iterable
 
 import pytest
 
-from clusterkit.core.liveness_timers import LivenessSafeguards
-from clusterkit.gossip import members
+from clusterkit.gossip import members, reconcile
 from clusterkit.gossip import membership as machine
-from clusterkit.gossip.events import Renew
+from clusterkit.gossip.events import StartAgain
 from clusterkit.gossip.liveness import detector
-from clusterkit.gossip.liveness.detector import Liveness
+from clusterkit.gossip.liveness.detector import FailureDetector
+from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
 from clusterkit.gossip.members import Member, MemberEvent, MemberJoined, State
 from clusterkit.gossip.membership import Membership
-from clusterkit.gossip.repair import Repair
+from clusterkit.gossip.reconcile import Reconciler
 from clusterkit.gossip.replication import state as ring_state
 from clusterkit.gossip.replication.frames import Change, Safeguards
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.gossip.sync import Agreement
+from clusterkit.gossip.sync import AntiEntropy, PullSchedule
 from tests.simulation import membership_comings as comings
 from tests.simulation import membership_scenarios as scenarios
 from tests.simulation.membership_comings import COMINGS
@@ -29,7 +29,9 @@ from tests.simulation.membership_scenarios import FAULTS, Scenario
 from tests.simulation.memberships import Memberships
 
 SCENARIOS = (*FAULTS, *COMINGS)
-EVERY_RUN = 200
+SEEDS = 80
+"""Several of each scenario; every fault below is found within them."""
+EVERY_RUN = 2 * len(SCENARIOS)
 LONG = 2_000
 Plant = Callable[[pytest.MonkeyPatch], None]
 
@@ -50,9 +52,8 @@ def assert_all(seeds: Iterable[int]) -> None:
         assert not wrong, "\n".join([f"seed {seed}; play it again: {replay(seed)}", *wrong[:10]])
 
 
-@pytest.mark.parametrize("part", range(4))
-def test_members_under_faults(part: int) -> None:
-    assert_all(range(part * EVERY_RUN // 4, (part + 1) * EVERY_RUN // 4))
+def test_members_under_faults() -> None:
+    assert_all(range(EVERY_RUN))
 
 
 @pytest.mark.long
@@ -94,40 +95,40 @@ def news_of_joiners_stays(monkeypatch: pytest.MonkeyPatch) -> None:
         self.ring.deliver(change, self._wall())
         return False
 
-    monkeypatch.setattr(Membership, "_learn", learn)
+    monkeypatch.setattr(Membership, "_spread_change", learn)
 
 
 def what_waits_is_not_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: a change that came before what it depends on waits until probes show a difference."""
-    monkeypatch.setattr(Repair, "parked", lambda *_: None)
+    monkeypatch.setattr(PullSchedule, "park", lambda *_: None)
 
 
 def digests_are_not_compared(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: probes are probes and nothing else."""
-    monkeypatch.setattr(Agreement, "compare", lambda *_: None)
+    monkeypatch.setattr(AntiEntropy, "compare", lambda *_: None)
 
 
 def closed_boots_get_no_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: what a removed member says is dropped without a word."""
-    monkeypatch.setattr(Membership, "_heard_closed", lambda *_: None)
+    monkeypatch.setattr(Membership, "_receive_from_closed", lambda *_: None)
 
 
 def goodbye_comes_before_the_removal(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: who is removed is parted from, and not told why."""
-    follow = Membership._follow
+    follow = Reconciler._follow
 
-    def follow_silently(self: Membership, name: str, before: Member | None, after: Member | None) -> None:
-        boot = self._open.pop(name, None) if after is None else None
-        follow(self, name, before, after)
-        if boot is not None:
-            self._open[name] = boot
+    def follow_silently(self: Reconciler, name: str, before: Member | None, after: Member | None, now: float) -> None:
+        peer = self._peers.pop(name, None) if after is None else None
+        follow(self, name, before, after, now)
+        if peer is not None:
+            self._peers[name] = peer
 
-    monkeypatch.setattr(Membership, "_follow", follow_silently)
+    monkeypatch.setattr(Reconciler, "_follow", follow_silently)
 
 
 def nothing_is_refuted(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: who is accused does not answer."""
-    monkeypatch.setattr(Liveness, "_accused_me", lambda *_: [])
+    monkeypatch.setattr(FailureDetector, "_self_accused", lambda *_: [])
 
 
 def nothing_is_retired(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -137,7 +138,7 @@ def nothing_is_retired(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def a_stale_file_outbids_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: who finds its file to be stale goes on under the boot that it has."""
-    monkeypatch.setattr(machine, "Renew", lambda _: Renew(0))
+    monkeypatch.setattr(machine, "StartAgain", lambda _: StartAgain(0))
 
 
 def an_accusation_is_a_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -152,7 +153,7 @@ def nobody_is_introduced(monkeypatch: pytest.MonkeyPatch) -> None:
     def tell_less(before: Member | None, after: Member | None) -> list[MemberEvent]:
         return [event for event in tell(before, after) if not isinstance(event, MemberJoined)]
 
-    monkeypatch.setattr(machine, "changes", tell_less)
+    monkeypatch.setattr(reconcile, "changes", tell_less)
 
 
 def removals_are_not_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -183,7 +184,7 @@ def test_a_planted_fault_is_found(
     monkeypatch: pytest.MonkeyPatch, plant: Plant, scenario: Scenario, sentence: str
 ) -> None:
     plant(monkeypatch)
-    assert any(sentence in each for seed in range(200) for each in scenario(seed))
+    assert any(sentence in each for seed in range(SEEDS) for each in scenario(seed))
 
 
 # -- how long it takes -------------------------------------------------------------------

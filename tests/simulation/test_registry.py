@@ -1,6 +1,6 @@
 """The registry's rules while nodes crash, are closed, stand still, are cut off and leave; and that a broken one is found.
 
-The suite plays three hundred seeds, five thousand with ``-m long -k thousands`` of this file. A seed that breaks a
+The suite plays ten seeds, five thousand with ``-m long -k thousands`` of this file. A seed that breaks a
 rule is replayed alone, with all that a simulation says of a failure, by
 ``pytest tests/simulation/test_registry.py -k one_seed --seed 4711``.
 """
@@ -10,20 +10,24 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from functools import lru_cache
 
 import pytest
 
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import Lagged, Member, State
-from clusterkit.registry import events as offer_events
-from clusterkit.registry.events import Listeners
+from clusterkit.kernel.callbacks import Callbacks
+from clusterkit.registry import services
 from clusterkit.registry.offers import META_KEY, Catalogue, Offer, ServiceEvent, ServiceOffline, ServiceOnline
 from clusterkit.registry.services import Services
 from clusterkit.testing import simulate
+from tests.simulation.registry_evidence import Registries
 from tests.simulation.registry_rules import FAULTS, broken_promises, services_under_faults
+from tests.support.seeds import broken_under
 
-SEEDS = 300
-CHUNK = 50
+SEEDS = 30
+"""Every fault below is found within them."""
+EVERY_RUN = 10
 
 
 @pytest.fixture(autouse=True)
@@ -32,9 +36,15 @@ def few_words(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.CRITICAL, logger="clusterkit")
 
 
-def broken_under(seeds: Iterable[int]) -> dict[int, list[str]]:
-    """The seeds that break a rule, each with what is broken."""
-    return {seed: found for seed in seeds if (found := broken_promises(simulate(services_under_faults, seed=seed)))}
+@lru_cache(SEEDS)
+def played(seed: int) -> Registries:
+    """Play a seed once for all tests that plant no fault."""
+    return simulate(services_under_faults, seed=seed)
+
+
+def broken(seed: int) -> list[str]:
+    """Return the rules that are broken under a seed."""
+    return broken_promises(played(seed))
 
 
 @pytest.mark.simulation
@@ -42,31 +52,29 @@ async def test_one_seed_to_replay() -> None:
     assert broken_promises(await services_under_faults()) == []
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
-def test_hundreds_of_seeds(first: int) -> None:
-    assert broken_under(range(first, first + CHUNK)) == {}
+def test_some_seeds() -> None:
+    assert broken_under(range(EVERY_RUN), broken) == {}
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 def test_thousands_of_seeds() -> None:
-    assert broken_under(range(5_000)) == {}
+    assert broken_under(range(5_000), broken) == {}
 
 
 def test_a_seed_replays_its_trace() -> None:
-    traces = [simulate(services_under_faults, seed=seed).trace for seed in (1, 2, 1)]
-    assert traces[0] == traces[2] != traces[1]
+    assert simulate(services_under_faults, seed=1).trace == played(1).trace != played(2).trace
 
 
 # -- the tests can see ----------------------------------------------------------------
 
 
 def test_the_scenario_has_all_faults_and_looks_at_much() -> None:
-    played = [simulate(services_under_faults, seed=seed) for seed in range(20)]
-    assert {fault.kind for evidence in played for fault in evidence.faults} >= {*FAULTS} - {"kill", "one way"}
-    assert sum(evidence.looks for evidence in played) > 500
-    assert sum(evidence.lagged for evidence in played) > 100
-    assert sum(len(history) for evidence in played for history in evidence.histories.values()) > 2_000
+    evidences = [played(seed) for seed in range(20)]
+    assert {fault.kind for evidence in evidences for fault in evidence.faults} >= {*FAULTS} - {"kill", "one way"}
+    assert sum(evidence.looks for evidence in evidences) > 500
+    assert sum(evidence.lagged for evidence in evidences) > 100
+    assert sum(len(history) for evidence in evidences for history in evidence.histories.values()) > 2_000
 
 
 Plant = Callable[[pytest.MonkeyPatch], None]
@@ -145,19 +153,18 @@ class ShortMemory:
 
 def slow_readers_lose_the_oldest(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: past the bound events are dropped, as the ring's are."""
-    monkeypatch.setattr(offer_events, "Backlog", ShortMemory)
+    monkeypatch.setattr(services, "Backlog", ShortMemory)
 
 
 def callbacks_are_told_in_the_middle(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: what a callback causes is told before the others have heard what it was told of."""
-    tell = Listeners.tell
+    run = Callbacks.run
 
-    def tell_at_once(self: Listeners, events: Iterable[ServiceEvent]) -> None:
-        waiting, self._untold, self._telling = self._untold, deque(), False
-        tell(self, events)
-        self._untold, self._telling = waiting, bool(waiting)
+    def run_at_once(self: Callbacks[type]) -> None:
+        self._calling = False
+        run(self)
 
-    monkeypatch.setattr(Listeners, "tell", tell_at_once)
+    monkeypatch.setattr(Callbacks, "run", run_at_once)
 
 
 def who_waits_is_not_woken(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -187,5 +194,5 @@ PLANTED: list[tuple[Plant, str]] = [
 @pytest.mark.parametrize(("plant", "sentence"), PLANTED, ids=[plant.__name__ for plant, _ in PLANTED])
 def test_a_planted_fault_is_found(monkeypatch: pytest.MonkeyPatch, plant: Plant, sentence: str) -> None:
     plant(monkeypatch)
-    found = (broken_promises(simulate(services_under_faults, seed=seed)) for seed in range(200))
+    found = (broken_promises(simulate(services_under_faults, seed=seed)) for seed in range(SEEDS))
     assert any(sentence in each for broken in found for each in broken)

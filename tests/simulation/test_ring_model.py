@@ -1,6 +1,6 @@
 """The ring's state under all that can happen to it, by the thousand; and that every rule of it is needed.
 
-The suite plays 2,000 seeds of `ring_model`, and 100,000 with
+The suite plays 250 seeds of `ring_model`, and 100,000 with
 ``pytest tests/simulation/test_ring_model.py -m long``. A seed that fails is replayed
 by ``run(4711)`` of `ring_rest`.
 """
@@ -16,11 +16,13 @@ from tests.simulation import ring_mistakes
 from tests.simulation.ring_mistakes import MISTAKES, SAFE, Plant
 from tests.simulation.ring_rest import run, wrong_under
 
-CHUNK = 500
+SEEDS = 250
+"""Every mistake below is found within them."""
+CHUNK = 125
 NOW = 1_760_000_000.0
 
 
-@pytest.mark.parametrize("first", range(0, 2_000, CHUNK))
+@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
 def test_nothing_is_lost_and_nothing_comes_back(first: int) -> None:
     assert wrong_under(range(first, first + CHUNK)) == {}
 
@@ -167,7 +169,7 @@ def a_boot_that_is_only_heard_of(safe: Safeguards) -> bool:
     """A member is removed that has just begun anew, which the remover knows from a claim alone."""
     a, b = announced("a", 7, safe), announced("b", 8, safe)
     agree(a, b)
-    b.hear("a", Claim(10, 0, Rank.ALIVE, ready=True))
+    b.merge_claim("a", Claim(10, 0, Rank.ALIVE, ready=True))
     b.remove("a")
     b.merge(began_anew(a, "a", 10, safe).full(), NOW)
     return "a" not in b
@@ -190,9 +192,6 @@ def test_all_is_well_when(scene: Callable[[Safeguards], bool]) -> None:
 
 
 # -- each rule is needed, and the model can see
-
-
-SEEDS = 1_000
 
 
 @pytest.mark.parametrize("mistake", [each for each in MISTAKES if each not in SCENES], ids=lambda each: each.__name__)

@@ -53,7 +53,7 @@ async def test_nodes_start_in_one_ring_and_call_each_other() -> None:
 async def test_names_are_the_users() -> None:
     async with SimCluster(["foo", "bar"]) as sim:
         assert {node.id.name for node in sim.running} == {"foo", "bar"}
-        with pytest.raises(UsageError, match="no node 'baz' runs: foo, bar"):
+        with pytest.raises(UsageError, match="node 'baz' is not running; running are: foo, bar"):
             _ = sim["baz"]
 
 
@@ -160,9 +160,9 @@ async def test_a_stopped_node_leaves_the_ring() -> None:
 
 async def test_settle_says_what_differs() -> None:
     async with SimCluster(2) as sim:
-        membership = sim["a"].ring._driver.membership  # type: ignore[union-attr]
+        membership = sim["a"].ring._joined.driver.membership  # type: ignore[union-attr]
         membership._view.members["b"] = replace(membership.members["b"], state=State.LEFT)
-        with pytest.raises(NotSettled, match=r"not at rest after 5 s: a sees a@.* b@.* left"):
+        with pytest.raises(NotSettled, match=r"not settled after 5 s: a sees a@.* b@.* left"):
             await sim.settle(timeout=5)
 
 

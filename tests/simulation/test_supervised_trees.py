@@ -99,7 +99,9 @@ class Chaos:
 
     @property
     def processes(self) -> list[Process]:
-        return [process for process in self.node._processes.values() if process.mailbox.name != "clusterkit.command"]
+        return [
+            process for process in self.node._actors.processes.values() if process.mailbox.name != "clusterkit.command"
+        ]
 
     def watch(self) -> None:
         """Watch all who are new."""
@@ -139,7 +141,7 @@ class Chaos:
             except (MishapError, TimeoutError):
                 assert self.processes == []
                 continue
-            process = self.node._processes.get(int(ref.address.to))
+            process = self.node._actors.processes.get(int(ref.address.to))
             if process is not None:
                 return process
         raise AssertionError("no tree grows")

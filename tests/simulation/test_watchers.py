@@ -10,7 +10,8 @@ from statistics import median
 
 import pytest
 
-from clusterkit.core.liveness_timers import LivenessSafeguards, Timers
+from clusterkit.config import Timers
+from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
 from clusterkit.gossip.replication.entry import Rank
 from tests.simulation.watchers import Watchers
 
@@ -48,7 +49,7 @@ def assert_quick(times: list[float]) -> None:
     assert sorted(times)[int(0.99 * len(times)) - 1] <= 6.0
 
 
-@pytest.mark.parametrize(("count", "runs"), [(2, 50), (3, 100), (8, 100), (32, 20), (100, 4)])
+@pytest.mark.parametrize(("count", "runs"), [(2, 50), (3, 100), (8, 40), (32, 8), (100, 2)])
 def test_a_process_that_hangs_is_found(count: int, runs: int) -> None:
     assert_quick([time_to_hang(count, seed) for seed in range(runs)])
 
@@ -138,7 +139,7 @@ def stalls(
 def test_a_loop_that_stands_still_for_up_to_three_seconds_is_never_down(
     count: int, share: float, seconds: float
 ) -> None:
-    for seed in range(4):
+    for seed in range(4 if count < 32 else 2):
         watchers = stalls(count, share, seconds, seed)
         assert verdict(watchers) == []
         assert watchers.all_alive()

@@ -58,16 +58,16 @@ async def _(scene: Scene) -> None:
     await ref.call(Server.hold)
 
 
-@of_a_call("nobody has that name there, or the process has ended")
+@of_a_call("no actor there has that name, or it has ended")
 async def _(scene: Scene) -> None:
     with pytest.raises(ClusterError, match="nobody"):
         await scene.ref(name="nobody").call(Server.hold)
     ref = await scene.process_there()
-    await scene.sim["b"].stop(Ref(scene.sim["b"]._open_kernel(), Server, Address(None, ref.address.to)))
+    await scene.sim["b"].stop(Ref(scene.sim["b"].kernel, Server, Address(None, ref.address.to)))
     await ref.call(Server.hold)
 
 
-@of_a_call("no handler takes it")
+@of_a_call("there is no handler for it")
 async def _(scene: Scene) -> None:
     await scene.ref().call("unheard of")
 
@@ -77,7 +77,7 @@ async def _(scene: Scene) -> None:
     await scene.ref().proxy.hold(1, 2)  # type: ignore[call-arg]  # pyright: ignore
 
 
-@of_a_call("an argument cannot cross")
+@of_a_call("an argument cannot be sent")
 async def _(scene: Scene) -> None:
     await scene.ref().call("hold", object())
 
@@ -145,7 +145,7 @@ async def _(scene: Scene) -> None:
     await scene.ref().call(Server.call_on, "z")
 
 
-@of_a_call("the handler returned what cannot cross")
+@of_a_call("the handler returned what cannot be sent")
 async def _(scene: Scene) -> None:
     await scene.ref().call(Server.give)
 
@@ -227,12 +227,12 @@ async def _(scene: Scene) -> None:
     await scene.ref("z").cast(Server.note)
 
 
-@of_a_cast("nobody has that name, on this node")
+@of_a_cast("no actor of this node has that name")
 async def _(scene: Scene) -> None:
     await scene.ref("a", "nobody").cast(Server.note)
 
 
-@of_a_cast("nobody has that name, on another node")
+@of_a_cast("no actor of the other node has that name")
 async def _(scene: Scene) -> None:
     await scene.ref(name="nobody").cast(Server.note)
 
@@ -299,7 +299,7 @@ async def _(scene: Scene) -> None:
         assert now() == began
 
 
-@of_a_cast("no handler takes it")
+@of_a_cast("there is no handler for it")
 async def _(scene: Scene) -> None:
     await scene.ref().cast("unheard of")
 
@@ -311,7 +311,7 @@ async def _(scene: Scene) -> None:
         assert (await down).reason == "ValueError: no"
 
 
-@of_a_cast("the mailbox dropped it, as it was told to")
+@of_a_cast("the mailbox dropped it, by its `overflow`")
 async def _(scene: Scene) -> None:
     await scene.busy(scene.ref(name="drops"))
     for _ in range(3):

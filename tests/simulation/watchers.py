@@ -1,6 +1,6 @@
 """Members that watch each other: the failure detector alone, on virtual time, with faults.
 
-Each `Watcher` is a `Liveness` with a plain dict of claims in its coat. Messages take 0.2 to
+Each `Watcher` is a `FailureDetector` with a plain dict of claims in its coat. Messages take 0.2 to
 1 ms and keep their order between two; a stopped process keeps what is sent to it and reads it
 when it goes on; the machine of a crashed one ends its links and refuses dials. As in the product,
 a probe and its answer carry digests of the claims, and where they differ claims are exchanged.
@@ -18,32 +18,33 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from clusterkit.core.liveness_timers import LivenessSafeguards, Timers
-from clusterkit.gossip.liveness.detector import Liveness
+from clusterkit.config import Timers
+from clusterkit.gossip.liveness.detector import FailureDetector
 from clusterkit.gossip.liveness.events import (
     Accuse,
     Accused,
-    AccusedMe,
-    Answered,
-    AnswerProbe,
-    AskedToProbe,
-    AskProbe,
-    AskToProbe,
-    Believed,
+    ClaimChanged,
     DialRefused,
     Effect,
     Event,
-    IndirectAnswered,
+    IndirectProbeAnswered,
     LinkLost,
     LinkOpened,
-    Probe,
+    ProbeAnswered,
     ProbeRequested,
-    RefusedElsewhere,
+    ProbeUrged,
+    RefusalReported,
     Refute,
-    TellRefused,
+    ReportProbe,
+    ReportRefusal,
+    RequestProbe,
+    SelfAccused,
+    SendProbe,
     Tick,
+    UrgeProbe,
     Watch,
 )
+from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
 from clusterkit.gossip.replication.entry import Claim, Rank
 
 PATIENCE = 3.0
@@ -75,7 +76,7 @@ class Watcher:
         self.lost: dict[str, None] = {}
         """The peers that there is no link to."""
         self.alarm: float | None = None
-        self.liveness = Liveness(name, self, cluster.chance, cluster.timers, cluster.guards)
+        self.liveness = FailureDetector(name, self, cluster.chance, cluster.timers, cluster.guards)
 
     def claim(self, name: str) -> Claim:
         return self.claims[name]
@@ -331,15 +332,15 @@ class Watchers:
 
     def _carry_out(self, watcher: Watcher, effect: Effect) -> None:
         match effect:
-            case Probe(to=to, number=number):
+            case SendProbe(to=to, number=number):
                 self._send(watcher, to, "probe", number, watcher.digest)
-            case AskProbe(via=via, target=target, number=number):
+            case RequestProbe(via=via, target=target, number=number):
                 self._send(watcher, via, "ask", target, number)
-            case AnswerProbe(to=to, number=number, ok=ok):
+            case ReportProbe(to=to, number=number, ok=ok):
                 self._send(watcher, to, "asked", number, ok)
-            case AskToProbe(via=via, target=target):
+            case UrgeProbe(via=via, target=target):
                 self._send(watcher, via, "urge", target)
-            case TellRefused(name=name, boot=boot):
+            case ReportRefusal(name=name, boot=boot):
                 self._tell_all(watcher, "refused", name, boot)
             case Accuse(name=name, claim=claim, push=push):
                 self._note(Accusation(self.now, watcher.name, claim, name))
@@ -367,14 +368,14 @@ class Watchers:
 
     def _hear(self, watcher: Watcher, name: str, claim: Claim) -> None:
         if watcher.hear(name, claim):
-            self._step(watcher, Believed(name))
+            self._step(watcher, ClaimChanged(name))
 
     def _heard_probe(self, dst: Watcher, src: str, number: int, digest: int) -> None:
         self._send(dst, src, "answer", number, dst.digest)
         self._compare(dst, src, digest)
 
     def _heard_answer(self, dst: Watcher, src: str, number: int, digest: int) -> None:
-        self._step(dst, Answered(number, src))
+        self._step(dst, ProbeAnswered(number, src))
         self._compare(dst, src, digest)
 
     def _compare(self, watcher: Watcher, peer: str, digest: int) -> None:
@@ -394,17 +395,17 @@ class Watchers:
         self._step(dst, ProbeRequested(number, src, target))
 
     def _heard_asked(self, dst: Watcher, src: str, number: int, ok: bool) -> None:
-        self._step(dst, IndirectAnswered(number, src, ok))
+        self._step(dst, IndirectProbeAnswered(number, src, ok))
 
     def _heard_urge(self, dst: Watcher, _: str, target: str) -> None:
-        self._step(dst, AskedToProbe(target))
+        self._step(dst, ProbeUrged(target))
 
     def _heard_refused(self, dst: Watcher, src: str, name: str, boot: int) -> None:
-        self._step(dst, RefusedElsewhere(name, boot, src))
+        self._step(dst, RefusalReported(name, boot, src))
 
     def _heard_accused(self, dst: Watcher, src: str, name: str, claim: Claim) -> None:
         if name == dst.name:
-            self._step(dst, AccusedMe(claim))
+            self._step(dst, SelfAccused(claim))
         else:
             self._hear(dst, name, claim)
             self._step(dst, Accused(name, claim, src))

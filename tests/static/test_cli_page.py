@@ -1,48 +1,36 @@
-"""docs/cli.md has a section for every command, with its help as it is today, and with what it printed."""
+"""docs/command-line.md lists every command as it is today, and shows commands with what they printed."""
 
 import re
 
-import pytest
-
 from clusterkit.cli.ask.failure import Exit
 from clusterkit.cli.table import TABLE
-from docs.make_cli_page import EXAMPLES, PAGE, SAID, commands, help_of
+from docs.make_cli_page import PAGE, REFERENCE, blocks_of, reference
 
 TEXT = PAGE.read_text()
 AGAIN = "make the page again: python -m docs.make_cli_page"
-SECTIONS = dict(re.findall(r"^### (.+?)\n(.*?)(?=^###? |\Z)", TEXT, re.MULTILINE | re.DOTALL))
 
 
-def test_there_is_a_section_for_every_command_in_the_order_of_the_table() -> None:
-    assert list(SECTIONS) == list(commands()), AGAIN
-    heads = re.findall(r"^## (.+)$", TEXT, re.MULTILINE)
-    groups = list(dict.fromkeys(line.section for line in TABLE.values()))
-    assert [head for head in heads if head in groups] == groups
+def test_the_table_of_commands_is_todays() -> None:
+    assert REFERENCE.findall(TEXT) == [reference()], AGAIN
 
 
-@pytest.mark.parametrize("name", commands())
-def test_the_help_of_a_command_is_todays(name: str) -> None:
-    assert f"```text\n{help_of(name)}\n```" in SECTIONS[name], AGAIN
+def test_the_table_has_every_command() -> None:
+    listed = re.findall(r"^\| `([a-z]+)", reference(), re.MULTILINE)
+    assert list(dict.fromkeys(listed)) == list(TABLE)
 
 
-def test_the_help_of_the_root_is_todays() -> None:
-    assert f"```text\n{help_of('')}\n```" in TEXT, AGAIN
-
-
-@pytest.mark.parametrize("name", commands())
-def test_a_command_is_shown_at_work(name: str) -> None:
-    shown = SECTIONS[name]
-    for example in EXAMPLES[name]:
-        assert f"```console\n$ {example.line}\n" in shown, AGAIN
-    if name in SAID:
-        assert f"$ clusterkit {name} " in shown
-    if name == "shell":
-        assert "start_cluster" in shown
-    assert "```console\n$ " in shown
+def test_every_line_that_is_typed_has_printed_something() -> None:
+    for block in blocks_of(TEXT):
+        shown = TEXT[block.place]
+        assert block.lines, shown
+        for line in block.lines:
+            printed = shown.partition(f"{line}\n")[2]
+            assert printed, (line, AGAIN)
+            assert not printed.startswith("$ "), (line, AGAIN)
 
 
 def test_nothing_of_this_machine_or_of_a_terminal_is_in_it() -> None:
-    for trace in ("\x1b", "/tmp/", "Traceback", "a fault of clusterkit", "/root", "/venv"):
+    for trace in ("\x1b", "/tmp/", "Traceback (", "internal error", "/root", "/venv"):
         assert trace not in TEXT
 
 

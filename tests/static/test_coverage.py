@@ -11,7 +11,10 @@ import pytest
 ROOT = Path(__file__).parents[2]
 HUNG = 600.0  # seconds
 ALSO = ("clusterkit.transport.rate_limit", "clusterkit.transport.redial")  # pure, beside modules that are not
-LONG = ("a_million_keys", "a_long_row_of_parked_changes")  # many rounds through branches that other tests take too
+LONG = (  # many rounds through branches that other tests take too
+    *("a_million_keys", "a_long_row_of_parked_changes"),
+    *("a_full_counter_carries_into_the_time", "of_many_that_were_refused"),
+)
 
 
 def pure_parts() -> list[Path]:

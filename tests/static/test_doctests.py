@@ -1,15 +1,13 @@
-"""Every example in a docstring, in the README and in docs/ that can be run, runs."""
+"""Every example in a docstring runs. Those of the pages run in `tests/integration/test_pages.py`."""
 
 import doctest
 import importlib
 import pkgutil
-from pathlib import Path
 
 import pytest
 
 import clusterkit
 
-ROOT = Path(__file__).parents[2]
 MODULES = sorted(module.name for module in pkgutil.walk_packages(clusterkit.__path__, "clusterkit."))
 
 
@@ -18,8 +16,3 @@ def test_module(name: str) -> None:
     if name == "clusterkit.__main__":
         return
     assert doctest.testmod(importlib.import_module(name)).failed == 0
-
-
-@pytest.mark.parametrize("path", [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))], ids=str)
-def test_page(path: Path) -> None:
-    assert doctest.testfile(str(path), module_relative=False).failed == 0

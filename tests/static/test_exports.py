@@ -10,6 +10,8 @@ import pytest
 import clusterkit
 
 HUNG = 240.0  # seconds
+TYPED_WITH_NODE = {"GenServer": "clusterkit.actors.gen_server", "Supervisor": "clusterkit.actors.supervisor"}
+"""Classes that checkers find in `clusterkit.node`, as subclasses whose ``node`` is a `Node`; programs need not load that."""
 SOURCE = ast.parse(Path(clusterkit.__file__).read_text())
 
 
@@ -21,7 +23,9 @@ def _typed_names() -> dict[str, str]:
 
 
 def test_checkers_and_programs_see_the_same_names() -> None:
-    assert _typed_names() == clusterkit._HOME
+    typed = _typed_names()
+    assert {typed[name] for name in TYPED_WITH_NODE} == {"clusterkit.node"}
+    assert typed | TYPED_WITH_NODE == clusterkit._HOME
 
 
 def test_every_exported_name_can_be_had() -> None:

@@ -1,4 +1,4 @@
-"""The house keeps its own rules: the linters, the type checkers, the floors."""
+"""The house keeps its own rules: the linters and the layers; test_typing.py has the type checkers."""
 
 import subprocess
 import sys
@@ -8,13 +8,11 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 BIN = Path(sys.executable).parent
-HUNG = 600.0  # seconds: the first run has no caches, and other tests run beside it
+HUNG = 600.0  # seconds: other tests run beside it
 
 CHECKS = {
     "ruff": ["ruff", "check", "."],
     "format": ["ruff", "format", "--check", "."],
-    "mypy": ["mypy"],
-    "pyright": ["pyright", "--pythonpath", sys.executable],
     "floors": ["lint-imports", "--no-logo"],
 }
 

@@ -16,7 +16,7 @@ def asked() -> list[Requirement]:
     table = tomllib.loads((ROOT / "pyproject.toml").read_text())
     project = table["project"]
     lines = [*table["build-system"]["requires"], *project["dependencies"]]
-    for extra in ("cli", "web", "uvloop", "dev"):
+    for extra in ("cli", "web", "metrics", "portal", "uvloop", "dev"):
         lines += project["optional-dependencies"][extra]
     return [each for each in map(Requirement, lines) if each.name != project["name"]]
 

@@ -1,20 +1,27 @@
-"""Each mistake of typing_cases.py is found by both type checkers; what is no mistake is found by neither."""
+"""Both type checkers pass the tree, and find each mistake of typing_cases.py and nothing else there.
+
+Each runs once, over the tree, the examples of the pages, and the cases without what hides their mistakes.
+"""
 
 import json
-import os
 import re
 import subprocess
 import sys
-from collections.abc import Callable, Iterable
+import tomllib
+from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support.pages import PAGES, blocks_of
+
 ROOT = Path(__file__).parents[2]
-HUNG = 600.0  # seconds
+HUNG = 600.0  # seconds: the first run has no caches, and other tests run beside it
 CASES = (ROOT / "tests" / "static" / "typing_cases.py").read_text()
-NO_CACHE = f"--cache-dir={os.devnull}"  # the check of the whole tree may be writing the cache
+TOOLS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]
+TYPED = ("README", "start", "actors", "types", "deployment")
 IGNORES = re.compile(r"# type: ignore\[[a-z-]+\]  # pyright: ignore  ")
 SEVEN = {
     "wrong argument type",
@@ -25,39 +32,70 @@ SEVEN = {
     "casting a method that returns",
     "unknown method",
 }
+Errors = dict[Path, list[tuple[int, str]]]
+"""The line and the text of each error, by file."""
 
 
-def unmarked(path: Path) -> dict[int, str]:
-    """Write the cases without what hides their mistakes; return the line and the name of each."""
-    path.write_text(IGNORES.sub("", CASES))
-    marked = [(line, re.search(IGNORES.pattern + "# (.+)", text)) for line, text in enumerate(CASES.splitlines(), 1)]
-    return {line: found[1] for line, found in marked if found}
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Write the cases without what hides their mistakes, and what the pages show of actors."""
+    folder = tmp_path_factory.mktemp("typing")
+    (folder / "unmarked_cases.py").write_text(IGNORES.sub("", CASES))
+    blocks = [block for page in PAGES if page.stem in TYPED for block in blocks_of(page) if block.kind == "python"]
+    for number, block in enumerate(blocks):
+        (folder / f"block_{number}.py").write_text(block.text)
+    return folder
 
 
 def run(program: str, *arguments: object) -> str:
+    """Run a checker, which finds the mistakes of the cases at least; return what it prints."""
     command = [str(Path(sys.executable).parent / program), *map(str, arguments)]
-    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=HUNG, check=False).stdout
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=HUNG, check=False)
+    assert done.returncode == 1, done.stdout + done.stderr
+    return done.stdout
 
 
-def mypy(path: Path) -> Iterable[tuple[str, int]]:
-    found: list[dict[str, Any]] = [
-        json.loads(line) for line in run("mypy", "--output=json", NO_CACHE, path).splitlines()
-    ]
-    return [(each["file"], each["line"]) for each in found if each["severity"] == "error"]
+@cache
+def mypy(folder: Path) -> Errors:
+    found: Errors = {}
+    for line in run("mypy", "--output=json", *TOOLS["mypy"]["files"], folder).splitlines():
+        each: dict[str, Any] = json.loads(line)
+        if each["severity"] == "error":
+            file = folder / Path(each["file"]).name  # mypy's cache may name the folder of an earlier run
+            found.setdefault(file if file.exists() else ROOT / each["file"], []).append((each["line"], each["message"]))
+    return found
 
 
-def pyright(path: Path) -> Iterable[tuple[str, int]]:
-    found = json.loads(run("pyright", "--outputjson", "--pythonpath", sys.executable, path))["generalDiagnostics"]
-    return [(each["file"], each["range"]["start"]["line"] + 1) for each in found if each["severity"] == "error"]
+@cache
+def pyright(folder: Path) -> Errors:
+    found: Errors = {}
+    cases = folder / "unmarked_cases.py"
+    printed = run("pyright", "--outputjson", "--pythonpath", sys.executable, *TOOLS["pyright"]["include"], cases)
+    for each in json.loads(printed)["generalDiagnostics"]:
+        if each["severity"] == "error":
+            found.setdefault(Path(each["file"]), []).append((each["range"]["start"]["line"] + 1, each["message"]))
+    return found
+
+
+each_checker = pytest.mark.parametrize("checker", [mypy, pyright], ids=["mypy", "pyright"])
 
 
 @pytest.mark.timeout(HUNG + 10)
-@pytest.mark.parametrize("checker", [mypy, pyright])
-def test_each_mistake_is_found_and_nothing_else(
-    checker: Callable[[Path], Iterable[tuple[str, int]]], tmp_path: Path
-) -> None:
-    path = tmp_path / "unmarked_cases.py"
-    mistakes = unmarked(path)
+@each_checker
+def test_the_tree_passes(checker: Callable[[Path], Errors], folder: Path) -> None:
+    assert {file: found for file, found in checker(folder).items() if not file.is_relative_to(folder)} == {}
+
+
+@pytest.mark.timeout(HUNG + 10)
+def test_the_pages_pass(folder: Path) -> None:
+    assert {file: found for file, found in mypy(folder).items() if file.name.startswith("block_")} == {}
+
+
+@pytest.mark.timeout(HUNG + 10)
+@each_checker
+def test_each_mistake_is_found_and_nothing_else(checker: Callable[[Path], Errors], folder: Path) -> None:
+    marked = [(line, re.search(IGNORES.pattern + "# (.+)", text)) for line, text in enumerate(CASES.splitlines(), 1)]
+    mistakes = {line: found[1] for line, found in marked if found}
     assert set(mistakes.values()) >= SEVEN
-    found = {mistakes.get(line, f"{file}:{line}") for file, line in checker(path)}
-    assert found == {*mistakes.values()}
+    found = checker(folder)[folder / "unmarked_cases.py"]
+    assert {mistakes.get(line, f"{line}: {text}") for line, text in found} == {*mistakes.values()}

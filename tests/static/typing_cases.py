@@ -21,6 +21,7 @@ from clusterkit import (
     NoReply,
     Ref,
     Replies,
+    Services,
     Stop,
     Supervisor,
     TimerFired,
@@ -140,6 +141,23 @@ class App(Supervisor):
 
     def children(self) -> Sequence[Child[GenServer]]:
         return [Child(partial(Account, 1), name="ada", restart="transient"), Child(Other)]
+
+
+class Known(GenServer):
+    """An actor knows the type of its node."""
+
+    async def init(self) -> None:
+        assert_type(self.node, Node)
+        assert_type(self.node.services, Services)
+
+
+class KnownSupervisor(Supervisor):
+    async def init(self) -> None:
+        assert_type(self.node, Node)
+
+
+def supervisors_are_actors() -> list[GenServer]:
+    return [App(), KnownSupervisor(), Account(1)]
 
 
 async def good(node: Node) -> None:

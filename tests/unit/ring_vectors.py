@@ -15,6 +15,7 @@ from clusterkit.gossip.messages import (
     Asked,
     Claims,
     Closed,
+    FullState,
     Got,
     Hello,
     HelloAck,
@@ -25,7 +26,6 @@ from clusterkit.gossip.messages import (
     Pull,
     Refusal,
     RingMessage,
-    State,
     Update,
     Urge,
     pack,
@@ -42,14 +42,14 @@ ALIVE = {boot: Claim(boot, 0, Rank.ALIVE, ready=True) for boot in (5, 6, 7)}
 def ring_story() -> dict[str, bytes | int]:
     """Node b joins through a, and then a gives it a weight."""
     a, b = RingState(Actor("a", 5)), RingState(Actor("b", 6))
-    a.hear("a", ALIVE[5])
-    b.hear("b", ALIVE[6])
+    a.merge_claim("a", ALIVE[5])
+    b.merge_claim("b", ALIVE[6])
     a.announce("10.0.0.1", 7022, b"", 1.0)
     joined, node = b.announce("::1", 7023, b"", 2.0), NodeId("b", "::1", 7023, 6)
     joining = Hello(node, False, joined, ALIVE[6], None, (b.ring_digest, b.claims_digest))
     alone = a.full()
     a.deliver(joined, 2.0)
-    a.hear("b", ALIVE[6])
+    a.merge_claim("b", ALIVE[6])
     b.merge(alone, 2.0)
     before = a.ring_digest, a.claims_digest
     weighed = a.update("b", 3, 3.0)
@@ -102,9 +102,9 @@ def ring_whole() -> RingState:
     a.insert("e", "10.0.0.6", 7022, 5.0)
     a.remove("e")
     a.forget_removals(["e"])
-    a.hear("a", ALIVE[5])
-    a.hear("b", ALIVE[6])
-    a.hear("c", Claim(7, 0, Rank.SUSPECT, ready=True))
+    a.merge_claim("a", ALIVE[5])
+    a.merge_claim("b", ALIVE[6])
+    a.merge_claim("c", Claim(7, 0, Rank.SUSPECT, ready=True))
     entry = a.entry("c")
     assert entry is not None
     assert (len(a.siblings("c")), entry.weight, entry.host) == (2, 5, "10.0.0.4")
@@ -114,7 +114,7 @@ def ring_whole() -> RingState:
 def ring_whole_vectors() -> dict[str, bytes]:
     a = ring_whole()
     return {
-        "FULL": pack(State(a.full())),
+        "FULL": pack(FullState(a.full())),
         "ring": a.ring_digest.to_bytes(8, "big"),
         "claims": a.claims_digest.to_bytes(8, "big"),
     }
@@ -122,7 +122,7 @@ def ring_whole_vectors() -> dict[str, bytes]:
 
 def ring_whole_reads() -> str:
     """The same as text, one line for each part."""
-    _, (table, clock, entries, *others) = msgpack.unpackb(pack(State(ring_whole().full())))
+    _, (table, clock, entries, *others) = msgpack.unpackb(pack(FullState(ring_whole().full())))
     parts = [("table", table), ("clock", clock)]
     parts += [("entries" if not number else "", each) for number, each in enumerate(entries)]
     parts += zip(("fences", "log", "forgotten", "claims"), others, strict=True)
@@ -193,4 +193,6 @@ def ring_others() -> dict[str, RingMessage]:
 
 
 EXAMPLES = {msgpack.unpackb(body)[0]: unpack(body) for body in of_story("HELLO", "PULL", "DELTA").values()}
-EXAMPLES |= {14: State(ring_whole().full())} | {msgpack.unpackb(pack(each))[0]: each for each in ring_others().values()}
+EXAMPLES |= {14: FullState(ring_whole().full())} | {
+    msgpack.unpackb(pack(each))[0]: each for each in ring_others().values()
+}

@@ -10,7 +10,7 @@ from clusterkit.errors import ConfigError
 from clusterkit.wire.channel import Health
 from clusterkit.wire.session import Outbox
 
-NAMES = [field.name for field in fields(Config) if field.name not in ("timers", "tracebacks")]
+NAMES = [field.name for field in fields(Config) if field.name not in ("timers", "tracebacks", "voters", "etcd")]
 MAY_BE_NONE = {"auto_remove_after", "watchdog"}
 
 
@@ -33,6 +33,24 @@ def test_what_is_no_positive_number_is_refused_by_name(name: str, value: Any) ->
 def test_what_is_no_yes_or_no_is_refused_by_name(value: Any) -> None:
     with pytest.raises(ConfigError, match=f"^tracebacks is {value!r}: it must be True or False"):
         Config(tracebacks=value)
+
+
+@pytest.mark.parametrize(
+    ("given", "says"),
+    [
+        ({"voters": "abc"}, "voters is 'abc': it must be a list of names"),
+        ({"voters": ["a", 2, "c"]}, "it must be a list of names"),
+        ({"voters": ["a", "b"]}, "it must have 3, 5 or 7 different names"),
+        ({"voters": ["a", "b", "b"]}, "it must have 3, 5 or 7 different names"),
+        ({"etcd": "10.0.0.9:2379"}, "etcd is '10.0.0.9:2379': it must be an address"),
+        ({"etcd": None}, "etcd is None: it must be an address"),
+        ({"voters": ["a", "b", "c"], "etcd": "http://127.0.0.1:2379"}, "voters and etcd exclude each other"),
+    ],
+)
+def test_locks_have_one_valid_place(given: dict[str, Any], says: str) -> None:
+    with pytest.raises(ConfigError, match=says):
+        Config(**given)
+    assert Config(voters=("a", "b", "c")).voters == ("a", "b", "c")
 
 
 @pytest.mark.parametrize("limit", [1 << 16, 1 << 24])

@@ -6,7 +6,7 @@ from importlib import import_module
 
 import pytest
 
-from clusterkit.moved import MOVED
+from clusterkit.moved import MOVED, former_arguments
 
 PRINTED = (  # by docs and examples
     "core.hash_ring",
@@ -43,10 +43,14 @@ def test_a_program_imports_names_from_former_paths() -> None:
     program = """
 from clusterkit.core.hash_ring import HashRing
 from clusterkit.services.cache import CacheGroup
+from clusterkit.gossip.subscribers import EventStream
+from clusterkit.ring.subscribers import EventStream as former
+from clusterkit.wire.form_objects import register_type
 import clusterkit.ring.gossip_ring
 import clusterkit
 assert HashRing is clusterkit.HashRing and CacheGroup is clusterkit.CacheGroup
 assert clusterkit.ring.gossip_ring.GossipRing is clusterkit.GossipRing
+assert EventStream is former is clusterkit.EventStream and register_type is clusterkit.register_type
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
@@ -54,3 +58,16 @@ assert clusterkit.ring.gossip_ring.GossipRing is clusterkit.GossipRing
 def test_an_unknown_path_is_still_an_import_error() -> None:
     with pytest.raises(ModuleNotFoundError):
         import_module("clusterkit.core.nowhere")
+
+
+def test_an_argument_is_taken_by_its_former_name_once() -> None:
+    former: dict[str, str] = {"told": "f"}
+
+    @former_arguments(told="callback")
+    def on(kind: str, callback: str = "none") -> tuple[str, str]:
+        return kind, callback
+
+    assert on("up", **former) == on("up", callback="f") == on("up", "f") == ("up", "f")
+    assert on("up") == ("up", "none")
+    with pytest.raises(TypeError, match="twice"):
+        on("up", callback="f", **former)

@@ -1,6 +1,6 @@
 """docs/registry.md says what the code does: its limits, its events, its reasons, its errors.
 
-Its examples run with the other doctests, in `tests/static/test_doctests.py`.
+Its examples run with the other doctests, in `tests/integration/test_pages.py`.
 """
 
 import inspect
@@ -76,7 +76,7 @@ def test_the_size_of_a_service() -> None:
 
 
 def test_the_errors_are_those_there_are() -> None:
-    for cells in rows("Limits, costs, errors", 2):
+    for cells in rows("Limits, errors, costs", 1):
         name, *bases = re.findall(r"`(\w+)`", cells[0])
         known = [each.__name__ for each in getattr(errors, name).__mro__]
         assert set(bases) <= set(known), cells[0]

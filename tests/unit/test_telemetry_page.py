@@ -6,8 +6,10 @@ from pathlib import Path
 from typing import get_args
 
 from clusterkit.actors.inspection import ActorInfo
+from clusterkit.command.metrics_table import METRICS
 from clusterkit.kernel import watchdog
 from clusterkit.kernel.events import ActorStopped
+from clusterkit.kernel.kernel import _DEAD
 from clusterkit.kernel.telemetry import EVENTS, Shape
 
 ROOT = Path(__file__).parents[2]
@@ -54,6 +56,16 @@ def test_the_fields_of_an_actor_are_those_there_are() -> None:
 def test_the_fields_of_the_end_of_an_actor_are_those_there_are() -> None:
     told = [name for keys, _ in rows("of the event | is") for name in names(keys)]
     assert sorted(told) == sorted([*(field.name for field in fields(ActorStopped)), "crashed"])
+
+
+def test_the_metrics_are_those_there_are() -> None:
+    told = [(*names(name), names(labels), kind, text) for name, labels, kind, text in rows("metric | labels")]
+    assert told == [(each.name, each.labels, each.kind, each.help.removesuffix(".")) for each in METRICS]
+
+
+def test_the_codes_of_dead_letters_are_those_there_are() -> None:
+    [text] = [text for key, text in rows("key | is") if names(key) == ("code",)]
+    assert names(text) == _DEAD
 
 
 def test_the_lines_of_actors_are_as_they_are_printed() -> None:

@@ -6,7 +6,9 @@
 import asyncio
 import hashlib
 import re
+import sys
 import textwrap
+from asyncio.subprocess import PIPE
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, fields
 from functools import cache
@@ -45,7 +47,7 @@ from tests.unit.ring_vectors import (
     ring_whole_reads,
     ring_whole_vectors,
 )
-from tests.unit.wire_page import PAGE, page_client, rows
+from tests.unit.wire_page import CLIENT, PAGE, page_client, rows
 
 T = TypeVar("T")
 MIB = 1 << 20
@@ -503,6 +505,7 @@ def test_the_limits_are_the_defaults() -> None:
     told = {cells[0].strip("| `"): cells[1] for cells in rows("9.1 Limits")}
     default = Config()
     elsewhere = {"timers", "auto_remove_after", "tracebacks", "watchdog"}  # docs/membership.md, 6.3, docs/telemetry.md
+    elsewhere |= {"lock_lease", "voters", "etcd"}  # docs/locks.md
     assert set(told) == {field.name for field in fields(Config)} - elsewhere
     for name, text in told.items():
         assert float(text.split()[0].replace(",", "")) == getattr(default, name), name
@@ -513,13 +516,13 @@ def test_the_fixed_limits() -> None:
     most = proof_of.AUTH_LENGTHS[-1]
     assert told == {
         "bytes read from an unproven connection": f"{proof_of.OPENING_SIZE} + 2 + {most}",
-        "cookies accepted": f"{proof_of.MOST_COOKIES}",
+        "cookies accepted": f"{proof_of.MAX_COOKIES}",
         "ring messages queued, per session": f"{Outbox().control:,} bytes",
-        "messages in one DATA": f"{session._MOST_ELEMENTS:,}",
+        "messages in one DATA": f"{session._MAX_ELEMENTS:,}",
         "a record from its first byte to its last": f"{Health().record_within:g} s",
-        "PINGs that wait for their PONG": f"{channel._MOST_PONGS}; older ones are dropped, and one record answers"
-        f" at most {channel._PONGS_A_RECORD}",
-        "depth and width of a payload": f"{payload.MOST_DEEP}, {payload.MOST_WIDE:,}",
+        "PINGs that wait for their PONG": f"{channel._MAX_PONGS}; older ones are dropped, and one record answers"
+        f" at most {channel._PONGS_PER_RECORD}",
+        "depth and width of a payload": f"{payload.MAX_DEPTH}, {payload.MAX_WIDTH:,}",
         "no descriptor free": f"accepting pauses for {tcp._PAUSE * 1000:g} ms at a time",
     }
 
@@ -591,6 +594,16 @@ async def test_the_client_of_the_page_with_another_cookie(node: Node) -> None:
             link_class("127.0.0.1", node.id.port, NEXT_COOKIE)
 
     await in_thread(talk)
+
+
+async def test_the_client_of_the_page_is_a_program() -> None:
+    cookie = "the cookie of the wire page"
+    async with Node("node-a@127.0.0.1:0", cookie=cookie) as node, asyncio.timeout(60):
+        await node.ring.join("prod")
+        command = sys.executable, CLIENT, node.id.address, "prod"
+        process = await asyncio.create_subprocess_exec(*command, env={"CLUSTERKIT_COOKIE": cookie}, stdout=PIPE)
+        printed, _ = await process.communicate()
+    assert printed.decode().splitlines() == ["node-a alive", "members: guest node-a"]
 
 
 if __name__ == "__main__":

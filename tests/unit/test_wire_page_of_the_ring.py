@@ -10,17 +10,16 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from clusterkit.core.liveness_timers import Timers
-from clusterkit.gossip import audience as dissemination
+from clusterkit.config import Timers
 from clusterkit.gossip import chunks as pieces
+from clusterkit.gossip import fanout, sync
 from clusterkit.gossip import messages as ring_messages
-from clusterkit.gossip import repair
 from clusterkit.gossip.chunks import Piece
 from clusterkit.gossip.members import Member
 from clusterkit.gossip.members import State as MemberState
-from clusterkit.gossip.messages import Hello, State, Update, pack
+from clusterkit.gossip.messages import FullState, Hello, Update, pack
 from clusterkit.gossip.replication import packing as ring_packing
-from clusterkit.gossip.replication import parking as ring_parking
+from clusterkit.gossip.replication import replica
 from clusterkit.gossip.replication.history import hash64
 from clusterkit.node import Node
 from clusterkit.wire.session import Outbox
@@ -32,7 +31,7 @@ from tests.unit.wire_page import PAGE, page_client, rows
 def test_the_table_of_ring_messages_is_the_shapes() -> None:
     told = {cells[1]: (int(cells[0].strip("| ")), cells[2].strip("`")) for cells in rows("7.4 The messages")}
     kinds = {number: kind for number, (kind, _) in ring_messages._SHAPES.items()} | {0: Hello}
-    names = {Update: "DELTA", State: "FULL"}
+    names = {Update: "DELTA", FullState: "FULL"}
     expected = {
         number: names.get(kind, re.sub("(?<!^)(?=[A-Z])", "_", kind.__name__).upper()) for number, kind in kinds.items()
     }
@@ -45,12 +44,12 @@ def test_the_table_of_ring_messages_is_the_shapes() -> None:
 def test_the_numbers_in_the_text() -> None:
     timers = Timers()
     for said in (
-        f"up to {dissemination.DIRECT} members that are not down",
-        f"places 0 to {dissemination.ARITY - 1}",
-        f"(it remembers {dissemination._SEEN:,})",
-        f"up to {ring_parking.PARKED:,} of them, and asked for with PULL after {repair._PARKED * 1000:g} ms",
-        f"not changed for {repair._QUIET * 1000:g} ms, or the difference has lasted for {repair._PATIENCE:g} s",
-        f"to one member within {repair._AGAIN * 1000:g} ms",
+        f"up to {fanout.DIRECT} members that are not down",
+        f"places 0 to {fanout.ARITY - 1}",
+        f"(it remembers {fanout._SEEN:,})",
+        f"up to {replica.PARKED:,} of them, and asked for with PULL after {sync._PARKED * 1000:g} ms",
+        f"not changed for {sync._QUIET * 1000:g} ms, or the difference has lasted for {sync._PATIENCE:g} s",
+        f"to one member within {sync._AGAIN * 1000:g} ms",
         f"`meta` of at most {ring_packing.MOST_META} bytes",
         f"weight 1 to {ring_packing.MOST_WEIGHT:,}",
         f"up to {Outbox().control:,} bytes queued",
@@ -74,10 +73,10 @@ def test_the_trees_of_the_page() -> None:
             others = [name for name in names if name != "n007"]
             turn = (hashed + (tree - 1) * (len(others) // 2)) % len(others)
             places = [others[(place + turn) % len(others)] for place in range(len(others))]
-            assert dissemination.children(names, "n007", number, tree, "n007") == places[:16]
+            assert fanout.children(names, "n007", number, tree, "n007") == places[:16]
             for place, name in enumerate(places):
                 first = 16 * (place + 1)
-                assert dissemination.children(names, "n007", number, tree, name) == places[first : first + 16]
+                assert fanout.children(names, "n007", number, tree, name) == places[first : first + 16]
 
 
 # -- the member of the page
@@ -138,7 +137,7 @@ async def test_the_member_of_the_page_agrees_with_a_node(node: Node) -> None:
 
 def test_the_member_of_the_page_reads_a_whole_state_and_pieces_of_one() -> None:
     a = ring_whole()
-    packed = pack(State(a.full()))
+    packed = pack(FullState(a.full()))
     halves = packed[: len(packed) // 2], packed[len(packed) // 2 :]
     for told in [packed], [pack(Piece(index, 2, half)) for index, half in enumerate(halves)]:
         made = page_client()["Member"]

@@ -1,10 +1,13 @@
-"""docs/wire.md, as the tests read it: its text, its tables, its programs."""
+"""docs/wire.md, as the tests read it: its text, its tables, and the client that is written from it."""
 
 import re
+import runpy
 from pathlib import Path
 from typing import Any
 
-PAGE = (Path(__file__).parents[2] / "docs" / "wire.md").read_text(encoding="utf-8")
+ROOT = Path(__file__).parents[2]
+PAGE = (ROOT / "docs" / "wire.md").read_text(encoding="utf-8")
+CLIENT = ROOT / "examples" / "call_without_clusterkit.py"
 
 
 def rows(heading: str, which: int = 0) -> list[list[str]]:
@@ -15,8 +18,5 @@ def rows(heading: str, which: int = 0) -> list[list[str]]:
 
 
 def page_client() -> dict[str, Any]:
-    codes = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
-    names: dict[str, Any] = {"__name__": "page"}
-    for code in codes:
-        exec(compile(code, "docs/wire.md", "exec"), names)
-    return names
+    """The names of the client that is written from the page alone."""
+    return runpy.run_path(str(CLIENT))

@@ -8,27 +8,27 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from clusterkit.actors.supervision import State, Supervision
+from clusterkit.actors.supervision import ChildState, Supervision
 from clusterkit.actors.supervision_events import (
     Answer,
     Begun,
     ChildEnded,
+    ChildRequest,
     ChildSpec,
     ChildStarted,
     DeleteRequested,
     Effect,
-    End,
+    EndSupervisor,
     FinishInit,
     Policy,
     Release,
     ReportRestart,
-    Request,
     RestartRequested,
-    RetryCame,
+    RetryDue,
     ShutdownRequested,
-    Start,
+    StartChild,
     StartRequested,
-    Stop,
+    StopChild,
     StopRequested,
     TryAgain,
 )
@@ -58,7 +58,7 @@ class Supervising(RuleBasedStateMachine):
         self.up: dict[int, None] = {}  # runs whose start succeeded
         self.stopping: dict[int, None] = {}
         self.held: dict[int, str] = {}
-        self.retries: deque[RetryCame] = deque()
+        self.retries: deque[RetryDue] = deque()
         self.open: dict[int, None] = {}
         self.requests = 0
         self.restarts: list[float] = []
@@ -89,18 +89,18 @@ class Supervising(RuleBasedStateMachine):
     def carry_out(self, effect: Effect) -> None:
         assert not self.over or isinstance(effect, Answer)
         match effect:
-            case Start(key, run):
+            case StartChild(key, run):
                 assert key not in self.live.values()
                 assert not self.shutting
                 self.live[run] = str(key)
-            case Stop(key, run):
+            case StopChild(key, run):
                 assert self.live[run] == key
                 assert run not in self.stopping
                 self.stopping[run] = None
             case Release(key, run):
                 assert self.held.pop(run) == key
             case TryAgain(key, run):
-                self.retries.append(RetryCame(key, run))
+                self.retries.append(RetryDue(key, run))
             case ReportRestart(_, _, restarts):
                 self.restarts = [at for at in self.restarts if self.now - at <= self.policy.period] + [self.now]
                 assert restarts == len(self.restarts) <= self.policy.intensity
@@ -108,7 +108,7 @@ class Supervising(RuleBasedStateMachine):
                 del self.open[request]
             case FinishInit(failed):
                 self.over = failed is not None
-            case End(_):
+            case EndSupervisor(_):
                 self.over = True
 
     def ended(self, run: int, reason: str) -> None:
@@ -150,7 +150,7 @@ class Supervising(RuleBasedStateMachine):
     def a_further_one_is_asked_for(self, key: str, restart: Any, significant: bool) -> None:
         self.ask(StartRequested(self.requests, self.spec(key, restart, significant)))
 
-    def ask(self, request: Request) -> None:
+    def ask(self, request: ChildRequest) -> None:
         self.open[request.request] = None
         self.requests += 1
         self.step(request)
@@ -185,8 +185,12 @@ class Supervising(RuleBasedStateMachine):
     def its_list_is_what_runs(self) -> None:
         states = self.machine.states
         for run, key in self.live.items():
-            assert states[key] in (State.STARTING, State.RUNNING, State.STOPPING), run
-        alive = [key for key, state in states.items() if state in (State.STARTING, State.RUNNING, State.STOPPING)]
+            assert states[key] in (ChildState.STARTING, ChildState.RUNNING, ChildState.STOPPING), run
+        alive = [
+            key
+            for key, state in states.items()
+            if state in (ChildState.STARTING, ChildState.RUNNING, ChildState.STOPPING)
+        ]
         assert sorted(map(str, alive)) == sorted(self.live.values())
 
     def teardown(self) -> None:

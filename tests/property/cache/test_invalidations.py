@@ -13,10 +13,10 @@ from clusterkit.cache.invalidations import (
     PREFIX,
     RECENT,
     Invalidation,
-    Invalidations,
-    pack_told,
-    size_of,
-    unpack_told,
+    InvalidationLog,
+    pack_invalidations,
+    packed_size,
+    unpack_invalidations,
 )
 
 KEYS = ["a", "aa", "ab", "b", "c"]
@@ -34,8 +34,8 @@ told_by_others = st.builds(
 )
 
 
-def new_log(name: str = "me", **limits: Any) -> Invalidations:
-    return Invalidations(name, 5, count(100).__next__, **limits)
+def new_log(name: str = "me", **limits: Any) -> InvalidationLog:
+    return InvalidationLog(name, 5, count(100).__next__, **limits)
 
 
 class Everything:
@@ -61,7 +61,7 @@ class Everything:
         return any(what is None or what.covers(key) for what in self.since(began))
 
 
-def is_told(what: Invalidation, told: list[Invalidation]) -> bool:
+def is_covered(what: Invalidation, told: list[Invalidation]) -> bool:
     """Whether who applies ``told`` needs ``what`` no more."""
     return any(
         (each.name, each.kind, each.text, True)
@@ -74,11 +74,11 @@ def is_told(what: Invalidation, told: list[Invalidation]) -> bool:
 class LogMachine(RuleBasedStateMachine):
     """Told in any order, again and again, by makers that live twice."""
 
-    keep, most = 20.0, 3
+    keep, max_count = 20.0, 3
 
     def __init__(self) -> None:
         super().__init__()
-        self.log = new_log(keep=self.keep, most=self.most)
+        self.log = new_log(keep=self.keep, max_count=self.max_count)
         self.all = Everything()
         self.now = 100.0
 
@@ -105,14 +105,14 @@ class LogMachine(RuleBasedStateMachine):
         self.all.heard.append((self.log.seq, self.now, made))
 
     @rule()
-    def begin_anew(self) -> None:
-        self.log.begin_anew()
+    def start_again(self) -> None:
+        self.log.start_again()
         self.all.heard = [each for each in self.all.heard if each[0] > self.log.oldest]
         self.all.heard.append((self.log.seq, self.now, None))
 
     @invariant()
     def it_is_bounded(self) -> None:
-        assert len(self.log) <= self.most
+        assert len(self.log) <= self.max_count
 
     @invariant()
     def what_may_be_old_is_stale(self) -> None:
@@ -124,13 +124,13 @@ class LogMachine(RuleBasedStateMachine):
     def who_asks_what_came_after_learns_it(self) -> None:
         for began in range(max(0, self.log.seq - 8), self.log.seq + 1):
             told = read_on(self.log, began)
-            assert all(is_told(what, told) for what in self.all.since(began) if what is not None)
+            assert all(is_covered(what, told) for what in self.all.since(began) if what is not None)
 
     @invariant()
     def what_came_since_a_moment_is_after_what_came_before_it(self) -> None:
         for at in {self.now, self.now - 7.0, *[at for _, at, _ in self.all.heard[-4:]]}:
             told = read_on(self.log, self.log.before(at))
-            assert all(is_told(what, told) for _, heard, what in self.all.heard if what is not None and heard >= at)
+            assert all(is_covered(what, told) for _, heard, what in self.all.heard if what is not None and heard >= at)
 
     @invariant()
     def who_asks_what_was_made_here_learns_it(self) -> None:
@@ -138,7 +138,7 @@ class LogMachine(RuleBasedStateMachine):
             told = read_on(self.log, self.log.before(since, own=True), own=True)
             assert all(each.name == "me" for each in told)
             made = [what for _, at, what in self.all.heard if what and what.name == "me" and at >= since]
-            assert all(is_told(what, told) for what in made)
+            assert all(is_covered(what, told) for what in made)
 
     @invariant()
     def one_that_may_have_missed_something_is_told_it_with_the_question(self) -> None:
@@ -147,10 +147,10 @@ class LogMachine(RuleBasedStateMachine):
                 told = self.log.about(key, self.now, behind)
                 assert all(each.covers(key) for each in told)
                 missed = [what for what in self.all.since(behind) if what is not None and what.covers(key)]
-                assert all(is_told(what, told) for what in missed)
+                assert all(is_covered(what, told) for what in missed)
 
 
-def read_on(log: Invalidations, seq: int, *, own: bool = False) -> list[Invalidation]:
+def read_on(log: InvalidationLog, seq: int, *, own: bool = False) -> list[Invalidation]:
     """All that is told to one who begins after a `seq`."""
     came: list[Invalidation] = []
     while True:
@@ -163,7 +163,7 @@ def read_on(log: Invalidations, seq: int, *, own: bool = False) -> list[Invalida
 class RoomyMachine(LogMachine):
     """With room for all it says no more than it must."""
 
-    keep, most = 1e9, 1_000
+    keep, max_count = 1e9, 1_000
 
     @invariant()
     def what_is_not_old_is_not_stale(self) -> None:
@@ -176,7 +176,7 @@ class RoomyMachine(LogMachine):
         for key in KEYS:
             told = self.log.about(key, self.now)
             assert all(
-                is_told(what, told)
+                is_covered(what, told)
                 for _, at, what in self.all.heard
                 if what is not None and at > self.now - RECENT and what.covers(key)
             )
@@ -184,14 +184,14 @@ class RoomyMachine(LogMachine):
     @invariant()
     def the_recent_ones_are_found(self) -> None:
         recent = [what for _, at, what in self.all.heard if what is not None and at >= self.now - RECENT]
-        assert all(is_told(what, read_on(self.log, self.log.lately(self.now))) for what in recent)
+        assert all(is_covered(what, read_on(self.log, self.log.lately(self.now))) for what in recent)
         for name in ("x", "y", "me"):
             theirs = [what for what in recent if what.name == name]
             after = self.log.lately_by(name, self.now)
             assert (after is None) == (not theirs)
             if after is not None:
                 told = read_on(self.log, after)
-                assert all(is_told(what, told) for what in theirs)
+                assert all(is_covered(what, told) for what in theirs)
 
 
 TestLog = LogMachine.TestCase
@@ -220,7 +220,7 @@ nearly = st.lists(
 @given(values | nearly)
 def test_what_another_node_tells_is_read_whole_or_refused(told: Any) -> None:
     try:
-        read = unpack_told(told)
+        read = unpack_invalidations(told)
     except ValueError:
         return
     assert [part for each in read for part in each[:4]] == [part for at, part in enumerate(told) if at % 5 < 4]
@@ -244,7 +244,7 @@ invalidations = st.builds(
 
 @given(st.lists(invalidations, max_size=5))
 def test_what_is_told_is_what_is_read(told: list[Invalidation]) -> None:
-    assert unpack_told(pack_told(told)) == told
+    assert unpack_invalidations(pack_invalidations(told)) == told
 
 
 @given(st.lists(st.integers(0, 40_000), max_size=12))
@@ -255,7 +255,7 @@ def test_one_message_is_bounded_and_none_is_left_out(lengths: list[int]) -> None
     seq = 0
     while seq < log.seq:
         told, seq = log.after(seq)
-        assert len(told) == 1 or sum(map(size_of, told)) <= 64 << 10
+        assert len(told) == 1 or sum(map(packed_size, told)) <= 64 << 10
         assert told
         came += told
     assert came == made

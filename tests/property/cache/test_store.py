@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from clusterkit.cache.invalidations import ALL, KEY, PREFIX, Invalidation, Invalidations
+from clusterkit.cache.invalidations import ALL, KEY, PREFIX, Invalidation, InvalidationLog
 from clusterkit.cache.lru import OVERHEAD
-from clusterkit.cache.store import CacheStore, Entry, Limits, checked_key, entry_of, missing
+from clusterkit.cache.store import CacheEntry, CacheStore, Limits, checked_key, entry_of, missing
 from clusterkit.errors import ConfigError
 
 KEYS = ["a", "aa", "ab", "b"]
@@ -35,7 +35,7 @@ class Fetch:
     size: int
 
     @property
-    def entry(self) -> Entry:
+    def entry(self) -> CacheEntry:
         return missing() if self.size == 0 else entry_of([self.version, bytes(self.size)])
 
 
@@ -46,7 +46,9 @@ class StoreMachine(RuleBasedStateMachine):
         super().__init__()
         self.now = 100.0
         self.numbers = count(1)
-        self.store = CacheStore(LIMITS, Invalidations("me", 5, self.numbers.__next__, keep=30.0, most=2), self.now)
+        self.store = CacheStore(
+            LIMITS, InvalidationLog("me", 5, self.numbers.__next__, keep=30.0, max_count=2), self.now
+        )
         self.source = dict.fromkeys(KEYS, 0)
         self.fetches: list[Fetch] = []
         self.stored_at: dict[tuple[bool, str], float] = {}
@@ -67,7 +69,7 @@ class StoreMachine(RuleBasedStateMachine):
     def keep(self, data: st.DataObject, most: float | None) -> None:
         fetch = self.take(data)
         entry = fetch.entry
-        kept = self.store.keep(fetch.key, entry, fetch.began, self.now, most=most)
+        kept = self.store.keep(fetch.key, entry, fetch.began, self.now, max_age=most)
         assert kept == (self.store.own.peek(fetch.key) is entry)
         if kept:
             assert fetch.version == self.source[fetch.key]
@@ -109,7 +111,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.store.forget_all(self.now)
         assert self.store.since == self.now
 
-    def check_version(self, key: str, entry: Entry | None) -> None:
+    def check_version(self, key: str, entry: CacheEntry | None) -> None:
         if entry is not None and not entry.is_missing:
             assert entry.value[0] == self.source[key]
 

@@ -6,17 +6,17 @@ from hypothesis import strategies as st
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import UsageError
 from clusterkit.gossip.events import (
-    Compare,
+    ConnectFailed,
     Event,
+    GoodbyeReceived,
     Insert,
     LinkLost,
     LinkOpened,
-    Parted,
-    Ready,
     Remove,
-    Reweigh,
+    RequestDigests,
+    SetReady,
+    SetWeight,
     Tick,
-    Unreached,
 )
 from clusterkit.gossip.messages import RingMessage
 from tests.property.gossip.replication.ring_things import boots, from_one, messages, names
@@ -25,12 +25,12 @@ from tests.unit.gossip.memberships import Mesh, node_of
 acts: st.SearchStrategy[Event] = st.one_of(
     st.builds(lambda name: Insert(node_of(name, 0), 7), names),
     st.builds(Remove, names),
-    st.builds(Reweigh, names, st.integers(1, 1_000)),
-    st.builds(Ready, st.booleans()),
-    st.builds(Parted, names, from_one, st.booleans()),
-    st.builds(lambda name: Unreached(node_of(name), "refused", True), names),
-    st.just(Compare()),
-    st.builds(LinkOpened, st.just("x"), from_one),
+    st.builds(SetWeight, names, st.integers(1, 1_000)),
+    st.builds(SetReady, st.booleans()),
+    st.builds(GoodbyeReceived, names, from_one, st.booleans()),
+    st.builds(lambda name: ConnectFailed(node_of(name), "refused", True), names),
+    st.just(RequestDigests()),
+    st.just(LinkOpened("x")),
     st.just(LinkLost("x")),
     st.just(Tick()),
 )

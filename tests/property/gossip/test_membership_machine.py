@@ -4,7 +4,7 @@ from hypothesis import Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from clusterkit.gossip.events import Insert, Ready, Remove, Renew, Reweigh, Stopped
+from clusterkit.gossip.events import Insert, Remove, SetReady, SetWeight, StartAgain, Stopped
 from clusterkit.gossip.members import State
 from clusterkit.gossip.messages import RingMessage
 from tests.unit.gossip.memberships import Mesh, node_of
@@ -47,11 +47,11 @@ class Members(RuleBasedStateMachine):
     @rule(by=running, name=running, weight=st.integers(1, 9))
     def reweigh(self, by: str, name: str, weight: int) -> None:
         if name in self.mesh[by].members:
-            self.mesh.step(by, Reweigh(name, weight))
+            self.mesh.step(by, SetWeight(name, weight))
 
     @rule(name=running, ready=st.booleans())
     def get_ready(self, name: str, ready: bool) -> None:
-        self.mesh.step(name, Ready(ready))
+        self.mesh.step(name, SetReady(ready))
 
     @rule(count=st.integers(1, 20))
     def deliver_some(self, count: int) -> None:
@@ -116,7 +116,7 @@ class Members(RuleBasedStateMachine):
             members = self.mesh[name].members
             assert {each: members[each].state for each in NAMES} == dict.fromkeys(NAMES, State.ALIVE)
             assert {each: members[each].node.incarnation for each in NAMES} == self.boots
-            assert not self.mesh.of(name, Renew)
+            assert not self.mesh.of(name, StartAgain)
             for other, acts in self.touched.items():
                 if "remove" not in acts:
                     assert (other in members) == bool(acts)

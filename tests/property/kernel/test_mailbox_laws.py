@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -10,7 +9,9 @@ from hypothesis import strategies as st
 from clusterkit.core.identity import NodeId
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Call
-from clusterkit.kernel.mailbox import From, Inbox, Letter, Mailbox, Op, Overflow
+from clusterkit.kernel.mailbox import Inbox, Mailbox, Overflow
+from clusterkit.kernel.request import CALL, CAST, SIGNAL, Caller, Request
+from clusterkit.transport.link import Link
 
 HERE = NodeId("a", "127.0.0.1", 7022, 1)
 POLICIES = st.sampled_from(["reject", "block", "drop_oldest", "drop_newest"])
@@ -34,6 +35,11 @@ ACTS = st.sampled_from(
 )
 
 
+def packed(request: Request) -> Request:
+    request.packed = True
+    return request
+
+
 class Model:
     """A mailbox and the list that it is to be like."""
 
@@ -42,9 +48,9 @@ class Model:
         self.overflow = overflow
         self.dropped: list[str] = []
         self.inbox = Inbox(
-            1, "srv", Mailbox(limit, overflow=overflow), lambda letter, why: self.dropped.append(letter[1])
+            1, "srv", Mailbox(limit, overflow=overflow), lambda request, why: self.dropped.append(request.handler)
         )
-        self.waiting: list[Letter] = []
+        self.waiting: list[Request] = []
         self.gone: list[str] = []  # what has to have been dropped
         self.asked = 0
         self.told = 0
@@ -69,54 +75,55 @@ class Model:
         self.check()
 
     @property
-    def counted(self) -> list[Letter]:
-        return [letter for letter in self.waiting if letter[0] != Op.SIGNAL]
+    def counted(self) -> list[Request]:
+        return [request for request in self.waiting if request.kind != SIGNAL]
 
     @property
     def is_full(self) -> bool:
         return len(self.counted) >= self.limit
 
-    def letter(self, what: str) -> Letter:
+    def make(self, what: str) -> Request:
         name = f"{what} {next(self._names)}"
         if what == "call":
-            call: Any = Call(Address(None, "srv"), name, asyncio.get_running_loop().create_future())
-            return (int(Op.CALL), name, b"args", None, From(HERE, None, None, 0, call, True), True)
-        return (int(Op.CAST), name, b"arguments", b"named", From(HERE, None, None, 0, None, False), True)
+            request = packed(Request(CALL, name, b"args", None, HERE))
+            request.call = Call(asyncio.get_running_loop(), Address(None, "srv"), name)
+            return request
+        return packed(Request(CAST, name, b"arguments", b"named", HERE))
 
     def put(self, what: str) -> None:
-        letter = self.letter(what)
-        taken = self.inbox.put(letter)
+        request = self.make(what)
+        taken = self.inbox.put(request)
         match self.overflow:
             case "drop_newest" if self.is_full:
-                self.gone.append(letter[1])
+                self.gone.append(request.handler)
                 assert taken
                 return
             case "drop_oldest":
                 while self.is_full:
                     oldest = self.counted[0]
                     self.waiting = [each for each in self.waiting if each is not oldest]
-                    self.gone.append(oldest[1])
+                    self.gone.append(oldest.handler)
         assert taken == (not self.is_full)
         if taken:
-            self.waiting.append(letter)
+            self.waiting.append(request)
 
     def signal(self) -> None:
-        letter: Letter = (int(Op.SIGNAL), "down", (), None, From(HERE, None, None, 0, None, False), False)
-        self.inbox.put_signal(letter)
-        self.waiting.append(letter)
+        request: Request = Request(SIGNAL, "down", (), None, HERE)
+        self.inbox.put_signal(request)
+        self.waiting.append(request)
 
     def anyway(self) -> None:
-        letter = self.letter("cast")
-        assert self.inbox.put_anyway(letter)
-        self.waiting.append(letter)
+        request = self.make("cast")
+        assert self.inbox.put_anyway(request)
+        self.waiting.append(request)
 
     def take(self) -> None:
-        letter = self.inbox.take()
+        request = self.inbox.take()
         if self.inbox.held or not self.waiting:
-            assert letter is None
+            assert request is None
             return
-        assert letter is self.waiting.pop(0)
-        letter[4]._holder = Reader()
+        assert request is self.waiting.pop(0)
+        request.holder = Reader()
 
     def ask(self) -> None:
         if self.overflow == "block" and not self.inbox.has_room:
@@ -127,11 +134,11 @@ class Model:
         self.told += 1
 
     def give_up(self, where: int) -> None:
-        calls = [letter for letter in self.waiting if letter[0] == Op.CALL]
+        calls = [request for request in self.waiting if request.kind == CALL]
         if calls:
             gone = calls[where % len(calls)]
-            assert self.inbox.remove(gone[4])
-            assert not self.inbox.remove(gone[4])
+            assert self.inbox.remove(gone)
+            assert not self.inbox.remove(gone)
             self.waiting = [each for each in self.waiting if each is not gone]
 
     def check(self) -> None:
@@ -148,21 +155,21 @@ class Model:
         assert self.inbox.take() is None, "nor one that was given up"
         assert (len(self.inbox), self.inbox.size) == (0, 0)
         assert self.told == self.asked
-        taken = sum(self.inbox.put(self.letter("cast")) for _ in range(2 * self.limit))
+        taken = sum(self.inbox.put(self.make("cast")) for _ in range(2 * self.limit))
         assert taken == (2 * self.limit if self.overflow.startswith("drop") else self.limit), (
             "all places are free again"
         )
 
 
 class Reader:
-    """Who took a letter."""
+    """Who took a request."""
 
     turn = None
 
-    def is_held_by(self, frm: From) -> bool:
+    def is_held_by(self, request: Request) -> bool:
         return False
 
-    def give_up(self, link: Any, number: int, waiting: Any) -> None: ...
+    def give_up(self, link: Link | None, number: int, call: Caller | None) -> None: ...
 
     def exited(self, address: Address, reason: str) -> None: ...
 
@@ -194,8 +201,8 @@ def test_closed_it_hands_back_all_that_somebody_still_waits_for(
     limit: int, overflow: Overflow, acts: list[tuple[str, int]]
 ) -> None:
     def end(model: Model) -> None:
-        waited = [letter[1] for letter in model.counted]
-        assert [letter[1] for letter in model.inbox.close()] == waited
+        waited = [request.handler for request in model.counted]
+        assert [request.handler for request in model.inbox.close()] == waited
         assert (len(model.inbox), model.inbox.size, model.told) == (0, 0, model.asked)
 
     play(limit, overflow, acts, end)

@@ -8,10 +8,10 @@ import pytest
 
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import AddressError, InvalidChecksum, JoinError, ProtocolError
-from clusterkit.gossip.messages import Hello, HelloAck, News, Pull, State, pack, unpack
+from clusterkit.gossip.messages import FullState, Hello, HelloAck, News, Pull, pack, unpack
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.kernel.faults import pack_exception, unpack_exception
+from clusterkit.kernel.exceptions import pack_exception, unpack_exception
 from clusterkit.wire.channel import Channel, Deliver, Health, Resumed
 from clusterkit.wire.handshake import (
     Admit,
@@ -158,7 +158,7 @@ RING_MESSAGES = [
     pack(HelloAck(RING.full())),
     pack(News("a", 7, 1, False, (ANNOUNCED, INSERTED))),
     pack(Pull(RING.clock(), (1, 2))),
-    pack(State(RING.full())),
+    pack(FullState(RING.full())),
 ]
 
 TARGETS: dict[str, tuple[Parser, list[bytes], tuple[type[Exception], ...], int]] = {

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.wire.payload import MOST_DEEP, decode, encode
+from clusterkit.wire.payload import MAX_DEPTH, decode, encode
 
 zones = st.integers(-23 * 60, 23 * 60).map(lambda minutes: timezone(timedelta(minutes=minutes)))
 moments = st.datetimes(datetime(1, 1, 3), datetime(9999, 12, 29), timezones=zones)  # noqa: DTZ001 - zones follow
@@ -92,13 +92,13 @@ def test_what_cannot_cross_is_refused_with_the_path_to_it(bad: Any, place: list[
 @given(st.integers(1, 80), st.sampled_from(["[]", "()", "{}"]), scalars)
 def test_64_levels_are_the_most(depth: int, kind: str, inner: Any) -> None:
     value, path = put_at(inner, [kind] * depth)
-    if depth <= MOST_DEEP:
+    if depth <= MAX_DEPTH:
         assert typed(decode(encode(value))) == typed(arriving(value))
         return
     with pytest.raises(UnsupportedPayload) as caught:
         encode(value)
     assert path.startswith(caught.value.path)
-    assert caught.value.path.count("[") == MOST_DEEP
+    assert caught.value.path.count("[") == MAX_DEPTH
 
 
 anything = st.recursive(

@@ -26,6 +26,8 @@ class End:
         self.doubtful: set[bytes] = set()  # reported as "maybe"
         self.unsent: set[bytes] = set()  # reported as "no"
         self.arrived: list[bytes] = []  # from the other side
+        self.numbered: dict[int, list[bytes]] = {}  # what arrived of this session, by the session of the other side
+        self.acknowledged: set[bytes] = set()
         self.flight: deque[Resume | int | list[bytes]] = deque()  # towards the other side
         self.open = False
 
@@ -36,6 +38,11 @@ class End:
     def resumed(self, theirs: Resume) -> None:
         self.report(self.session.resumed(theirs), [])
         self.open = True
+        self.count_acknowledged()
+
+    def count_acknowledged(self) -> None:
+        """Take note of the messages that the session may forget."""
+        self.acknowledged.update(self.numbered.get(self.session.peer, [])[: self.session.acked])
 
 
 class Sessions(RuleBasedStateMachine):
@@ -128,9 +135,11 @@ class Sessions(RuleBasedStateMachine):
                     other.flight.append(other.session.resume(MOST))
             case int() as received:
                 other.session.acknowledge(received)
+                other.count_acknowledged()
             case bodies:
                 other.session.received += len(bodies)
                 other.arrived += bodies
+                end.numbered.setdefault(other.number, []).extend(bodies)
 
     @precondition(lambda self: all(end.open for end in self.ends))
     @rule(steps=st.sampled_from([0, 1, 2, 2]), side=st.integers(0, 1), lost=st.integers(0, 2))
@@ -160,13 +169,15 @@ class Sessions(RuleBasedStateMachine):
         assert (len(end.session), end.session.size, end.session.unacked, end.session.has_queued) == (0, 0, 0, False)
         end.number += 1
         end.session = Session(end.number, BOUNDS)
+        end.numbered.clear()
 
     @invariant()
     def bounds_hold_and_are_counted_right(self) -> None:
         for end in self.ends:
-            live = [message for message in end.sent.values() if message.fate in LIVE]
-            held = [each for each in live if each.lane != Lane.CONTROL and each.body not in end.unsent]
-            control = [each for each in live if each.lane == Lane.CONTROL and each.body not in end.unsent]
+            over = end.unsent | end.acknowledged
+            live = [each for each in end.sent.values() if each.fate in LIVE and each.body not in over]
+            held = [each for each in live if each.lane != Lane.CONTROL]
+            control = [each for each in live if each.lane == Lane.CONTROL]
             assert len(end.session) == len(held) <= 2 * BOUNDS.messages
             assert end.session.size == sum(len(each.body) for each in held) <= 2 * BOUNDS.size
             assert sum(len(each.body) for each in control) <= BOUNDS.control

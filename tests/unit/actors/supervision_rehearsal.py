@@ -3,7 +3,7 @@
 from collections import Counter, deque
 from typing import Any
 
-from clusterkit.actors.supervision import State, Supervision
+from clusterkit.actors.supervision import ChildState, Supervision
 from clusterkit.actors.supervision_events import (
     Answer,
     Begun,
@@ -12,18 +12,18 @@ from clusterkit.actors.supervision_events import (
     ChildStarted,
     DeleteRequested,
     Effect,
-    End,
+    EndSupervisor,
     Event,
     FinishInit,
     Policy,
     Release,
     ReportRestart,
     RestartRequested,
-    RetryCame,
+    RetryDue,
     ShutdownRequested,
-    Start,
+    StartChild,
     StartRequested,
-    Stop,
+    StopChild,
     StopRequested,
     TryAgain,
 )
@@ -72,7 +72,8 @@ class Rehearsal:
                 return ""
             case ["list"]:
                 self.seen = [
-                    f"({key})" if state is State.STOPPED else str(key) for key, state in self.machine.states.items()
+                    f"({key})" if state is ChildState.STOPPED else str(key)
+                    for key, state in self.machine.states.items()
                 ]
             case ["shutdown"]:
                 self._happen(ShutdownRequested())
@@ -130,22 +131,22 @@ class Rehearsal:
 
     def _carry_out(self, effect: Effect) -> None:
         match effect:
-            case Start(key, run):
+            case StartChild(key, run):
                 self._start(str(key), run)
-            case Stop(key, run):
+            case StopChild(key, run):
                 self._stop(str(key), run)
             case Release(key, run):
                 assert self.ended.pop(run) == key, "what is released ended, once"
             case TryAgain(key, run):
-                self.events.append(RetryCame(key, run))
+                self.events.append(RetryDue(key, run))
             case Answer(_, outcome):
                 self.answer = f"={outcome}"
             case FinishInit(None) | ReportRestart():
                 pass
-            case FinishInit(_) | End(_):
+            case FinishInit(_) | EndSupervisor(_):
                 assert not self.alive, "nothing outlives a supervisor"
                 assert not self.ended, "every end is made known"
-                self.last = "end" if isinstance(effect, End) else "refused"
+                self.last = "end" if isinstance(effect, EndSupervisor) else "refused"
                 self.machine = None
 
     def _start(self, name: str, run: int) -> None:

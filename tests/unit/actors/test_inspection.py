@@ -39,7 +39,7 @@ class Lab(GenServer):
 
     @property
     def process(self) -> Process:
-        process = self._clusterkit_process
+        process: Process | None = self._clusterkit_process
         assert process is not None
         return process
 

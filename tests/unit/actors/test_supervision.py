@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit.actors.supervision import State, Supervision
+from clusterkit.actors.supervision import ChildState, Supervision
 from clusterkit.actors.supervision_events import (
     Answer,
     Begun,
@@ -12,17 +12,17 @@ from clusterkit.actors.supervision_events import (
     ChildSpec,
     ChildStarted,
     DeleteRequested,
-    End,
+    EndSupervisor,
     FinishInit,
     Policy,
     Release,
     ReportRestart,
     RestartRequested,
-    RetryCame,
+    RetryDue,
     ShutdownRequested,
-    Start,
+    StartChild,
     StartRequested,
-    Stop,
+    StopChild,
     StopRequested,
     TryAgain,
 )
@@ -90,32 +90,32 @@ def test_the_end_of_a_run_is_made_known_when_its_successor_has_been_started() ->
     supervision = running("a")
     assert supervision.step(ChildEnded("a", 1, "boom"), 1.0) == [
         ReportRestart("a", "boom", 1),
-        Start("a", 2),
+        StartChild("a", 2),
         Release("a", 1),
     ]
 
 
 def test_ends_of_all_for_one_are_made_known_one_by_one_as_each_is_started() -> None:
     supervision = running("a", "b", strategy="one_for_all")
-    assert supervision.step(ChildEnded("a", 1, "boom"), 1.0) == [ReportRestart("a", "boom", 1), Stop("b", 2)]
-    assert supervision.step(ChildEnded("b", 2, "shutdown"), 1.0) == [Start("a", 3), Release("a", 1)]
-    assert supervision.step(ChildStarted("a", 3), 1.0) == [Start("b", 4), Release("b", 2)]
+    assert supervision.step(ChildEnded("a", 1, "boom"), 1.0) == [ReportRestart("a", "boom", 1), StopChild("b", 2)]
+    assert supervision.step(ChildEnded("b", 2, "shutdown"), 1.0) == [StartChild("a", 3), Release("a", 1)]
+    assert supervision.step(ChildStarted("a", 3), 1.0) == [StartChild("b", 4), Release("b", 2)]
 
 
 def test_who_is_not_started_again_is_made_known_at_once() -> None:
     supervision = running("a", restart="transient")
     assert supervision.step(ChildEnded("a", 1, "normal"), 1.0) == [Release("a", 1)]
     assert supervision.spec("a") == ChildSpec("a", "transient")
-    assert supervision.states == {"a": State.STOPPED}
+    assert supervision.states == {"a": ChildState.STOPPED}
 
 
 def test_a_start_that_failed_is_made_known_when_the_next_one_is_under_way() -> None:
     supervision = running("a", intensity=3)
     supervision.step(ChildEnded("a", 1, "boom"), 1.0)
     assert supervision.step(ChildEnded("a", 2, "OSError: no"), 1.0) == [TryAgain("a", 2)]
-    assert supervision.step(RetryCame("a", 2), 1.0) == [
+    assert supervision.step(RetryDue("a", 2), 1.0) == [
         ReportRestart("a", "OSError: no", 2),
-        Start("a", 3),
+        StartChild("a", 3),
         Release("a", 2),
     ]
 
@@ -132,8 +132,8 @@ def test_whom_a_restart_stopped_is_made_known_when_that_restart_is_given_up() ->
         Release("a", 4),
         Answer(1, "ok"),
     ]
-    assert supervision.step(RetryCame("a", 4), 1.0) == []
-    assert supervision.step(RestartRequested(2, "c"), 1.0) == [Start("c", 5)]
+    assert supervision.step(RetryDue("a", 4), 1.0) == []
+    assert supervision.step(RestartRequested(2, "c"), 1.0) == [StartChild("c", 5)]
 
 
 def test_deleting_a_child_that_waits_for_a_restart_of_others_makes_its_end_known() -> None:
@@ -143,7 +143,7 @@ def test_deleting_a_child_that_waits_for_a_restart_of_others_makes_its_end_known
     supervision.step(ChildEnded("a", 3, "OSError: no"), 1.0)
     assert supervision.step(DeleteRequested(1, "b"), 1.0) == [Release("b", 2), Answer(1, "ok")]
     assert supervision.spec("b") is None
-    assert supervision.step(RetryCame("a", 3), 1.0)[1:] == [Start("a", 4), Release("a", 3)]
+    assert supervision.step(RetryDue("a", 3), 1.0)[1:] == [StartChild("a", 4), Release("a", 3)]
 
 
 # -- whatever comes in any order
@@ -153,11 +153,11 @@ def test_what_is_told_of_a_former_run_is_of_no_account() -> None:
     supervision = running("a", "b", intensity=3)
     supervision.step(ChildEnded("a", 1, "boom"), 1.0)
     supervision.step(ChildStarted("a", 3), 1.0)
-    for stale in (ChildEnded("a", 1, "boom"), ChildStarted("a", 1), RetryCame("a", 1), RetryCame("a", 3)):
+    for stale in (ChildEnded("a", 1, "boom"), ChildStarted("a", 1), RetryDue("a", 1), RetryDue("a", 3)):
         assert supervision.step(stale, 1.0) == []
     assert supervision.step(ChildEnded("z", 1, "boom"), 1.0) == []
     assert supervision.step(ChildStarted("z", 9), 1.0) == []
-    assert supervision.states == {"a": State.RUNNING, "b": State.RUNNING}
+    assert supervision.states == {"a": ChildState.RUNNING, "b": ChildState.RUNNING}
 
 
 def test_an_end_is_counted_once() -> None:
@@ -165,14 +165,14 @@ def test_an_end_is_counted_once() -> None:
     supervision.step(ChildEnded("a", 1, "boom"), 1.0)
     assert supervision.step(ChildEnded("b", 2, "boom"), 1.0) == []
     assert supervision.step(ChildEnded("b", 2, "boom"), 1.0) == []
-    assert supervision.states == {"a": State.STARTING, "b": State.ENDED}
+    assert supervision.states == {"a": ChildState.STARTING, "b": ChildState.ENDED}
 
 
 def test_a_request_waits_for_the_restart_under_way() -> None:
     supervision = running("a", "b")
     supervision.step(ChildEnded("a", 1, "boom"), 1.0)
     assert supervision.step(StopRequested(7, "a"), 1.0) == []
-    assert supervision.step(ChildStarted("a", 3), 1.0) == [Stop("a", 3)]
+    assert supervision.step(ChildStarted("a", 3), 1.0) == [StopChild("a", 3)]
     assert supervision.step(ChildEnded("a", 3, "shutdown"), 1.0) == [Release("a", 3), Answer(7, "ok")]
 
 
@@ -196,7 +196,7 @@ def test_requests_for_a_child_whose_start_is_tried_again() -> None:
     assert supervision.step(RestartRequested(1, "a"), 1.0) == [Answer(1, "restarting")]
     assert supervision.step(DeleteRequested(2, "a"), 1.0) == [Answer(2, "restarting")]
     assert supervision.step(StartRequested(3, ChildSpec("a")), 1.0) == [Answer(3, "already_present")]
-    assert supervision.states == {"a": State.RESTARTING}
+    assert supervision.states == {"a": ChildState.RESTARTING}
 
 
 def test_restarts_at_the_very_end_of_the_period_still_count() -> None:
@@ -205,7 +205,7 @@ def test_restarts_at_the_very_end_of_the_period_still_count() -> None:
         supervision.step(ChildEnded("a", 1, "boom"), 1.0)
         supervision.step(ChildStarted("a", 2), 1.0)
         effects = supervision.step(ChildEnded("a", 2, "boom"), 1.0 + late)
-        assert (effects[-1] == End("intensity")) is is_over
+        assert (effects[-1] == EndSupervisor("intensity")) is is_over
 
 
 # -- the supervisor is stopped in the middle of something
@@ -214,25 +214,25 @@ def test_restarts_at_the_very_end_of_the_period_still_count() -> None:
 def test_a_child_that_is_being_started_is_stopped_with_the_supervisor() -> None:
     supervision = running("a", "b")
     supervision.step(ChildEnded("a", 1, "boom"), 1.0)
-    assert supervision.step(ShutdownRequested(), 1.0) == [Stop("b", 2)]
+    assert supervision.step(ShutdownRequested(), 1.0) == [StopChild("b", 2)]
     assert supervision.step(ChildStarted("a", 3), 1.0) == []
-    assert supervision.step(ChildEnded("b", 2, "shutdown"), 1.0) == [Release("b", 2), Stop("a", 3)]
-    assert supervision.step(ChildEnded("a", 3, "shutdown"), 1.0) == [Release("a", 3), End("requested")]
+    assert supervision.step(ChildEnded("b", 2, "shutdown"), 1.0) == [Release("b", 2), StopChild("a", 3)]
+    assert supervision.step(ChildEnded("a", 3, "shutdown"), 1.0) == [Release("a", 3), EndSupervisor("requested")]
 
 
 def test_a_start_that_succeeds_while_it_is_being_stopped_changes_nothing() -> None:
     supervision = running("a")
     supervision.step(ChildEnded("a", 1, "boom"), 1.0)
-    assert supervision.step(ShutdownRequested(), 1.0) == [Stop("a", 2)]
+    assert supervision.step(ShutdownRequested(), 1.0) == [StopChild("a", 2)]
     assert supervision.step(ChildStarted("a", 2), 1.0) == []
-    assert supervision.step(ChildEnded("a", 2, "shutdown"), 1.0) == [Release("a", 2), End("requested")]
+    assert supervision.step(ChildEnded("a", 2, "shutdown"), 1.0) == [Release("a", 2), EndSupervisor("requested")]
 
 
 def test_a_child_that_is_being_stopped_is_not_stopped_twice() -> None:
     supervision = running("a", "b")
-    assert supervision.step(StopRequested(1, "b"), 1.0) == [Stop("b", 2)]
+    assert supervision.step(StopRequested(1, "b"), 1.0) == [StopChild("b", 2)]
     assert supervision.step(ShutdownRequested(), 1.0) == [Answer(1, "closing")]
-    assert supervision.step(ChildEnded("b", 2, "shutdown"), 1.0) == [Release("b", 2), Stop("a", 1)]
+    assert supervision.step(ChildEnded("b", 2, "shutdown"), 1.0) == [Release("b", 2), StopChild("a", 1)]
 
 
 def test_who_asks_while_the_supervisor_stops_is_told_so() -> None:
@@ -243,13 +243,13 @@ def test_who_asks_while_the_supervisor_stops_is_told_so() -> None:
     assert supervision.step(ShutdownRequested(), 1.0) == [
         Answer(1, "closing"),
         Answer(2, "closing"),
-        Stop("c", 3),
+        StopChild("c", 3),
     ]
     assert supervision.step(DeleteRequested(3, "a"), 1.0) == [Answer(3, "closing")]
-    assert supervision.step(RetryCame("a", 1), 1.0) == []
+    assert supervision.step(RetryDue("a", 1), 1.0) == []
     assert supervision.step(ShutdownRequested(), 1.0) == []
-    assert supervision.step(ChildEnded("c", 3, "killed"), 1.0) == [Release("c", 3), Release("b", 2), Stop("a", 1)]
-    assert supervision.step(ChildEnded("a", 1, "shutdown"), 1.0) == [Release("a", 1), End("requested")]
+    assert supervision.step(ChildEnded("c", 3, "killed"), 1.0) == [Release("c", 3), Release("b", 2), StopChild("a", 1)]
+    assert supervision.step(ChildEnded("a", 1, "shutdown"), 1.0) == [Release("a", 1), EndSupervisor("requested")]
     assert supervision.step(StopRequested(4, "a"), 1.0) == [Answer(4, "closing")]
     assert supervision.step(ShutdownRequested(), 1.0) == []
 

@@ -394,7 +394,7 @@ async def test_a_factory_that_fails_fails_the_start_with_its_error() -> None:
 async def test_a_factory_that_makes_no_actor_is_refused() -> None:
     wrong: Any = dict
     async with a_node() as node:
-        with pytest.raises(UsageError, match=r"the factory of child 'dict' made \{\}, which is no GenServer"):
+        with pytest.raises(UsageError, match=r"the factory of child 'dict' made \{\}, which is not a GenServer"):
             await node.start(App(Child(wrong)))
 
 
@@ -428,7 +428,7 @@ async def test_what_a_supervisor_cannot_be_is_said_at_its_start(options: dict[st
 async def test_what_cannot_be_a_child_is_said_where_it_is_written() -> None:
     wrong: Any = Worker()
     for make, text in (
-        (lambda: Child(wrong), "given by what makes it"),
+        (lambda: Child(wrong), "must be a class or a function"),
         (lambda: Child(Worker, name="a b"), "actor name"),
         (lambda: Child(Worker, name="clusterkit.mine"), "reserved"),
         (lambda: Child(Worker, restart="seldom"), "restart of child 'Worker' is 'seldom'"),  # type: ignore[arg-type]
@@ -470,7 +470,7 @@ async def test_children_that_are_no_list_are_told() -> None:
             return ()
 
     async with a_node() as node:
-        with pytest.raises(ConfigError, match="a list of Child, and no coroutine"):
+        with pytest.raises(ConfigError, match="a list of Child, and not be async"):
             await node.start(Late())
 
 

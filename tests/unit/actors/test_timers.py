@@ -1,11 +1,11 @@
-"""Timers of one actor: when they fire, what is said of them, how they end."""
+"""The timers of one actor: when they fire, what is said of them, how they end."""
 
 import asyncio
 from typing import Any
 
 import pytest
 
-from clusterkit.actors.timers import Timer, Timers
+from clusterkit.actors.timers import ActorTimers, Timer
 from clusterkit.errors import ConfigError
 
 pytestmark = pytest.mark.simulation(seed=13)
@@ -16,7 +16,7 @@ class Fired:
 
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
-        self.timers = Timers(self.loop, self._fired)
+        self.timers = ActorTimers(self.loop, self._fired)
         self.begun = self.loop.time()
         self.waiting: list[Timer] = []
         self.at: list[float] = []

@@ -32,7 +32,7 @@ async def test_news_of_members_that_nobody_takes_are_counted() -> None:
         assert process is not None
         up = MemberUp(Member(NodeId("b", "b", 1, 1), State.ALIVE))
         for _ in range(WAITING + 6):
-            process.ties._member_news(up)
+            process.watching._member_event(up)
         slow.gate.set()
         await waiting
         await ref.call(Slow.wait)

@@ -8,20 +8,20 @@ import pytest
 from clusterkit.cache.invalidations import (
     ALL,
     KEY,
-    MOST,
+    MAX_COUNT,
     PREFIX,
     RECENT,
     Invalidation,
-    Invalidations,
-    pack_told,
-    size_of,
-    unpack_told,
+    InvalidationLog,
+    pack_invalidations,
+    packed_size,
+    unpack_invalidations,
 )
 from clusterkit.wire.payload import encode
 
 
 class Made:
-    """Invalidations by another node, numbered."""
+    """InvalidationLog by another node, numbered."""
 
     def __init__(self, name: str = "a", boot: int = 7) -> None:
         self.name, self.boot, self.number = name, boot, 0
@@ -40,12 +40,12 @@ class Made:
         return self._next(ALL, "")
 
 
-def new_log(**limits: Any) -> Invalidations:
+def new_log(**limits: Any) -> InvalidationLog:
     """What a node named me, of incarnation 5, has heard of."""
-    return Invalidations("me", 5, count(1).__next__, **limits)
+    return InvalidationLog("me", 5, count(1).__next__, **limits)
 
 
-def heard(log: Invalidations, *told: Invalidation, at: float = 0.0) -> list[Invalidation]:
+def heard(log: InvalidationLog, *told: Invalidation, at: float = 0.0) -> list[Invalidation]:
     for each in told:
         assert log.apply(each, at)
     return list(told)
@@ -166,7 +166,7 @@ def test_a_prefix_of_others_makes_nothing_stale() -> None:
 def test_who_begins_anew_takes_what_is_on_its_way_as_overtaken_and_remembers_what_was_heard() -> None:
     log, made = new_log(), Made()
     told = heard(log, made.key("x"), made.prefix("y"))
-    log.begin_anew()
+    log.start_again()
     assert (len(log), log.seq) == (2, 3)
     assert log.is_stale("unheard of", 2)
     assert not log.is_stale("x", 3)
@@ -179,7 +179,7 @@ def test_who_begins_anew_takes_what_is_on_its_way_as_overtaken_and_remembers_wha
 
 
 def test_past_the_most_the_oldest_is_forgotten_and_counts_as_meant_for_all() -> None:
-    log, made = new_log(most=2), Made()
+    log, made = new_log(max_count=2), Made()
     heard(log, made.key("x"), made.key("y"), made.prefix("z"))
     assert len(log) == 2
     assert log.is_stale("unheard of", 0)
@@ -187,7 +187,7 @@ def test_past_the_most_the_oldest_is_forgotten_and_counts_as_meant_for_all() -> 
 
 
 def test_who_may_have_missed_what_is_forgotten_is_told_that_all_is_invalid() -> None:
-    log, made = new_log(most=2), Made()
+    log, made = new_log(max_count=2), Made()
     _, second, third = heard(log, made.key("x"), made.key("y"), made.prefix("z"))
     instead = Invalidation("me", 5, 1, ALL, "")
     assert log.after(0) == ([instead], 1)
@@ -210,20 +210,20 @@ def test_forgotten_after_the_time_to_keep_but_not_at_it() -> None:
 
 
 def test_a_forgotten_one_is_a_reason_no_more_for_what_began_after_it() -> None:
-    log, made = new_log(most=1), Made()
+    log, made = new_log(max_count=1), Made()
     heard(log, made.prefix("x"), made.key("y"))
     assert not log.is_stale("x", 1)
     assert log.is_stale("x", 0)
 
 
 def test_a_forgotten_one_of_several_makers_leaves_the_others() -> None:
-    log = new_log(most=2)
+    log = new_log(max_count=2)
     heard(log, Made("a").key("x"), Made("b").key("x"), Made("c").key("y"))
     assert [each.name for each in log.about("x", 0.0)] == ["b"]
 
 
 def test_a_forgotten_prefix_leaves_others_of_its_length() -> None:
-    log, made = new_log(most=2), Made()
+    log, made = new_log(max_count=2), Made()
     heard(log, made.prefix("aa"), made.prefix("bb"), made.prefix("bbb"))
     assert not log.is_stale("aaa", 1)
     assert log.is_stale("bbb", 1)
@@ -233,7 +233,7 @@ def test_a_forgotten_prefix_leaves_others_of_its_length() -> None:
 
 
 def test_what_is_forgotten_and_heard_again_counts_again() -> None:
-    log, made = new_log(most=1), Made()
+    log, made = new_log(max_count=1), Made()
     first, _ = heard(log, made.key("x"), made.key("y"))
     assert log.apply(first, 0.0), "a second time is harmless"
     assert log.is_stale("x", 2)
@@ -252,12 +252,12 @@ def test_after_begins_where_the_last_look_ended() -> None:
 
 @pytest.mark.parametrize("text", ["x" * 1_000, "ä" * 500, "😀" * 250])
 def test_one_message_tells_a_bounded_number_of_bytes_and_says_where_to_go_on(text: str) -> None:
-    log, made = new_log(most_told=10_000), Made()
+    log, made = new_log(max_message=10_000), Made()
     told = heard(log, *[made.key(f"{each}{text}") for each in range(50)])
     seq, came = 0, []
     while seq < log.seq:
         some, seq = log.after(seq)
-        assert 0 < sum(map(size_of, some)) <= 10_000
+        assert 0 < sum(map(packed_size, some)) <= 10_000
         came += some
     assert came == told
 
@@ -266,7 +266,7 @@ def test_one_message_tells_a_bounded_number_of_bytes_and_says_where_to_go_on(tex
 @pytest.mark.parametrize("text", ["", "x" * 1_024, "😀" * 256])
 def test_one_takes_no_more_bytes_than_is_counted(name: str, text: str) -> None:
     largest = Invalidation(name, 2**64 - 1, 2**63, PREFIX, text)
-    assert len(encode(pack_told([largest]))) <= size_of(largest)
+    assert len(encode(pack_invalidations([largest]))) <= packed_size(largest)
 
 
 def test_what_was_made_here_is_told_alone_when_that_is_asked_for() -> None:
@@ -284,7 +284,7 @@ def test_what_was_made_here_is_told_alone_when_that_is_asked_for() -> None:
 
 
 def test_what_others_made_and_is_forgotten_is_no_matter_to_who_asks_what_was_made_here() -> None:
-    log, made = new_log(most=2), Made()
+    log, made = new_log(max_count=2), Made()
     heard(log, made.key("x"), made.key("y"), at=1.0)
     mine = log.make(KEY, "z", 1.0)
     assert log.oldest == 1
@@ -297,11 +297,11 @@ def test_what_others_made_and_is_forgotten_is_no_matter_to_who_asks_what_was_mad
 
 
 def test_who_begins_anew_is_among_others_who_need_not_hear_what_is_forgotten() -> None:
-    log, made = new_log(most=1), Made()
+    log, made = new_log(max_count=1), Made()
     log.make(KEY, "mine", 1.0)
     _, last = heard(log, made.key("x"), made.key("y"), at=1.0)
     assert [each.kind for each in log.after(log.before(0.0))[0]] == [ALL]
-    log.begin_anew()
+    log.start_again()
     assert log.after(log.before(0.0)) == ([last], 4)
     assert log.after(log.before(0.0, own=True), own=True) == ([], 4)
 
@@ -336,7 +336,7 @@ def test_about_a_key_also_those_that_the_other_may_have_missed_however_old() -> 
 
 
 def test_about_a_key_that_all_is_invalid_to_one_that_may_have_missed_what_is_forgotten() -> None:
-    log, made = new_log(most=1), Made()
+    log, made = new_log(max_count=1), Made()
     _, last = heard(log, made.key("x"), made.key("y"))
     everything = Invalidation("me", 5, 1, ALL, "")
     assert log.about("x", 0.0) == []
@@ -363,7 +363,7 @@ def test_before_a_moment_is_the_last_that_was_heard_earlier() -> None:
 
 
 def test_before_a_moment_of_which_not_all_is_remembered_leads_to_all() -> None:
-    log, made = new_log(most=1), Made()
+    log, made = new_log(max_count=1), Made()
     heard(log, made.key("x"), at=1.0)
     heard(log, made.key("y"), made.key("z"), at=2.0)
     assert [each.kind for each in log.after(log.before(2.0))[0]] == [ALL]
@@ -384,7 +384,7 @@ def test_lately_is_where_a_look_at_the_recent_ones_begins() -> None:
 
 
 def test_lately_leaves_out_what_is_forgotten() -> None:
-    log, made = new_log(most=1), Made()
+    log, made = new_log(max_count=1), Made()
     _, last = heard(log, made.key("x"), made.key("y"))
     assert log.lately(0.0) == log.lately_by("a", 0.0) == 1
     assert log.after(1) == ([last], 2)
@@ -395,18 +395,20 @@ def test_lately_leaves_out_what_is_forgotten() -> None:
 
 def test_a_list_of_them_comes_back() -> None:
     told = [Made().key("käse"), Made("b", 2**63).prefix(""), Made().all()]
-    assert unpack_told(pack_told(told)) == told
-    assert unpack_told(pack_told(iter(told))) == told
-    assert unpack_told([]) == []
+    assert unpack_invalidations(pack_invalidations(told)) == told
+    assert unpack_invalidations(pack_invalidations(iter(told))) == told
+    assert unpack_invalidations([]) == []
 
 
 GOOD: list[Any] = ["a", 7, 1, KEY, "x"]
 
 
-@pytest.mark.parametrize("told", [None, 7, "a", b"", {}, (), tuple(GOOD), GOOD[:4], [*GOOD, "b"], GOOD * (MOST + 1)])
+@pytest.mark.parametrize(
+    "told", [None, 7, "a", b"", {}, (), tuple(GOOD), GOOD[:4], [*GOOD, "b"], GOOD * (MAX_COUNT + 1)]
+)
 def test_what_is_no_list_of_them(told: object) -> None:
-    with pytest.raises(ValueError, match="no list of invalidations"):
-        unpack_told(told)
+    with pytest.raises(ValueError, match="not a list of invalidations"):
+        unpack_invalidations(told)
 
 
 @pytest.mark.parametrize(
@@ -414,25 +416,25 @@ def test_what_is_no_list_of_them(told: object) -> None:
     [(0, b"a"), (0, None), (1, "7"), (1, 7.0), (1, True), (2, None), (2, True), (4, b"x"), (4, None), (4, ["x"])],
 )
 def test_what_is_no_invalidation(at: int, part: object) -> None:
-    with pytest.raises(ValueError, match="no invalidation"):
-        unpack_told([*GOOD, *GOOD[:at], part, *GOOD[at + 1 :]])
+    with pytest.raises(ValueError, match="not an invalidation"):
+        unpack_invalidations([*GOOD, *GOOD[:at], part, *GOOD[at + 1 :]])
 
 
 @pytest.mark.parametrize("kind", [-1, 3, 2**64, True, 1.0, None, "0"])
 def test_what_is_no_kind(kind: object) -> None:
-    with pytest.raises(ValueError, match=r"no kind of invalidation: "):
-        unpack_told([*GOOD[:3], kind, "x"])
+    with pytest.raises(ValueError, match=r"unknown kind of invalidation: "):
+        unpack_invalidations([*GOOD[:3], kind, "x"])
 
 
 def test_all_is_one_place_whatever_text_comes_with_it() -> None:
-    assert unpack_told(["a", 7, 1, ALL, "text"]) == [Invalidation("a", 7, 1, ALL, "")]
+    assert unpack_invalidations(["a", 7, 1, ALL, "text"]) == [Invalidation("a", 7, 1, ALL, "")]
 
 
 def test_as_many_as_are_remembered_can_be_read() -> None:
-    assert len(unpack_told(GOOD * MOST)) == MOST
+    assert len(unpack_invalidations(GOOD * MAX_COUNT)) == MAX_COUNT
 
 
 def test_what_is_longer_than_any_name_or_key_is_refused() -> None:
     for name, text in (("n" * 1_025, "x"), ("a", "x" * 1_025)):
         with pytest.raises(ValueError, match="too long"):
-            unpack_told([name, 7, 1, KEY, text])
+            unpack_invalidations([name, 7, 1, KEY, text])

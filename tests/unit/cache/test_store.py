@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from clusterkit.cache.invalidations import ALL, KEY, PREFIX, Invalidation, Invalidations
+from clusterkit.cache.invalidations import ALL, KEY, PREFIX, Invalidation, InvalidationLog
 from clusterkit.cache.lru import OVERHEAD
 from clusterkit.cache.store import (
-    MOST_KEY,
+    MAX_KEY,
+    CacheEntry,
     CacheStore,
-    Entry,
-    Kind,
     Limits,
+    ValueKind,
     checked_key,
     checked_seconds,
     entry_of,
@@ -27,7 +27,7 @@ NO_KEYS: list[object] = [None, 7, b"x", "", [], "x" * 1_025]
 
 
 def store(**limits: Any) -> CacheStore:
-    return CacheStore(Limits(**limits), Invalidations("me", 5, count(1).__next__), 0.0)
+    return CacheStore(Limits(**limits), InvalidationLog("me", 5, count(1).__next__), 0.0)
 
 
 def keep(cache: CacheStore, key: str, value: Any, now: float = 0.0, **options: Any) -> bool:
@@ -47,7 +47,7 @@ def invalidate(cache: CacheStore, invalidated: Invalidation, now: float = 0.0) -
     cache.forget(invalidated, now)
 
 
-def held(entry: Entry | None) -> Any:
+def held(entry: CacheEntry | None) -> Any:
     return None if entry is None else entry.value
 
 
@@ -108,7 +108,7 @@ def test_without_a_fraction_there_are_no_copies() -> None:
 # -- keys
 
 
-@pytest.mark.parametrize("key", ["a", " ", "\0", "ä" * 512, "x" * MOST_KEY, "😀" * 256])
+@pytest.mark.parametrize("key", ["a", " ", "\0", "ä" * 512, "x" * MAX_KEY, "😀" * 256])
 def test_what_is_a_key(key: str) -> None:
     assert checked_key(key) == key
 
@@ -137,10 +137,10 @@ def test_a_key_of_a_kind_of_str_becomes_a_plain_one(key: str, plain: str) -> Non
 @pytest.mark.parametrize(
     ("key", "text"),
     [
-        *[(each, "is no key of a cache: a str of 1 to 1024 bytes") for each in NO_KEYS],
-        ("ä" * 513, r"a key of 1026 bytes, 'ä{20}'\.\.\.: a cache takes 1 to 1024"),
-        ("😀" * 1_024, "a key of 4096 bytes"),
-        ("\ud800", "no form in UTF-8"),
+        *[(each, "it must be a str of 1 to 1024 bytes") for each in NO_KEYS],
+        ("ä" * 513, r"the key 'ä{20}'\.\.\. has 1026 bytes; the maximum is 1024"),
+        ("😀" * 1_024, "has 4096 bytes"),
+        ("\ud800", "cannot be encoded as UTF-8"),
     ],
 )
 def test_what_is_none(key: object, text: str) -> None:
@@ -157,8 +157,8 @@ def test_a_value_comes_back(value: object) -> None:
     entry = entry_of(value)
     assert (entry.value, entry.is_missing) == (value, False)
     assert type(entry.value) is type(value)
-    assert entry.kind == (Kind.BYTES if type(value) is bytes else Kind.PACKED)
-    assert Entry(entry.kind, entry.body).value == value
+    assert entry.kind == (ValueKind.BYTES if type(value) is bytes else ValueKind.PACKED)
+    assert CacheEntry(entry.kind, entry.body).value == value
 
 
 def test_each_reader_gets_a_copy_of_its_own() -> None:
@@ -175,13 +175,13 @@ def test_what_cannot_be_packed_is_said_with_its_path() -> None:
 
 
 def test_a_missing_one_has_a_kind_of_its_own() -> None:
-    assert (missing().kind, missing().is_missing, missing().body) == (Kind.MISSING, True, b"")
+    assert (missing().kind, missing().is_missing, missing().body) == (ValueKind.MISSING, True, b"")
 
 
 def test_how_long_an_entry_has_to_live() -> None:
-    assert Entry(Kind.BYTES, b"").left(1.0) is None
-    assert Entry(Kind.BYTES, b"", 5.0).left(1.0) == 4.0
-    assert Entry(Kind.BYTES, b"", 5.0).left(9.0) == 0.0
+    assert CacheEntry(ValueKind.BYTES, b"").left(1.0) is None
+    assert CacheEntry(ValueKind.BYTES, b"", 5.0).left(1.0) == 4.0
+    assert CacheEntry(ValueKind.BYTES, b"", 5.0).left(9.0) == 0.0
 
 
 # -- own entries
@@ -203,8 +203,8 @@ def test_with_a_ttl_it_lives_until_then() -> None:
 
 def test_a_shorter_bound_holds_and_a_longer_one_changes_nothing() -> None:
     cache = store(ttl=5)
-    assert keep(cache, "x", b"1", most=2.0)
-    assert keep(cache, "y", b"1", most=7.0)
+    assert keep(cache, "x", b"1", max_age=2.0)
+    assert keep(cache, "y", b"1", max_age=7.0)
     assert cache.find("x", 2.0) is None
     assert held(cache.find("y", 4.9)) == b"1"
     assert cache.find("y", 5.0) is None
@@ -212,14 +212,14 @@ def test_a_shorter_bound_holds_and_a_longer_one_changes_nothing() -> None:
 
 def test_a_value_that_came_with_less_time_to_live_keeps_it() -> None:
     cache = store(ttl=5)
-    assert cache.keep("x", Entry(Kind.BYTES, b"1", 3.0), 0, 0.0)
+    assert cache.keep("x", CacheEntry(ValueKind.BYTES, b"1", 3.0), 0, 0.0)
     assert cache.find("x", 3.0) is None
 
 
 def test_what_has_no_time_to_live_is_not_stored_and_ends_what_was_there() -> None:
     cache = store()
     keep(cache, "x", b"old")
-    assert not keep(cache, "x", b"new", most=0.0)
+    assert not keep(cache, "x", b"new", max_age=0.0)
     assert cache.find("x", 0.0) is None
     assert len(cache.own) == 0
 
@@ -266,13 +266,13 @@ def test_a_copy_lives_for_the_hot_ttl_and_counts_what_it_serves() -> None:
 
 def test_a_copy_lives_no_longer_than_its_owner_said() -> None:
     cache = store(hot_ttl=3)
-    assert cache.keep_copy("x", Entry(Kind.BYTES, b"1", 2.0), 0, 0.0)
+    assert cache.keep_copy("x", CacheEntry(ValueKind.BYTES, b"1", 2.0), 0, 0.0)
     assert cache.find_copy("x", 2.0) is None
 
 
 def test_no_copy_of_what_is_over_already() -> None:
     cache, without = store(), store(hot_ttl=0)
-    assert not cache.keep_copy("x", Entry(Kind.BYTES, b"1", 2.0), 0, 2.0)
+    assert not cache.keep_copy("x", CacheEntry(ValueKind.BYTES, b"1", 2.0), 0, 2.0)
     assert not keep_copy(without, "x", b"1")
     assert len(cache.copies) == len(without.copies) == 0
 
@@ -312,7 +312,7 @@ def test_without_stale_if_error_nothing_old_is_served() -> None:
 # -- hot keys
 
 
-def asked(cache: CacheStore, entry: Entry, at: list[float], times: int = 1) -> list[bool]:
+def asked(cache: CacheStore, entry: CacheEntry, at: list[float], times: int = 1) -> list[bool]:
     return [cache.is_hot(entry, times, each) for each in at]
 
 

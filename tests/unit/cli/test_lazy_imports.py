@@ -29,7 +29,7 @@ OF_THE_ROOT = {
     *("cli", "cli.main", "cli.options", "cli.suggestions", "cli.table", "core", "core.text", "errors", "moved"),
     *("cli.ask", "cli.ask.duration", "cli.ask.failure", "cli.ask.output", "cli.ask.settings"),
 }
-LOCAL = {"cli.commands", "cli.commands.local", "cli.ask.context", "cli.ask.toml_text"}
+LOCAL = {"core.dataclass", "cli.commands", "cli.commands.local", "cli.ask.context", "cli.ask.toml_text"}
 SECRETS = {"core.foreign_errors", "core.identity", "wire", "wire.cookies", "wire.proof"}
 
 
@@ -76,7 +76,7 @@ def test_what_asks_no_node_loads_no_loop(tmp_path: Path, line: list[str]) -> Non
 def test_keygen_loads_the_loop_that_gives_chance_and_no_node(tmp_path: Path) -> None:
     found = loaded(tmp_path, ["keygen"])
     assert own(found) == OF_THE_ROOT | LOCAL | SECRETS | {
-        *("cli.ask.cookie", "runtime", "signals", "transport", "transport.secret_files"),
+        *("cli.ask.cookie", "forks", "runtime", "signals", "transport", "transport.secret_files"),
     }
     assert found & HEAVY <= {"asyncio", "ssl"}
 

@@ -84,14 +84,17 @@ def test_help_is_no_failure(line: str, capsys: pytest.CaptureFixture[str]) -> No
     assert "lusterkit" in out or "Usage" in out
 
 
-def test_a_failure_of_a_question_is_json_in_a_pipe(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_failure_of_a_question_is_json_in_a_pipe(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path))  # no groups run there
     code, out, err = typed("ping", capsys)
     answer = json.loads(out)
     assert (code, err, answer["ok"]) == (5, "", False)
     assert answer["error"] == {
         "code": "cookie",
         "message": "no cookie was given",
-        "hint": "set CLUSTERKIT_COOKIE, or give --cookie-file FILE; `clusterkit keygen FILE` makes one",
+        "hint": "set CLUSTERKIT_COOKIE, or give --cookie-file FILE; `clusterkit keygen FILE` creates one",
     }
 
 
@@ -149,7 +152,7 @@ def test_a_line_is_told_of_as_a_line(capsys: pytest.CaptureFixture[str]) -> None
     assert run_line(["members", "--help"], Settings()) == 0
     assert capsys.readouterr().out.startswith("Usage: members [OPTIONS]")
     assert run_line(["get"], Settings()) == 2
-    assert capsys.readouterr().err.splitlines()[1] == "hint: `get --help` tells what it takes"
+    assert capsys.readouterr().err.splitlines()[1] == "hint: `get --help` shows the usage"
     assert run_line(["ring"], Settings()) == 2
     assert run_line([], Settings()) == 0
 

@@ -64,7 +64,10 @@ def test_a_module_that_is_not_there_is_told_in_one_line(
     monkeypatch.setattr(commands, "TABLE", table)
     assert run(["ping"]) == (1, False)
     error, hint = capsys.readouterr().err.splitlines()
-    assert error == "clusterkit: `clusterkit ping` is not part of this installation: there is no clusterkit.cli.nosuch"
+    assert (
+        error
+        == "clusterkit: `clusterkit ping` is not part of this installation: module clusterkit.cli.nosuch is missing"
+    )
     assert hint.startswith("hint: ")
     assert run(["--help"]) == (0, False)
 

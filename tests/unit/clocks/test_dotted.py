@@ -140,11 +140,11 @@ class TestInAStore:
 class TestBadInput:
     def test_update_takes_one_new_value(self) -> None:
         for wrong in (versions(), write("v", "a"), versions(1, 2)):
-            with pytest.raises(UsageError, match="one new value"):
+            with pytest.raises(UsageError, match="needs one value"):
                 wrong.update("a")
 
     def test_a_node_is_a_str(self) -> None:
-        with pytest.raises(TypeError, match="a node is a str"):
+        with pytest.raises(TypeError, match="a node must be a str"):
             DottedVersionVectorSet.new("v").update(5)  # type: ignore[arg-type]
 
     @pytest.mark.parametrize(
@@ -157,5 +157,5 @@ class TestBadInput:
         + [{"entries": {5: [1, []]}, "pending": []}],
     )
     def test_what_describes_no_set(self, data: Any) -> None:
-        with pytest.raises(ConfigError, match="describes no dotted version vector set"):
+        with pytest.raises(ConfigError, match="not the data of a dotted version vector set"):
             DottedVersionVectorSet.from_dict(data)

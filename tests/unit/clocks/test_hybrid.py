@@ -63,31 +63,41 @@ def test_no_skew_at_all() -> None:
     assert clock.observe(stamp_at(NOW + 0.001), NOW) == pytest.approx(0.001)
 
 
+def test_whole_seconds_are_times_too() -> None:
+    clock = HybridClock()
+    assert clock.observe(stamp_at(30), 20) == 0.0
+    assert clock.tick(20) == stamp_at(30) + 1
+
+
 def test_the_end_of_64_bits() -> None:
     clock = HybridClock()
-    with pytest.raises(ConfigError, match="no stamp of 64 bits"):
+    with pytest.raises(ConfigError, match="no 64-bit stamp"):
         clock.tick(NOW, after=2**64 - 1)
     assert clock.last == 0
+    clock = HybridClock(max_skew=math.inf)
+    clock.observe(2**64 - 1, NOW)
+    with pytest.raises(ConfigError, match="no 64-bit stamp"):
+        clock.tick(NOW)
 
 
 @pytest.mark.parametrize("stamp", [-1, 2**64])
 def test_stamps_out_of_range(stamp: int) -> None:
-    with pytest.raises(ConfigError, match="a stamp is in range"):
+    with pytest.raises(ConfigError, match="a stamp must be in range"):
         HybridClock().observe(stamp, NOW)
 
 
 def test_bad_input() -> None:
     wrong: Any
     for wrong in ("1", None, 1.0, True):
-        with pytest.raises(TypeError, match="a stamp is an int"):
+        with pytest.raises(TypeError, match="a stamp must be an int"):
             HybridClock().observe(wrong, NOW)
     for wrong in ("1", None, True):
-        with pytest.raises(TypeError, match="a time is a number"):
+        with pytest.raises(TypeError, match="a time must be a number"):
             HybridClock().tick(wrong)
     for wrong in (math.nan, math.inf):
         with pytest.raises(ConfigError, match="finite"):
             HybridClock().tick(wrong)
-    with pytest.raises(ConfigError, match="a stamp is in range"):
+    with pytest.raises(ConfigError, match="a stamp must be in range"):
         HybridClock().tick(1e30)
     for wrong in (-1, math.nan):
         with pytest.raises(ConfigError, match="max_skew"):

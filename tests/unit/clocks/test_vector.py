@@ -162,19 +162,19 @@ class TestTrimming:
 
     @pytest.mark.parametrize("name", ["lower_bound", "upper_bound", "young_bound", "old_bound"])
     def test_bounds_below_zero(self, name: str) -> None:
-        with pytest.raises(ConfigError, match="no bound is below 0"):
+        with pytest.raises(ConfigError, match="bounds must not be below 0"):
             clock().trim(0.0, **{name: -1})
 
     def test_bounds_of_wrong_types_and_times_that_are_none(self) -> None:
-        with pytest.raises(TypeError, match="a bound on the size is an int"):
+        with pytest.raises(TypeError, match="a size bound must be an int"):
             clock().trim(0.0, lower_bound=1.5)  # type: ignore[arg-type]
-        with pytest.raises(ConfigError, match="no bound"):
+        with pytest.raises(ConfigError, match="must not be below 0"):
             clock().trim(0.0, old_bound=math.nan)
         with pytest.raises(ConfigError, match="finite"):
             clock().trim(math.nan)
-        with pytest.raises(TypeError, match="a time is a number"):
+        with pytest.raises(TypeError, match="a time must be a number"):
             clock().increment("a", now="5")  # type: ignore[arg-type]
-        with pytest.raises(TypeError, match="a time is a number"):
+        with pytest.raises(TypeError, match="a time must be a number"):
             clock().trim(True)
 
 
@@ -219,18 +219,18 @@ class TestReading:
 class TestBadInput:
     @pytest.mark.parametrize("count", [True, 1.0, "1", None, math.nan])
     def test_counts_that_are_no_ints(self, count: Any) -> None:
-        with pytest.raises(TypeError, match="a count is an int from 0"):
+        with pytest.raises(TypeError, match="a count must be an int from 0"):
             VectorClock({"a": count})
 
     def test_counts_below_zero(self) -> None:
-        with pytest.raises(ConfigError, match="a count is an int from 0, not -1"):
+        with pytest.raises(ConfigError, match="a count must be an int from 0, not -1"):
             VectorClock({"a": -1})
 
     @pytest.mark.parametrize("node", [1, None, b"a", ("a",)])
     def test_nodes_that_are_no_strings(self, node: Any) -> None:
-        with pytest.raises(TypeError, match="a node is a str"):
+        with pytest.raises(TypeError, match="a node must be a str"):
             VectorClock({node: 1})
-        with pytest.raises(TypeError, match="a node is a str"):
+        with pytest.raises(TypeError, match="a node must be a str"):
             VectorClock().increment(node)
 
     @pytest.mark.parametrize(
@@ -250,7 +250,7 @@ class TestBadInput:
         ],
     )
     def test_what_describes_no_clock(self, data: Any) -> None:
-        with pytest.raises(ConfigError, match="describes no vector clock"):
+        with pytest.raises(ConfigError, match="not the data of a vector clock"):
             VectorClock.from_dict(data)
 
 

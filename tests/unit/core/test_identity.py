@@ -4,9 +4,11 @@ import pytest
 
 from clusterkit.core.identity import (
     NodeId,
+    check_dialable,
     check_name,
     draw_incarnation,
     format_host_port,
+    is_same_start,
     is_wildcard,
     parse_host_port,
 )
@@ -78,9 +80,9 @@ def test_an_address_is_read_and_written_back(text: str, host: str, port: int) ->
         ("[::1:7022", "is never closed"),
         ("[::1]", "no ':port' after"),
         ("[::1]7022", "no ':port' after"),
-        ("[localhost]:1", "'localhost' is no IPv6 address"),
-        ("[1234]:1", "'1234' is no IPv6 address"),
-        ("[]:1", "'' is no IPv6 address"),
+        ("[localhost]:1", "'localhost' is not an IPv6 address"),
+        ("[1234]:1", "'1234' is not an IPv6 address"),
+        ("[]:1", "'' is not an IPv6 address"),
         ("localhost", "no port; write host:port"),
         ("::1:7022", "goes in brackets"),
         (":7022", "no host before ':'"),
@@ -146,3 +148,16 @@ def test_an_address_that_means_all_of_a_machine_is_known_however_it_is_written(h
 @pytest.mark.parametrize("host", ["10.0.0.0", "0.0.0.1", "::1", "::ffff:10.0.0.1", "zero.example", "0x"])
 def test_an_address_that_can_be_dialled_is_none_of_them(host: str) -> None:
     assert not is_wildcard(host)
+
+
+def test_two_incarnations_are_one_start_when_they_differ_by_chance_alone() -> None:
+    assert is_same_start((5 << 22) | 7, (5 << 22) | 8)
+    assert not is_same_start(5 << 22, 6 << 22)
+
+
+def test_only_an_address_of_a_machine_can_be_dialled() -> None:
+    check_dialable(NodeId.parse("a@10.0.0.1:7000"))
+    with pytest.raises(
+        AddressError, match=r"address 'a@0.0.0.0:7000': other nodes cannot dial .* listen='0.0.0.0:7000'"
+    ):
+        check_dialable(NodeId.parse("a@0.0.0.0:7000"))

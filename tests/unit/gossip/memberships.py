@@ -6,7 +6,7 @@ from random import Random
 from typing import Any, TypeVar
 
 from clusterkit.core.identity import NodeId
-from clusterkit.gossip.events import Begun, Effect, Event, Heard, LinkLost, LinkOpened, Notify, Send, Tick
+from clusterkit.gossip.events import Effect, Event, LinkLost, LinkOpened, MessageReceived, Notify, Send, Started, Tick
 from clusterkit.gossip.members import MemberEvent, State
 from clusterkit.gossip.membership import Membership
 from clusterkit.gossip.messages import RingMessage, pack, unpack
@@ -53,7 +53,7 @@ class Mesh:
         machine = Membership(node_of(name, boot), rng, lambda: WALL + self.now, **self._how)
         self.machines[name] = machine
         self.effects[name] = []
-        self.step(name, Begun(saved, seeds))
+        self.step(name, Started(saved, seeds))
         return machine
 
     def step(self, name: str, event: Event) -> list[Effect]:
@@ -71,7 +71,7 @@ class Mesh:
         """Open a link."""
         self.links[frozenset((a, b))] = None
         for one, other in ((a, b), (b, a)):
-            self.step(one, LinkOpened(other, self.machines[other].me.incarnation))
+            self.step(one, LinkOpened(other))
 
     def unlink(self, a: str, b: str) -> None:
         """Lose a link, and all that is on it."""
@@ -89,7 +89,7 @@ class Mesh:
 
     def hear(self, name: str, sender: NodeId, message: RingMessage) -> list[Effect]:
         """Let a machine hear a message, as if it came from there."""
-        return self.step(name, Heard(sender.name, sender.incarnation, message))
+        return self.step(name, MessageReceived(sender.name, sender.incarnation, message))
 
     def run(self, most: int = 10_000) -> None:
         """Deliver all that is on its way, and what follows from it."""

@@ -10,13 +10,13 @@ import pytest
 from clusterkit.errors import AddressError, ConfigError
 from clusterkit.gossip.discovery import (
     MOST_PLACES,
-    Found,
-    Place,
+    DiscoverySettings,
+    FoundSeeds,
     Seed,
-    Settings,
+    SeedAddress,
     check_seeds,
+    find_addresses,
     parse_seed,
-    places,
     read_environment,
 )
 from clusterkit.testing.environment import SimulatedEnvironment
@@ -50,16 +50,16 @@ def test_a_seed_is_read(text: str, seed: tuple[Any, ...]) -> None:
         ("members.example", "no port; write host:port"),
         ("::1:7022", "goes in brackets"),
         ("a b@h:1", "' ' in it"),
-        ("h:0", "nobody can be dialled at port 0"),
-        ("a@h:0", "nobody can be dialled at port 0"),
+        ("h:0", "port 0 cannot be dialled"),
+        ("a@h:0", "port 0 cannot be dialled"),
         ("dns+tcp://members.example", "no port"),
-        ("dns+tcp://members.example:0", "at port 0"),
+        ("dns+tcp://members.example:0", "port 0 cannot"),
         ("dns+tcp://members.example:7022/", "port '7022/' is not a number"),
         ("dns+tcp://a@members.example:7022", "host 'a@members.example' is neither"),
         ("dns+tcp://", "no port"),
-        ("tcp://h:1", "no such scheme; write host:port, or dns\\+tcp://host:port"),
-        ("dns+srv://h:1", "no such scheme"),
-        ("a@tcp://h:1", "no such scheme"),
+        ("tcp://h:1", "unknown scheme; use host:port, or dns\\+tcp://host:port"),
+        ("dns+srv://h:1", "unknown scheme"),
+        ("a@tcp://h:1", "unknown scheme"),
     ],
 )
 def test_a_bad_seed_is_refused_and_the_error_shows_it(text: str, says: str) -> None:
@@ -70,7 +70,7 @@ def test_a_bad_seed_is_refused_and_the_error_shows_it(text: str, says: str) -> N
 
 @pytest.mark.parametrize("value", [None, 7022, b"127.0.0.1:7022", ("127.0.0.1", 7022)])
 def test_a_seed_that_is_no_str_is_refused(value: Any) -> None:
-    with pytest.raises(ConfigError, match=f"a seed is a str .*not {type(value).__name__}"):
+    with pytest.raises(ConfigError, match=f"a seed must be a str .*not {type(value).__name__}"):
         parse_seed(value)
 
 
@@ -96,34 +96,36 @@ def test_good_seeds_are_handed_on_and_a_callable_is_not_asked_yet() -> None:
 
 
 def test_a_place_is_shown_with_the_address_that_its_seed_does_not_say() -> None:
-    assert Place("a@h:1", "a", "h", 1).shown == "a@h:1"
-    assert Place(DNS, None, "fd00::1", 7022).shown == f"{DNS} ([fd00::1]:7022)"
+    assert SeedAddress("a@h:1", "a", "h", 1).shown == "a@h:1"
+    assert SeedAddress(DNS, None, "fd00::1", 7022).shown == f"{DNS} ([fd00::1]:7022)"
 
 
 # -- what a try finds
 
 
-def where(found: Found) -> list[tuple[str | None, str, int]]:
-    return [place[1:] for place in found.places]
+def where(found: FoundSeeds) -> list[tuple[str | None, str, int]]:
+    return [address[1:] for address in found.addresses]
 
 
 async def test_a_list_needs_no_resolver() -> None:
-    found = await places(["a@no.such.host:1", "[::1]:2"])
-    assert found == Found((Place("a@no.such.host:1", "a", "no.such.host", 1), Place("[::1]:2", None, "::1", 2)))
+    found = await find_addresses(["a@no.such.host:1", "[::1]:2"])
+    assert found == FoundSeeds(
+        (SeedAddress("a@no.such.host:1", "a", "no.such.host", 1), SeedAddress("[::1]:2", None, "::1", 2))
+    )
 
 
 async def test_nothing_is_found_where_nothing_is_given() -> None:
-    assert await places(()) == await places(list) == Found()
+    assert await find_addresses(()) == await find_addresses(list) == FoundSeeds()
 
 
 @pytest.mark.simulation
 async def test_a_name_is_all_its_addresses_of_both_families() -> None:
     running_simulation().environment.hosts["members.example"] = ["10.0.0.1", "fd00::1", "fe80::1%eth0"]
-    found = await places([DNS])
-    assert found.places == (
-        Place(DNS, None, "10.0.0.1", 7022),
-        Place(DNS, None, "fd00::1", 7022),
-        Place(DNS, None, "fe80::1%eth0", 7022),
+    found = await find_addresses([DNS])
+    assert found.addresses == (
+        SeedAddress(DNS, None, "10.0.0.1", 7022),
+        SeedAddress(DNS, None, "fd00::1", 7022),
+        SeedAddress(DNS, None, "fe80::1%eth0", 7022),
     )
 
 
@@ -133,7 +135,7 @@ async def test_a_name_is_resolved_anew_at_each_try() -> None:
     seen = []
     for addresses in (["10.0.0.1"], ["10.0.0.2", "10.0.0.3"], ["10.0.0.1"]):
         hosts["members.example"] = addresses
-        seen.append([place.host for place in (await places([DNS])).places])
+        seen.append([address.host for address in (await find_addresses([DNS])).addresses])
     assert seen == [["10.0.0.1"], ["10.0.0.2", "10.0.0.3"], ["10.0.0.1"]]
 
 
@@ -142,7 +144,9 @@ async def test_duplicates_collapse_and_the_order_is_that_of_the_seeds() -> None:
     hosts = running_simulation().environment.hosts
     hosts["members.example"] = ["10.0.0.1", "10.0.0.2", "10.0.0.1"]
     hosts["others.example"] = ["10.0.0.2", "10.0.0.3"]
-    found = await places(["10.0.0.9:1", DNS, "dns+tcp://others.example:7022", "10.0.0.1:7022", "10.0.0.9:1", DNS])
+    found = await find_addresses(
+        ["10.0.0.9:1", DNS, "dns+tcp://others.example:7022", "10.0.0.1:7022", "10.0.0.9:1", DNS]
+    )
     assert where(found) == [
         (None, "10.0.0.9", 1),
         (None, "10.0.0.1", 7022),
@@ -153,7 +157,7 @@ async def test_duplicates_collapse_and_the_order_is_that_of_the_seeds() -> None:
 
 
 async def test_one_address_under_two_names_is_two_places() -> None:
-    assert where(await places(["a@h:1", "b@h:1", "h:1"])) == [("a", "h", 1), ("b", "h", 1), (None, "h", 1)]
+    assert where(await find_addresses(["a@h:1", "b@h:1", "h:1"])) == [("a", "h", 1), ("b", "h", 1), (None, "h", 1)]
 
 
 @pytest.mark.simulation
@@ -161,10 +165,10 @@ async def test_a_name_that_does_not_resolve_hides_nothing_else() -> None:
     hosts = running_simulation().environment.hosts
     hosts |= {"members.example": ["10.0.0.1"], "empty.example": []}
     gone, empty = "dns+tcp://gone.example:1", "dns+tcp://empty.example:1"
-    found = await places([gone, "10.0.0.9:1", empty, DNS])
+    found = await find_addresses([gone, "10.0.0.9:1", empty, DNS])
     assert where(found) == [(None, "10.0.0.9", 1), (None, "10.0.0.1", 7022)]
     assert found.failed == {
-        gone: "'gone.example' does not resolve: the simulation has no host 'gone.example'",
+        gone: "'gone.example' does not resolve: unknown host 'gone.example' in the simulation",
         empty: "'empty.example' has no address",
     }
 
@@ -185,9 +189,9 @@ class SlowResolver(SimulatedEnvironment):
 async def test_names_are_resolved_at_once_and_a_slow_one_is_given_up() -> None:
     loop = running_simulation()
     loop.environment = SlowResolver(loop, {"a": 4.0, "bb": 1e6, "ccc": 4.5})
-    found = await places(["dns+tcp://a:1", "dns+tcp://bb:1", "dns+tcp://ccc:1"])
+    found = await find_addresses(["dns+tcp://a:1", "dns+tcp://bb:1", "dns+tcp://ccc:1"])
     assert loop.time() == pytest.approx(5.0)
-    assert [place.host for place in found.places] == ["10.0.0.1", "10.0.0.3"]
+    assert [address.host for address in found.addresses] == ["10.0.0.1", "10.0.0.3"]
     assert found.failed == {"dns+tcp://bb:1": "'bb' was not resolved in 5 s"}
 
 
@@ -195,24 +199,28 @@ async def test_names_are_resolved_at_once_and_a_slow_one_is_given_up() -> None:
 async def test_what_is_too_much_is_said() -> None:
     addresses = [f"10.0.{n >> 8}.{n & 255}" for n in range(MOST_PLACES + 1)]
     running_simulation().environment.hosts["members.example"] = addresses
-    found = await places([DNS, f"{addresses[0]}:7022", "10.9.9.9:1"])
-    assert [place.host for place in found.places] == addresses[:MOST_PLACES]
-    assert found.failed == dict.fromkeys((DNS, "10.9.9.9:1"), f"more than {MOST_PLACES} places: the rest is not tried")
+    found = await find_addresses([DNS, f"{addresses[0]}:7022", "10.9.9.9:1"])
+    assert [address.host for address in found.addresses] == addresses[:MOST_PLACES]
+    assert found.failed == dict.fromkeys(
+        (DNS, "10.9.9.9:1"), f"more than {MOST_PLACES} addresses: the rest is not dialled"
+    )
 
 
 async def test_a_name_of_this_machine_is_resolved_for_real() -> None:
     expected = {str(each[4][0]) for each in socket.getaddrinfo("localhost", 7022, type=socket.SOCK_STREAM)}
-    found = await places(["dns+tcp://localhost:7022"])
-    assert {place.host for place in found.places} == expected
+    found = await find_addresses(["dns+tcp://localhost:7022"])
+    assert {address.host for address in found.addresses} == expected
     assert expected & {"127.0.0.1", "::1"}
     assert not found.failed
 
 
 async def test_a_name_that_no_system_resolves_is_a_failed_try() -> None:
     seed = f"dns+tcp://{'x' * 80}.example:1"
-    found = await places([seed])
-    assert not found.places
-    assert found.failed == {seed: f"'{'x' * 80}.example' does not resolve: '{'x' * 80}.example' is no host name"}
+    found = await find_addresses([seed])
+    assert not found.addresses
+    assert found.failed == {
+        seed: f"'{'x' * 80}.example' does not resolve: '{'x' * 80}.example' is not a valid host name"
+    }
 
 
 # -- the callable
@@ -232,12 +240,12 @@ async def _later(seeds: Iterable[str]) -> Iterable[str]:
     ],
 )
 async def test_a_callable_is_asked(ask: Callable[[], Any]) -> None:
-    assert where(await places(ask)) == [(None, "h", 1), ("a", "h", 2)]
+    assert where(await find_addresses(ask)) == [(None, "h", 1), ("a", "h", 2)]
 
 
 async def test_a_callable_is_asked_anew_at_each_try() -> None:
     answers = iter([["h:1"], [], ["h:2"]])
-    assert [where(await places(lambda: next(answers))) for _ in range(3)] == [
+    assert [where(await find_addresses(lambda: next(answers))) for _ in range(3)] == [
         [(None, "h", 1)],
         [],
         [(None, "h", 2)],
@@ -268,29 +276,29 @@ def _broken() -> Iterator[str]:
         (_raising(TimeoutError("too slow")), "raised TimeoutError: too slow"),
         (_raising(StopIteration()), "raised RuntimeError: coroutine raised StopIteration"),
         (_broken, "raised KeyError: 'page 2'"),
-        (_cancelled, "what it waited for was cancelled"),
-        (lambda: "h:1", "seeds is a sequence of addresses, not one str: ['h:1']"),
-        (lambda: None, "seeds is a sequence of addresses, or a callable that returns one, not None"),
+        (_cancelled, "it awaited something that was cancelled"),
+        (lambda: "h:1", "seeds must be a list of addresses, not one str: ['h:1']"),
+        (lambda: None, "seeds must be a list of addresses, or a callable that returns one, not None"),
     ],
 )
 async def test_a_callable_that_fails_is_a_failed_try(ask: Callable[[], Any], why: str) -> None:
-    assert await places(ask) == Found(failed={"seeds()": why})
+    assert await find_addresses(ask) == FoundSeeds(failed={"seeds()": why})
 
 
 @pytest.mark.simulation
 async def test_a_callable_that_hangs_is_a_failed_try() -> None:
-    assert await places(asyncio.Event().wait, timeout=2.5) == Found(  # type: ignore[arg-type]
+    assert await find_addresses(asyncio.Event().wait, timeout=2.5) == FoundSeeds(  # type: ignore[arg-type]
         failed={"seeds()": "no answer in 2.5 s"}
     )
     assert running_simulation().time() == pytest.approx(2.5)
 
 
 async def test_a_bad_seed_among_the_answers_hides_no_good_one() -> None:
-    found = await places(lambda: ["h:1", "nonsense", 7, "h:2"])  # type: ignore[list-item]
+    found = await find_addresses(lambda: ["h:1", "nonsense", 7, "h:2"])  # type: ignore[list-item]
     assert where(found) == [(None, "h", 1), (None, "h", 2)]
     assert found.failed == {
         "nonsense": "address 'nonsense': no port; write host:port, as 127.0.0.1:7022",
-        "7": "a seed is a str like '127.0.0.1:7022', not int: 7",
+        "7": "a seed must be a str like '127.0.0.1:7022', not int: 7",
     }
 
 
@@ -301,7 +309,7 @@ async def test_a_try_that_is_cancelled_ends(seeds: Any) -> None:
     loop.environment = SlowResolver(loop, {"a": 1e6})
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(1.0):
-            await places(seeds)
+            await find_addresses(seeds)
     assert loop.time() == pytest.approx(1.0)
 
 
@@ -318,13 +326,13 @@ ALL = {
 
 def test_the_variables_are_read() -> None:
     seeds = ("h:1", "b@[fd00::1]:2", DNS)
-    expected = Settings("a@web-1.example:7022", "0.0.0.0:7022", "demo", seeds, "/var/lib/demo")
+    expected = DiscoverySettings("a@web-1.example:7022", "0.0.0.0:7022", "demo", seeds, "/var/lib/demo")
     assert read_environment(ALL | {"CLUSTERKIT_COOKIE": "x", "HOME": "/"}) == expected
 
 
 def test_what_is_not_set_or_empty_says_nothing() -> None:
-    assert read_environment({}) == read_environment(dict.fromkeys(ALL, "")) == Settings()
-    assert read_environment({"CLUSTERKIT_SEEDS": " , ", "CLUSTERKIT_RING": " "}) == Settings()
+    assert read_environment({}) == read_environment(dict.fromkeys(ALL, "")) == DiscoverySettings()
+    assert read_environment({"CLUSTERKIT_SEEDS": " , ", "CLUSTERKIT_RING": " "}) == DiscoverySettings()
 
 
 def test_a_node_may_ask_for_a_free_port() -> None:
@@ -337,7 +345,7 @@ def test_a_node_may_ask_for_a_free_port() -> None:
         ("CLUSTERKIT_ADDRESS", "h:1", AddressError, "no '@'"),
         ("CLUSTERKIT_LISTEN", "h", AddressError, "no port"),
         ("CLUSTERKIT_RING", "a ring", ConfigError, "ring id 'a ring' has ' ' in it"),
-        ("CLUSTERKIT_SEEDS", "h:1,h:0", AddressError, "'h:0': nobody can be dialled"),
+        ("CLUSTERKIT_SEEDS", "h:1,h:0", AddressError, "'h:0': port 0 cannot be dialled"),
     ],
 )
 def test_a_bad_value_is_refused_by_the_name_of_its_variable(

@@ -13,13 +13,12 @@ from clusterkit import Node
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import AuthFailed, NotInRing, OldIncarnation, PeerLeaving, UsageError, WrongRing
 from clusterkit.gossip.driver import Driver
-from clusterkit.gossip.events import Begun, Effect, Insert, Notify, Ready, Remove, Reweigh, Send, Stopped
+from clusterkit.gossip.events import Effect, Insert, Notify, Remove, Send, SetReady, SetWeight, Started, Stopped
 from clusterkit.gossip.members import MemberUp, State
 from clusterkit.gossip.membership import Membership
-from clusterkit.gossip.messages import State as WholeState
-from clusterkit.gossip.messages import unpack
+from clusterkit.gossip.messages import FullState, unpack
 from clusterkit.gossip.replication.frames import Verdict
-from clusterkit.gossip.state_directory import Keeping
+from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.events import DeadLetter
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import wall_time
@@ -37,8 +36,10 @@ async def driving(
 ) -> AsyncIterator[Driver]:
     """A driver that has begun."""
     membership = Membership(kernel.id, Random(1), wall_time)
-    driver = kernel.inbound.ring = Driver(kernel, membership, Keeping(store), lambda effect: (told(effect), None)[1])
-    driver.step(Begun())
+    driver = kernel.inbound.ring = Driver(
+        kernel, membership, StateDirectory(store), lambda effect: (told(effect), None)[1]
+    )
+    driver.step(Started())
     try:
         yield driver
     finally:
@@ -98,7 +99,7 @@ async def test_what_a_callback_causes_is_told_after_what_it_heard() -> None:
                 if isinstance(effect, Notify):
                     event = effect.event
                     if isinstance(event, MemberUp) and event.member.name == "b":
-                        driver.step(Ready(False))
+                        driver.step(SetReady(False))
                     told.append(f"{type(event).__name__} {event.member.name}")
 
             driver._upward = follow
@@ -106,7 +107,7 @@ async def test_what_a_callback_causes_is_told_after_what_it_heard() -> None:
             assert told.index("MemberUp b") < told.index("MemberUpdated a")
             with pytest.raises(UsageError):
                 driver.step(Remove("nobody"))
-            driver.step(Reweigh("a", 3))
+            driver.step(SetWeight("a", 3))
             assert driver.membership.members["a"].weight == 3
 
 
@@ -121,7 +122,7 @@ async def test_a_frame_that_cannot_be_read_is_a_dead_letter_and_the_link_stays()
             assert link is not None
             b._kernel.send_ring(link, b"\xc1")
             await eventually(lambda: dead)
-            assert "cannot be read" in dead[0].reason
+            assert "invalid ring message" in dead[0].reason
             assert link.open
 
 
@@ -206,7 +207,7 @@ async def test_the_ring_is_kept_a_second_after_it_changed_and_at_the_end(tmp_pat
             saved = store.saved
             assert saved is not None
             message = unpack(saved.state)
-            assert isinstance(message, WholeState)
+            assert isinstance(message, FullState)
             assert sorted(message.full.entries) == ["a", "x", "y"]
             assert (saved.ring_id, saved.boot) == ("test", 10)
 
@@ -221,7 +222,7 @@ async def test_a_state_that_cannot_be_packed_is_logged_and_costs_nothing_else(ca
             await linked(floors, driver)
             full = driver.membership.ring.full()
             too_large = replace(full, fences={f"gone-{number}": 1 for number in range(40_000)})
-            driver._carry_out(Send("b", WholeState(too_large)))
-            assert "too large to be told to b" in caplog.text
-            driver._carry_out(Send("b", WholeState(full)))
+            driver._carry_out(Send("b", FullState(too_large)))
+            assert "too large to send to b" in caplog.text
+            driver._carry_out(Send("b", FullState(full)))
             assert caplog.text.count("too large") == 1

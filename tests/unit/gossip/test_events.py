@@ -16,7 +16,7 @@ def test_events_are_past_tense_and_effects_imperative_each_in_its_union_once() -
 
 
 def test_they_are_values() -> None:
-    begun = events.Begun()
-    assert begun == events.Begun(None, seeds=False)
+    begun = events.Started()
+    assert begun == events.Started(None, seeds=False)
     with pytest.raises(FrozenInstanceError):
         begun.seeds = True  # type: ignore[misc]

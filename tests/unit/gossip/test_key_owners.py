@@ -6,7 +6,7 @@ import pytest
 
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import EmptyRing
-from clusterkit.gossip.key_owners import KeyRing
+from clusterkit.gossip.key_owners import KeyOwners
 from clusterkit.gossip.members import Member, State
 from clusterkit.hashring.ring import HashRing
 
@@ -17,7 +17,7 @@ class Members(dict[str, Member]):
     """Members by name, and the ring of keys that follows them."""
 
     def __init__(self, *names: str) -> None:
-        self.keys_of = KeyRing(self.get)
+        self.keys_of = KeyOwners(self.get)
         for number, name in enumerate(names):
             self.put(Member(NodeId(name, f"10.0.0.{number}", 7022, 5)))
 

@@ -8,31 +8,31 @@ from clusterkit.core.identity import NodeId
 from clusterkit.errors import UsageError
 from clusterkit.gossip.events import (
     Accepted,
-    Announce,
-    Compare,
+    ConnectFailed,
+    DialNow,
     Effect,
-    Forget,
-    Hurry,
+    EndLink,
+    GoodbyeReceived,
     Insert,
-    Invited,
-    Judge,
+    JoinAgain,
+    KeepLink,
     Leave,
-    LeaveKnown,
+    LeaveAcknowledged,
     LinkLost,
     LinkOpened,
-    Meet,
+    NameTaken,
     Notify,
-    Outnamed,
-    Parted,
-    Ready,
     Remove,
-    Renew,
-    Reweigh,
+    RequestDigests,
     Send,
+    SetMetadata,
+    SetReady,
+    SetVerdict,
+    SetWeight,
     SignOfLife,
+    StartAgain,
     Stopped,
     Tick,
-    Unreached,
 )
 from clusterkit.gossip.members import MemberRemoved, State
 from clusterkit.gossip.messages import (
@@ -42,6 +42,7 @@ from clusterkit.gossip.messages import (
     Asked,
     Claims,
     Closed,
+    FullState,
     Got,
     Hello,
     HelloAck,
@@ -54,7 +55,6 @@ from clusterkit.gossip.messages import (
     Update,
     Urge,
 )
-from clusterkit.gossip.messages import State as WholeState
 from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Rank
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full, Verdict
 from clusterkit.gossip.replication.state import RingState
@@ -84,7 +84,7 @@ def hello(node: NodeId, *, settled: bool = True, about: Claim | None = None) -> 
     """What a node says that knows itself alone."""
     ring = RingState(Actor(node.name, node.incarnation))
     change = ring.announce(node.host, node.port, b"", WALL)
-    ring.hear(node.name, up(node))
+    ring.merge_claim(node.name, up(node))
     return Hello(node, settled, change, up(node), about, (ring.ring_digest, ring.claims_digest))
 
 
@@ -105,7 +105,7 @@ def test_those_that_are_linked_know_each_other_and_the_same() -> None:
     assert mesh.agree()
     assert mesh.told("a") == ["Joined a", "Up a", "Joined b", "Up b", "Joined c", "Up c"]
     assert {effect.name for effect in mesh.of("a", Accepted)} == {"b", "c"}
-    assert [effect.node.name for effect in mesh.of("a", Meet)] == ["b", "c"]
+    assert [effect.node.name for effect in mesh.of("a", KeepLink)] == ["b", "c"]
 
 
 def test_one_that_joins_through_a_seed_is_introduced_to_all_and_meets_them() -> None:
@@ -116,7 +116,7 @@ def test_one_that_joins_through_a_seed_is_introduced_to_all_and_meets_them() -> 
     mesh.run()
     assert mesh["c"].settled
     assert mesh.views() == {name: all_alive("a", "b", "c") for name in "abc"}
-    assert {effect.node.name for effect in mesh.of("c", Meet)} == {"a", "b"}
+    assert {effect.node.name for effect in mesh.of("c", KeepLink)} == {"a", "b"}
     mesh.wait(2)
     mesh.link("b", "c")
     mesh.run()
@@ -155,10 +155,10 @@ def test_what_one_missed_before_a_change_came_is_asked_for_at_hello() -> None:
     b.announce(B.host, B.port, b"", WALL)
     later = b.update("b", 3, WALL)
     mesh.links[frozenset("ab")] = None
-    mesh.step("a", LinkOpened("b", 10))
+    mesh.step("a", LinkOpened("b"))
     effects = mesh.hear("a", B, Hello(B, True, later, up(B), None, (1, 2)))
     assert len(sent(effects, Pull)) == 1
-    mesh.hear("a", B, WholeState(b.full()))
+    mesh.hear("a", B, FullState(b.full()))
     assert mesh["a"].members["b"].weight == 3
 
 
@@ -179,7 +179,7 @@ def test_one_whose_later_run_is_known_begins_again_above_it() -> None:
     mesh.start("b", boot=5, seeds=True)
     mesh.link("a", "b")
     mesh.run()
-    assert mesh.of("b", Renew) == [Renew(10)]
+    assert mesh.of("b", StartAgain) == [StartAgain(10)]
     assert mesh["b"].next_deadline is None
     assert mesh.step("b", Insert(C)) == []
     assert not mesh.of("b", Accepted)
@@ -192,7 +192,7 @@ def test_one_that_was_removed_meanwhile_begins_again() -> None:
     mesh.start("b", boot=10, seeds=True)
     mesh.link("a", "b")
     mesh.run()
-    assert mesh.of("b", Renew) == [Renew(10)]
+    assert mesh.of("b", StartAgain) == [StartAgain(10)]
 
 
 def saved_of(mesh: Mesh, name: str) -> Full:
@@ -207,7 +207,7 @@ def test_one_that_comes_back_with_its_file_goes_on_from_there() -> None:
     assert list(mesh["b"].members) == ["a", "b", "c"]
     mesh.link("a", "b")
     mesh.run()
-    assert not mesh.of("b", Renew)
+    assert not mesh.of("b", StartAgain)
     assert mesh["b"].settled
 
 
@@ -222,7 +222,7 @@ def test_one_whose_file_is_older_than_its_last_run_empties_it() -> None:
     mesh.start("b", boot=12, saved=saved, seeds=True)
     mesh.link("a", "b")
     mesh.run()
-    assert mesh.of("b", Renew) == [Renew(12)]
+    assert mesh.of("b", StartAgain) == [StartAgain(12)]
 
 
 def test_one_that_was_removed_since_its_file_was_written_empties_it() -> None:
@@ -233,7 +233,7 @@ def test_one_that_was_removed_since_its_file_was_written_empties_it() -> None:
     mesh.start("b", boot=12, saved=saved, seeds=True)
     mesh.link("a", "b")
     mesh.run()
-    assert mesh.of("b", Renew) == [Renew(12)]
+    assert mesh.of("b", StartAgain) == [StartAgain(12)]
 
 
 def test_its_own_announcement_that_comes_back_is_no_other_run() -> None:
@@ -243,7 +243,7 @@ def test_its_own_announcement_that_comes_back_is_no_other_run() -> None:
     mesh.link("a", "b")
     mesh.link("b", "c")
     mesh.run()
-    assert not mesh.of("b", Renew)
+    assert not mesh.of("b", StartAgain)
 
 
 # -- changes
@@ -251,26 +251,26 @@ def test_its_own_announcement_that_comes_back_is_no_other_run() -> None:
 
 def test_metadata_reaches_all_and_weights_stand_beside_it() -> None:
     mesh = Mesh("a", "b", "c")
-    mesh.step("a", Announce(encode({"zone": "x"})))
-    mesh.step("b", Reweigh("a", 7))
+    mesh.step("a", SetMetadata(encode({"zone": "x"})))
+    mesh.step("b", SetWeight("a", 7))
     mesh.run()
     assert mesh.agree()
     for name in "abc":
         assert (mesh[name].members["a"].meta, mesh[name].members["a"].weight) == ({"zone": "x"}, 7)
     mesh.step("c", Leave())
-    assert mesh.step("c", Announce(encode({"late": 1}))) == []
+    assert mesh.step("c", SetMetadata(encode({"late": 1}))) == []
     mesh.step("a", Remove("b"))
     mesh.run()
     assert mesh["b"].stopped is Verdict.REMOVED
-    assert mesh.step("b", Announce(encode({"late": 1}))) == []
+    assert mesh.step("b", SetMetadata(encode({"late": 1}))) == []
 
 
 def test_what_users_change_reaches_all() -> None:
     mesh = Mesh("a", "b", "c")
     mesh.step("a", Insert(node_of("x", 0), 5))
-    mesh.step("b", Reweigh("c", 7))
-    mesh.step("c", Ready(False))
-    mesh.step("c", Ready(False))
+    mesh.step("b", SetWeight("c", 7))
+    mesh.step("c", SetReady(False))
+    mesh.step("c", SetReady(False))
     mesh.run()
     assert mesh.agree()
     for name in "abc":
@@ -281,7 +281,7 @@ def test_what_users_change_reaches_all() -> None:
     mesh.run()
     assert all("x" not in mesh[name].members for name in "abc")
     assert mesh.told("c")[-1] == "Removed x"
-    assert mesh.of("c", Forget) == [Forget("x", gone=False)]
+    assert mesh.of("c", EndLink) == [EndLink("x", gone=False)]
 
 
 def test_insert_of_a_member_sets_its_weight_or_nothing_and_moves_nobody() -> None:
@@ -312,7 +312,7 @@ def test_a_change_that_comes_before_what_it_depends_on_is_asked_for_when_it_has_
     mesh.step("a", Insert(node_of("x", 0)))
     mesh.run()
     mesh.passes = lambda src, dst, message: not isinstance(message, Probe | ProbeAck)
-    mesh.step("a", Reweigh("x", 4))
+    mesh.step("a", SetWeight("x", 4))
     mesh.run()
     assert "x" not in mesh["b"].members
     mesh.wait(0.25)
@@ -323,7 +323,7 @@ def test_what_was_lost_is_found_by_the_digests_on_the_probes() -> None:
     mesh = Mesh("a", "b", "c")
     mesh.passes = lambda src, dst, message: not isinstance(message, News)
     mesh.step("a", Insert(node_of("x", 0)))
-    mesh.step("b", Ready(False))
+    mesh.step("b", SetReady(False))
     mesh.run()
     assert not mesh.agree()
     mesh.wait(3)
@@ -335,7 +335,7 @@ def test_in_a_large_ring_news_is_passed_on_down_the_trees() -> None:
     mesh = Mesh("a", "b", "c", "d", direct=2)
     assert mesh.views() == {name: all_alive("a", "b", "c", "d") for name in "abcd"}
     mesh.forget()
-    effects = mesh.step("a", Reweigh("b", 2))
+    effects = mesh.step("a", SetWeight("b", 2))
     assert {message.tree for _, message in sent(effects, News)} == {1, 2}
     mesh.run()
     assert {mesh[name].members["b"].weight for name in "abcd"} == {2}
@@ -348,7 +348,7 @@ def test_news_that_comes_down_a_tree_is_passed_on_to_the_members_below() -> None
     names = [f"m{number:02}" for number in range(40)]
     for number, name in enumerate(names):
         mesh.step("a", Insert(NodeId(name, f"10.0.1.{number}", 7022)))
-        mesh.step("a", LinkOpened(name, 10))
+        mesh.step("a", LinkOpened(name))
     origin = NodeId("m00", "10.0.1.0", 7022, 10)
     passed = [
         [name for name, _ in sent(mesh.hear("a", origin, News("m00", number, tree, False)), News)]
@@ -368,10 +368,10 @@ def test_a_pull_is_answered_with_what_is_missing_and_no_more() -> None:
     ring = mesh["a"].ring
     old = ring.clock()
     mesh.now += 1
-    mesh.step("a", Reweigh("b", 2))
+    mesh.step("a", SetWeight("b", 2))
     [delta] = [each.delta for _, each in sent(mesh.hear("a", B, Pull(old, (0, ring.claims_digest))), Update)]
     assert [item.name for item in delta.items] == ["b"]
-    assert sent(mesh.hear("a", B, Pull(ring.clock(), (0, ring.claims_digest))), WholeState)
+    assert sent(mesh.hear("a", B, Pull(ring.clock(), (0, ring.claims_digest))), FullState)
     assert mesh.hear("a", B, Pull(ring.clock(), mesh["a"].digests)) == []
     ahead = Clock({**ring.clock().counts, Actor("c", 1): 1}, {})
     effects = mesh.hear("a", B, Pull(ahead, (0, ring.claims_digest)))
@@ -403,10 +403,10 @@ def test_those_that_have_not_said_that_they_know_the_same_disagree() -> None:
     mesh = Mesh("a", "b")
     mesh.wait(3)
     assert mesh["a"].disagreeing == []
-    mesh.step("a", Reweigh("b", 2))
+    mesh.step("a", SetWeight("b", 2))
     assert mesh["a"].disagreeing == ["b"]
     mesh.run()
-    [(_, probe)] = sent(mesh.step("a", Compare()), Probe)
+    [(_, probe)] = sent(mesh.step("a", RequestDigests()), Probe)
     assert probe.number == 0
     mesh.run()
     assert mesh["a"].disagreeing == []
@@ -422,7 +422,7 @@ def test_one_that_dies_is_suspected_and_then_down_and_its_link_is_judged() -> No
     mesh.kill("c")
     mesh.wait(8)
     assert mesh.told("a") == ["Suspect c", "Down c"]
-    assert mesh.of("a", Judge) == [Judge("c", "does not answer")]
+    assert mesh.of("a", SetVerdict) == [SetVerdict("c", "does not answer")]
     assert mesh["a"].members["c"].why == "does not answer"
 
 
@@ -430,7 +430,7 @@ def test_two_that_were_refused_call_it_down_at_once_with_the_reason() -> None:
     mesh = Mesh("a", "b", "c")
     mesh.kill("c")
     for name in "ab":
-        mesh.step(name, Unreached(C, "connection refused", True))
+        mesh.step(name, ConnectFailed(C, "connection refused", True))
     mesh.run()
     assert mesh.views() == {name: {**all_alive("a", "b"), "c": State.DOWN} for name in "ab"}
     assert mesh["a"].members["c"].why == "connection refused"
@@ -442,7 +442,7 @@ def test_of_many_that_were_refused_a_few_tell_and_all_believe() -> None:
     mesh.kill("i")
     mesh.forget()
     for name in "abcdefgh":
-        mesh.step(name, Unreached(node_of("i"), "connection refused", True))
+        mesh.step(name, ConnectFailed(node_of("i"), "connection refused", True))
     mesh.run()
     assert all(mesh[name].members["i"].state is State.DOWN for name in mesh.machines)
     pushed = {name for name in mesh.machines for _, news in sent(mesh.effects[name], News) if news.accusations}
@@ -452,18 +452,18 @@ def test_of_many_that_were_refused_a_few_tell_and_all_believe() -> None:
 def test_a_refusal_where_it_is_no_more_means_nothing() -> None:
     mesh = Mesh("a", "b")
     elsewhere = replace(B, host="10.9.9.9")
-    assert mesh.step("a", Unreached(elsewhere, "refused", True)) == []
-    assert mesh.step("a", Unreached(X, "refused", True)) == []
-    mesh.step("a", Unreached(B, "no answer", False))
+    assert mesh.step("a", ConnectFailed(elsewhere, "refused", True)) == []
+    assert mesh.step("a", ConnectFailed(X, "refused", True)) == []
+    mesh.step("a", ConnectFailed(B, "no answer", False))
     assert mesh["a"].members["b"].state is State.ALIVE
 
 
 def test_the_reason_of_a_later_dial_is_the_reason_that_is_shown() -> None:
     mesh = Mesh("a", "b")
     mesh.kill("b")
-    mesh.step("a", Unreached(B, "connection refused", True))
+    mesh.step("a", ConnectFailed(B, "connection refused", True))
     assert mesh["a"].members["b"].why == "connection refused"
-    mesh.step("a", Unreached(B, "it is in ring 'other'", True))
+    mesh.step("a", ConnectFailed(B, "it is in ring 'other'", True))
     assert mesh["a"].members["b"].why == "it is in ring 'other'"
 
 
@@ -504,10 +504,10 @@ def test_one_that_comes_back_refutes_and_the_others_of_its_side_are_dialled_at_o
     mesh.forget()
     mesh.link("a", "b")
     mesh.run()
-    assert mesh.of("a", Hurry) == [Hurry("c")]
+    assert mesh.of("a", DialNow) == [DialNow("c")]
     mesh.wait(1)
     assert mesh.told("a")[:1] == ["Up b"]
-    assert mesh.of("a", Judge)[0] == Judge("b", None)
+    assert mesh.of("a", SetVerdict)[0] == SetVerdict("b", None)
     mesh.link("a", "c")
     mesh.wait(2)
     assert mesh.agree()
@@ -521,7 +521,7 @@ def test_a_restarted_member_is_up_at_once_under_its_new_address() -> None:
     mesh.link("a", "b")
     mesh.run()
     assert mesh.told("a") == ["Down b", "Up b"]
-    assert mesh.of("a", Meet) == [Meet(node_of("b", 11))]
+    assert mesh.of("a", KeepLink) == [KeepLink(node_of("b", 11))]
 
 
 def test_no_accusation_however_high_is_more_than_it_can_refute_or_survive() -> None:
@@ -529,7 +529,7 @@ def test_no_accusation_however_high_is_more_than_it_can_refute_or_survive() -> N
     mesh.hear("a", B, Claims((("a", Claim(10, TOP - 1, Rank.DOWN, True)),), False))
     assert mesh["a"].ring.claim("a") == Claim(10, TOP, Rank.ALIVE, True)
     mesh.hear("a", B, Claims((("a", Claim(10, TOP, Rank.DOWN, True)),), False))
-    mesh.step("a", Ready(False))
+    mesh.step("a", SetReady(False))
     mesh.run()
     assert mesh["a"].ring.claim("a").inc == TOP
 
@@ -570,11 +570,11 @@ def test_one_that_is_removed_while_it_runs_stops_and_says_so() -> None:
     assert machine.stopped is Verdict.REMOVED
     assert list(machine.members) == ["c"]
     assert [effect.event for effect in mesh.of("c", Notify)] == [MemberRemoved(machine.members["c"])]
-    assert {effect.name for effect in mesh.of("c", Forget)} == {"a", "b"}
+    assert {effect.name for effect in mesh.of("c", EndLink)} == {"a", "b"}
     assert mesh.of("c", Stopped) == [Stopped(Verdict.REMOVED)]
     assert machine.next_deadline is None
     assert mesh.step("c", Tick()) == []
-    assert mesh.step("c", Parted("a", 10, True)) == []
+    assert mesh.step("c", GoodbyeReceived("a", 10, True)) == []
     assert mesh.told("a") == ["Removed c"]
 
 
@@ -603,12 +603,12 @@ def test_who_was_removed_answers_that_it_is_absent_and_takes_an_invitation() -> 
     mesh.step("a", Remove("b"))
     mesh.run()
     mesh.links[frozenset("ab")] = None
-    assert mesh.step("b", LinkOpened("a", 10)) == []
+    assert mesh.step("b", LinkOpened("a")) == []
     assert sent(mesh.hear("b", A, hello(A)), Absent) == [("a", Absent(10, True))]
     assert mesh.hear("b", A, Probe(1, (0, 0))) == []
     mesh.step("a", Insert(node_of("b", 0)))
     assert sent(mesh.hear("a", B, Absent(10, True)), Invite) == [("b", Invite())]
-    assert mesh.hear("b", A, Invite()) == [Invited("a")]
+    assert mesh.hear("b", A, Invite()) == [JoinAgain("a")]
     assert mesh.hear("b", A, Invite()) == []
 
 
@@ -665,7 +665,7 @@ def test_who_finds_its_entry_gone_but_not_removed_announces_itself_again() -> No
     mesh = Mesh("a", "b")
     full = mesh["b"].ring.full()
     without = replace(full, entries={"b": full.entries["b"]})  # its clock covers what it does not hold
-    mesh.hear("a", B, WholeState(without))
+    mesh.hear("a", B, FullState(without))
     assert mesh["a"].stopped is None
     assert "a" in mesh["a"].members
     mesh.run()
@@ -675,10 +675,10 @@ def test_who_finds_its_entry_gone_but_not_removed_announces_itself_again() -> No
 def test_one_that_was_not_taken_in_yet_and_whose_name_is_taken_stops() -> None:
     mesh = Mesh("a")
     mesh.start("b", seeds=True)
-    mesh.step("b", Outnamed())
+    mesh.step("b", NameTaken())
     assert mesh["b"].stopped is Verdict.SUPERSEDED
-    assert mesh.step("b", Outnamed()) == []
-    assert mesh.step("a", Outnamed()) == []  # it was here before
+    assert mesh.step("b", NameTaken()) == []
+    assert mesh.step("a", NameTaken()) == []  # it was here before
     assert mesh["a"].stopped is None
 
 
@@ -705,12 +705,12 @@ def test_it_leaves_when_all_that_are_alive_know_it() -> None:
     mesh.forget()
     effects = mesh.step("a", Leave())
     assert {name: message.wanted for name, message in sent(effects, News)} == {"b": True, "c": True}
-    assert not mesh.of("a", LeaveKnown)
+    assert not mesh.of("a", LeaveAcknowledged)
     mesh.run()
-    assert mesh.of("a", LeaveKnown)
+    assert mesh.of("a", LeaveAcknowledged)
     for name in "bc":
         assert mesh.told(name) == ["Left a"]
-        assert mesh.of(name, Forget) == [Forget("a", gone=True)]
+        assert mesh.of(name, EndLink) == [EndLink("a", gone=True)]
     assert mesh["a"].stopped is None
 
 
@@ -728,8 +728,8 @@ def test_that_it_left_is_told_once_though_the_belief_comes_before_the_change() -
 
 def test_alone_it_has_nobody_to_wait_for() -> None:
     mesh = Mesh("a")
-    assert LeaveKnown() in mesh.step("a", Leave())
-    assert LeaveKnown() in mesh.step("a", Leave())
+    assert LeaveAcknowledged() in mesh.step("a", Leave())
+    assert LeaveAcknowledged() in mesh.step("a", Leave())
 
 
 def test_who_is_told_twice_to_leave_goes_on_leaving() -> None:
@@ -737,21 +737,21 @@ def test_who_is_told_twice_to_leave_goes_on_leaving() -> None:
     mesh.step("a", Leave())
     assert mesh.step("a", Leave()) == []
     mesh.run()
-    assert mesh.of("a", LeaveKnown)
+    assert mesh.of("a", LeaveAcknowledged)
 
 
 def test_one_whose_link_is_lost_is_not_waited_for() -> None:
     mesh = Mesh("a", "b")
     mesh.step("a", Leave())
     mesh.unlink("a", "b")
-    assert mesh.of("a", LeaveKnown)
+    assert mesh.of("a", LeaveAcknowledged)
 
 
 def test_one_that_has_heard_of_it_from_another_is_not_waited_for() -> None:
     mesh = Mesh("a", "b")
     mesh.step("a", Leave())
     mesh.hear("a", B, Closed(10, 10))
-    assert mesh.of("a", LeaveKnown)
+    assert mesh.of("a", LeaveAcknowledged)
     assert mesh["a"].stopped is None
     mesh.hear("a", B, Got(12345))
 
@@ -761,8 +761,8 @@ def test_two_that_leave_at_once_do_not_wait_for_each_other() -> None:
     mesh.step("a", Leave())
     mesh.step("b", Leave())
     mesh.run()
-    assert mesh.of("a", LeaveKnown)
-    assert mesh.of("b", LeaveKnown)
+    assert mesh.of("a", LeaveAcknowledged)
+    assert mesh.of("b", LeaveAcknowledged)
     assert mesh["a"].stopped is mesh["b"].stopped is None
 
 
@@ -772,7 +772,7 @@ def test_a_goodbye_is_the_last_word(left: bool, told: list[str]) -> None:
     mesh.unlink("a", "b")
     mesh.unlink("b", "c")
     mesh.forget()
-    mesh.step("a", Parted("b", 10, left))
+    mesh.step("a", GoodbyeReceived("b", 10, left))
     mesh.passes = lambda src, dst, message: dst != "b"
     mesh.run()
     assert mesh.told("a") == mesh.told("c") == told
@@ -782,29 +782,29 @@ def test_a_goodbye_is_the_last_word(left: bool, told: list[str]) -> None:
 
 def test_a_goodbye_of_an_earlier_run_or_of_a_stranger_means_nothing() -> None:
     mesh = Mesh("a", "b")
-    assert mesh.step("a", Parted("b", 9, True)) == []
-    assert mesh.step("a", Parted("x", 9, True)) == []
+    assert mesh.step("a", GoodbyeReceived("b", 9, True)) == []
+    assert mesh.step("a", GoodbyeReceived("x", 9, True)) == []
 
 
 def test_a_goodbye_that_is_heard_twice_is_told_once() -> None:
     mesh = Mesh("a", "b")
     mesh.unlink("a", "b")
-    mesh.step("a", Parted("b", 10, False))
+    mesh.step("a", GoodbyeReceived("b", 10, False))
     mesh.forget()
-    assert mesh.step("a", Parted("b", 10, False)) == []
+    assert mesh.step("a", GoodbyeReceived("b", 10, False)) == []
     assert mesh.told("a") == []
 
 
 def test_who_is_no_member_may_come_and_go() -> None:
     mesh = Mesh("a", "b")
-    mesh.step("a", LinkOpened("x", 10))
+    mesh.step("a", LinkOpened("x"))
     assert mesh.step("a", LinkLost("x")) == []
 
 
 def test_a_goodbye_while_it_leaves_itself_changes_nothing() -> None:
     mesh = Mesh("a", "b")
     mesh.step("a", Leave())
-    mesh.step("a", Parted("b", 10, True))
+    mesh.step("a", GoodbyeReceived("b", 10, True))
     assert mesh["a"].stopped is None
 
 
@@ -815,13 +815,13 @@ def test_events_of_its_own_that_it_never_wrote_are_not_taken() -> None:
     mesh = Mesh("a", "b", "x")
     clock = mesh["x"].ring.clock()
     invented = Clock({**clock.counts, Actor("a", 10): TOP}, clock.floors)
-    mesh.hear("a", X, WholeState(replace(mesh["x"].ring.full(), clock=invented)))
+    mesh.hear("a", X, FullState(replace(mesh["x"].ring.full(), clock=invented)))
     mesh.hear("a", X, Update(Delta(clock, invented, ())))
     dot = Dot(Actor("a", 10), 2)
     forged = Change(dot, "b", {}, {dot.actor: 2}, 10, 0, None)
     mesh.hear("a", X, News("x", 1, 0, False, (forged,)))
     assert "b" in mesh["a"].members
-    mesh.step("a", Reweigh("b", 5))
+    mesh.step("a", SetWeight("b", 5))
     mesh.run()
     assert mesh["b"].members["b"].weight == 5
     assert mesh["a"].ring.clock().counts[Actor("a", 10)] == 2

@@ -14,6 +14,7 @@ from clusterkit.gossip.messages import (
     Asked,
     Claims,
     Closed,
+    FullState,
     Got,
     Hello,
     HelloAck,
@@ -24,18 +25,17 @@ from clusterkit.gossip.messages import (
     Pull,
     Refusal,
     RingMessage,
-    State,
     Update,
     Urge,
     pack,
     unpack,
 )
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, Stamp
-from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full, Item
+from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
+from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
 from clusterkit.wire.payload import encode
 
 ACTOR = Actor("a", 7)
-STAMP = Stamp(5, "a", 7)
+STAMP = WriteStamp(5, "a", 7)
 ENTRY = Entry(7, STAMP, "10.0.0.1", 7022, b"", STAMP, 1)
 SIBLINGS = {Dot(ACTOR, 1): ENTRY}
 CLAIM = Claim(7, 1, Rank.SUSPECT, True)
@@ -62,8 +62,8 @@ MESSAGES: list[RingMessage] = [
     Asked(1, "b", False),
     Urge("b"),
     Pull(CLOCK, (2, 3)),
-    Update(Delta(CLOCK, CLOCK, (Item("a", SIBLINGS, {ACTOR: 1}, 3, None),))),
-    State(FULL),
+    Update(Delta(CLOCK, CLOCK, (DeltaItem("a", SIBLINGS, {ACTOR: 1}, 3, None),))),
+    FullState(FULL),
     Claims((("a", CLAIM), ("b", CLAIM)), True),
     Piece(1, 4, b"part"),
     GotPiece(1),
@@ -139,7 +139,7 @@ def test_the_hello_that_the_next_test_spoils_is_good() -> None:
     ids=repr,
 )
 def test_what_is_malformed_is_refused(value: Any) -> None:
-    with pytest.raises(ProtocolError, match="cannot be read"):
+    with pytest.raises(ProtocolError, match="invalid ring message"):
         unpack(encode(value))
 
 

@@ -35,15 +35,15 @@ def test_what_cannot_be_told_changes_nothing() -> None:
     told: list[bytes] = []
     presence = Presence(told.append)
     presence.announce("zone", "x")
-    with pytest.raises(UsageError, match="'large' makes the metadata 40.. bytes long; a node tells 4096"):
+    with pytest.raises(UsageError, match="'large' makes the metadata 40.. bytes long; the maximum is 4096"):
         presence.announce("large", "x" * 4_080)
     with pytest.raises(UnsupportedPayload, match="zone"):
         presence.announce("zone", object())
-    with pytest.raises(UnsupportedPayload, match="'zone' holds a message"):
+    with pytest.raises(UnsupportedPayload, match="'zone' contains a message"):
         presence.announce("zone", [{"at": Place("x")}])
     presence.announce("zone", "x")
     for key in ("clusterkit.cache", 7):
-        with pytest.raises(ConfigError, match="is no key"):
+        with pytest.raises(ConfigError, match="invalid metadata key"):
             presence.announce(key, 1)  # type: ignore[arg-type]
     assert (presence.meta, len(told)) == ({"zone": "x"}, 1)
     presence.announce("large", "x" * 4_070)

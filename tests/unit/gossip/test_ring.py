@@ -128,7 +128,7 @@ async def test_moved_keys_are_told_once_for_all_that_changed_and_not_for_faults(
 async def test_join_waits_again_after_its_timeout_and_no_other_ring_is_joined_meanwhile() -> None:
     async with Floors() as floors:
         a = await floors.node("a", ring=None)
-        with pytest.raises(JoinTimeout, match="dialling goes on"):
+        with pytest.raises(JoinTimeout, match="still dialling"):
             await a.ring.join("test", [floors.address("b")], timeout=1)
         with pytest.raises(AlreadyInRing):
             await a.ring.join("other")

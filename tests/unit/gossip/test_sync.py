@@ -1,4 +1,4 @@
-"""Two members come to know the same: what is asked, what is given, what is not taken."""
+"""Anti-entropy: when a member asks, what it gets, and what it refuses."""
 
 from collections.abc import Callable
 
@@ -6,13 +6,12 @@ import pytest
 
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import Member, State
-from clusterkit.gossip.messages import Claims, Pull, RingMessage
-from clusterkit.gossip.messages import State as WholeState
-from clusterkit.gossip.messages import Update as Lacking
+from clusterkit.gossip.messages import Claims, FullState, Pull, RingMessage, Update
+from clusterkit.gossip.peers import Peer, Peers
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
-from clusterkit.gossip.replication.frames import Change, Clock, Delivery, Delta
+from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Clock, Delta
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.gossip.sync import Agreement
+from clusterkit.gossip.sync import AntiEntropy, PullSchedule
 
 NOW = 100.0
 
@@ -23,9 +22,10 @@ class Side:
     def __init__(self, name: str) -> None:
         self.ring = RingState(Actor(name, 10))
         self.sent: list[RingMessage] = []
-        self.agreement = Agreement(self.ring, lambda: 0.0, lambda _, message: self.sent.append(message))
+        self.peers: Peers = {each: Peer() for each in "ab" if each != name}
+        self.sync = AntiEntropy(self.ring, self.peers, lambda: 0.0, lambda _, message: self.sent.append(message))
         self.own = self.ring.announce("10.0.0.1", 7022, b"", 0.0)
-        self.ring.hear(name, Claim(10, 0, Rank.ALIVE, True))
+        self.ring.merge_claim(name, Claim(10, 0, Rank.ALIVE, True))
 
     def takes(self) -> list[RingMessage]:
         """Take away what it said."""
@@ -38,76 +38,74 @@ def pair() -> tuple[Side, Side]:
     one, other = Side("a"), Side("b")
     one.ring.merge(other.ring.full(), 0.0)
     other.ring.merge(one.ring.full(), 0.0)
-    assert one.agreement.digests == other.agreement.digests
+    assert one.sync.digests == other.sync.digests
     return one, other
 
 
 def test_equal_digests_are_the_whole_conversation() -> None:
     one, other = pair()
-    one.agreement.compare("b", other.agreement.digests, NOW)
+    one.sync.compare("b", other.sync.digests, NOW)
     assert one.takes() == []
-    assert one.agreement.told == {"b": other.agreement.digests}
+    assert one.peers["b"].digests == other.sync.digests
 
 
 def test_a_difference_is_asked_for_and_a_delta_comes() -> None:
     one, other = pair()
     other.ring.insert("c", "10.0.0.3", 7022, 0.0)
-    one.agreement.compare("b", other.agreement.digests, NOW)
+    one.sync.compare("b", other.sync.digests, NOW)
     [pull] = one.takes()
-    assert pull == Pull(one.ring.clock(), one.agreement.digests)
-    other.agreement.answer("a", pull, ["a", "b", "c"], NOW)
+    assert pull == Pull(one.ring.clock(), one.sync.digests)
+    other.sync.answer("a", pull, ["a", "b", "c"], NOW)
     [lacking, claims] = other.takes()
-    assert isinstance(lacking, Lacking)
+    assert isinstance(lacking, Update)
     assert isinstance(claims, Claims)
-    one.agreement.apply("b", lacking.delta)
-    assert one.agreement.digests == other.agreement.digests
+    one.sync.apply("b", lacking.delta)
+    assert one.sync.digests == other.sync.digests
 
 
 def test_while_this_side_changes_a_difference_is_not_believed_at_once() -> None:
     one, other = pair()
     other.ring.insert("c", "10.0.0.3", 7022, 0.0)
-    one.agreement.changed(NOW)
-    one.agreement.compare("b", other.agreement.digests, NOW)
+    one.sync.note_change(NOW)
+    one.sync.compare("b", other.sync.digests, NOW)
     assert one.takes() == []
 
 
 def test_who_knows_less_is_given_nothing_and_asks_itself() -> None:
     one, other = pair()
     other.ring.insert("c", "10.0.0.3", 7022, 0.0)
-    one.agreement.answer(
-        "b", Pull(other.ring.clock(), (other.agreement.digests[0], one.agreement.digests[1])), "ab", NOW
-    )
-    assert one.takes() == [Pull(one.ring.clock(), one.agreement.digests)]
+    one.sync.answer("b", Pull(other.ring.clock(), (other.sync.digests[0], one.sync.digests[1])), "ab", NOW)
+    assert one.takes() == [Pull(one.ring.clock(), one.sync.digests)]
 
 
 def test_equal_clocks_and_other_digests_are_answered_with_everything() -> None:
     one, other = pair()
-    digests = one.agreement.digests
-    one.agreement.answer("b", Pull(other.ring.clock(), (digests[0] ^ 1, digests[1])), "ab", NOW)
+    digests = one.sync.digests
+    one.sync.answer("b", Pull(other.ring.clock(), (digests[0] ^ 1, digests[1])), "ab", NOW)
     [state] = one.takes()
-    assert isinstance(state, WholeState)
-    other.agreement.merge(state.full)
-    assert other.agreement.digests == digests
+    assert isinstance(state, FullState)
+    other.sync.merge(state.full)
+    assert other.sync.digests == digests
 
 
 def test_beliefs_alone_are_told_and_better_ones_come_back() -> None:
     one, other = pair()
-    one.ring.hear("b", Claim(10, 0, Rank.SUSPECT, True))
-    other.ring.hear("b", Claim(10, 1, Rank.ALIVE, True))
-    one.agreement.answer("b", Pull(other.ring.clock(), other.agreement.digests), "ab", NOW)
+    one.ring.merge_claim("b", Claim(10, 0, Rank.SUSPECT, True))
+    other.ring.merge_claim("b", Claim(10, 1, Rank.ALIVE, True))
+    one.sync.answer("b", Pull(other.ring.clock(), other.sync.digests), "ab", NOW)
     [claims] = one.takes()
     assert isinstance(claims, Claims)
-    other.agreement.take_claims("a", claims, "ab")
+    other.sync.merge_claims("a", claims, "ab")
     [better] = other.takes()
     assert better == Claims((("b", Claim(10, 1, Rank.ALIVE, True)),), more=False)
-    one.agreement.take_claims("b", better, "ab")
+    one.sync.merge_claims("b", better, "ab")
     assert one.takes() == []
-    assert one.agreement.digests == other.agreement.digests
+    assert one.sync.digests == other.sync.digests
 
 
 def test_who_has_nothing_better_says_nothing() -> None:
     one, _ = pair()
-    one.agreement.take_claims("b", Claims((("a", one.ring.claim("a")), ("b", one.ring.claim("b"))), more=True), "ab")
+    one.sync.merge_claims("b", Claims((("a", one.ring.claim("a")), ("b", one.ring.claim("b"))), more=True), "ab")
     assert one.takes() == []
 
 
@@ -115,21 +113,21 @@ def test_a_change_that_waits_for_another_is_asked_for_in_time() -> None:
     one, other = pair()
     other.ring.insert("c", "10.0.0.3", 7022, 0.0)
     late = other.ring.update("c", 5, 0.0)
-    assert one.agreement.deliver(late, "b", NOW) is Delivery.PARKED
-    assert one.agreement.next_deadline == NOW + 0.2
-    one.agreement.ask_overdue(NOW + 0.1)
+    assert one.sync.deliver(late, "b", NOW) is ChangeOutcome.PARKED
+    assert one.sync.next_deadline == NOW + 0.2
+    one.sync.pull_overdue(NOW + 0.1)
     assert one.takes() == []
-    one.agreement.ask_overdue(NOW + 0.2)
-    assert one.takes() == [Pull(one.ring.clock(), one.agreement.digests)]
-    assert one.agreement.next_deadline is None
+    one.sync.pull_overdue(NOW + 0.2)
+    assert one.takes() == [Pull(one.ring.clock(), one.sync.digests)]
+    assert one.sync.next_deadline is None
 
 
 def test_a_delta_that_fits_no_more_is_asked_for_again() -> None:
     one, other = pair()
     delta = other.ring.answer(Clock({Actor("z", 9): 4}, {}))
     assert isinstance(delta, Delta)
-    one.agreement.apply("b", delta)
-    assert one.takes() == [Pull(one.ring.clock(), one.agreement.digests)]
+    one.sync.apply("b", delta)
+    assert one.takes() == [Pull(one.ring.clock(), one.sync.digests)]
 
 
 def forged(side: Side, take: str) -> object:
@@ -146,30 +144,89 @@ def forged(side: Side, take: str) -> object:
 @pytest.mark.parametrize("take", ["merge", "apply", "deliver"])
 def test_what_this_side_never_wrote_is_not_taken(take: str) -> None:
     one, _ = pair()
-    before = one.agreement.digests
+    before = one.sync.digests
     taken: dict[str, Callable[[object], object]] = {
-        "merge": one.agreement.merge,  # type: ignore[dict-item]
-        "apply": lambda delta: one.agreement.apply("b", delta),  # type: ignore[arg-type]
-        "deliver": lambda change: one.agreement.deliver(change, "b", NOW),  # type: ignore[arg-type]
+        "merge": one.sync.merge,  # type: ignore[dict-item]
+        "apply": lambda delta: one.sync.apply("b", delta),  # type: ignore[arg-type]
+        "deliver": lambda change: one.sync.deliver(change, "b", NOW),  # type: ignore[arg-type]
     }
     result = taken[take](forged(one, take))
-    assert result in (None, Delivery.CLOSED)
-    assert (one.agreement.digests, one.takes()) == (before, [])
+    assert result in (None, ChangeOutcome.CLOSED)
+    assert (one.sync.digests, one.takes()) == (before, [])
 
 
 def test_asking_is_for_once_in_a_while_unless_it_is_sure() -> None:
     one, _ = pair()
-    for sure, asked in ((False, 1), (False, 0), (True, 1)):
-        one.agreement.ask("b", NOW, sure=sure)
+    for asked in (1, 0):
+        one.sync.pull_soon("b", NOW)
         assert len(one.takes()) == asked
+    one.sync.pull("b")
+    assert len(one.takes()) == 1
 
 
 def test_live_members_that_have_not_said_the_same_disagree_until_they_do() -> None:
     one, other = pair()
     node = NodeId("b", "10.0.0.1", 7022, 10)
     members = {"a": Member(node), "b": Member(node), "c": Member(node, State.DOWN)}
-    assert one.agreement.disagreeing(members, "a") == ["b"]
-    one.agreement.compare("b", other.agreement.digests, NOW)
-    assert one.agreement.disagreeing(members, "a") == []
-    one.agreement.forget("b")
-    assert one.agreement.disagreeing(members, "a") == ["b"]
+    assert one.sync.disagreeing(members, "a") == ["b"]
+    one.sync.compare("b", other.sync.digests, NOW)
+    assert one.sync.disagreeing(members, "a") == []
+    del one.peers["b"]
+    assert one.sync.disagreeing(members, "a") == ["b"]
+
+
+def schedule_of_b_and_c() -> PullSchedule:
+    return PullSchedule({"b": Peer(), "c": Peer()})
+
+
+def test_a_difference_is_believed_when_nothing_has_changed_for_a_moment() -> None:
+    schedule = schedule_of_b_and_c()
+    schedule.note_change(10.0)
+    assert not schedule.is_due("b", 10.04)
+    assert schedule.is_due("b", 10.06)
+
+
+def test_a_difference_that_stays_is_believed_though_everything_changes() -> None:
+    schedule = schedule_of_b_and_c()
+    asked = []
+    for step in range(60):
+        schedule.note_change(10 + step / 40)
+        asked.append(schedule.is_due("b", 10 + step / 40 + 0.01))
+    assert asked.index(True) == 40
+    assert asked.count(True) == 2  # and then not at each look
+
+
+def test_agreement_with_anybody_ends_the_patience() -> None:
+    schedule = schedule_of_b_and_c()
+    schedule.note_change(10.0)
+    assert not schedule.is_due("b", 10.0)
+    schedule.note_agreement()
+    schedule.note_change(11.5)
+    assert not schedule.is_due("b", 11.5)
+
+
+def test_a_member_is_not_asked_twice_in_a_moment() -> None:
+    schedule = schedule_of_b_and_c()
+    assert [schedule.take_turn("b", at) for at in (10.0, 10.2, 10.26, 10.4)] == [True, False, True, False]
+    assert not schedule.take_turn("nobody", 10.4)
+
+
+def test_a_parked_change_is_asked_for_after_200_ms_once() -> None:
+    schedule = schedule_of_b_and_c()
+    assert schedule.next_deadline is None
+    schedule.park("b", 10.0)
+    schedule.park("b", 10.1)
+    schedule.park("c", 10.1)
+    assert schedule.next_deadline == 10.2
+    assert schedule.overdue(10.1) == []
+    assert schedule.overdue(10.2) == ["b"]
+    assert schedule.overdue(10.3) == ["c"]
+    assert schedule.next_deadline is None
+
+
+def test_a_parked_change_of_a_link_that_ended_is_not_asked_for() -> None:
+    schedule = schedule_of_b_and_c()
+    schedule.park("b", 10.0)
+    schedule.forget("b")
+    schedule.forget("nobody")
+    assert schedule.overdue(99.0) == []

@@ -1,10 +1,10 @@
-"""What a member does now and then."""
+"""Periodic upkeep of the ring."""
 
 import pytest
 
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.gossip.upkeep import Housekeeping
+from clusterkit.gossip.upkeep import Upkeep
 from clusterkit.gossip.view import MemberView
 
 NOW = 100.0
@@ -16,7 +16,7 @@ class Home:
     def __init__(self, others: str = "ac", ttl: float = 60.0, auto: float | None = None) -> None:
         self.ring = RingState(Actor("b", 10))
         self.view = MemberView(self.ring)
-        self.keeping = Housekeeping(self.ring, self.view, ttl, auto)
+        self.keeping = Upkeep(self.ring, self.view, ttl, auto)
         self.ring.announce("10.0.0.2", 7022, b"", 0.0)
         for name in others:
             self.ring.insert(name, "10.0.0.1", 7022, 0.0)
@@ -24,32 +24,32 @@ class Home:
 
     def look(self, now: float) -> None:
         for name in self.ring.take_changed():
-            self.view.look(name, now)
+            self.view.update(name, now)
 
     def fall(self, name: str, now: float) -> None:
-        self.ring.hear(name, Claim(1, 0, Rank.DOWN, False))
+        self.ring.merge_claim(name, Claim(1, 0, Rank.DOWN, False))
         self.look(now)
 
 
 def test_nothing_is_kept_before_it_begins_or_between_times() -> None:
     home = Home()
-    assert (home.keeping.next_deadline, home.keeping.keep(NOW, settled=True)) == (None, [])
-    home.keeping.begin(NOW)
+    assert (home.keeping.next_deadline, home.keeping.run(NOW, settled=True)) == (None, [])
+    home.keeping.start(NOW)
     assert home.keeping.next_deadline == NOW + 5
-    assert home.keeping.keep(NOW + 4.9, settled=True) == []
+    assert home.keeping.run(NOW + 4.9, settled=True) == []
     assert home.keeping.next_deadline == NOW + 5
-    assert home.keeping.keep(NOW + 5, settled=True) == []
+    assert home.keeping.run(NOW + 5, settled=True) == []
     assert home.keeping.next_deadline == NOW + 10
 
 
 def test_records_of_removals_are_forgotten_when_they_are_old() -> None:
     home = Home(ttl=60.0)
-    home.keeping.begin(NOW)
+    home.keeping.start(NOW)
     home.ring.remove("c")
     home.look(NOW)
-    home.keeping.keep(NOW + 59, settled=True)
+    home.keeping.run(NOW + 59, settled=True)
     assert home.ring.removed() == ["c"]
-    home.keeping.keep(NOW + 64, settled=True)
+    home.keeping.run(NOW + 64, settled=True)
     assert home.ring.removed() == []
 
 
@@ -59,29 +59,29 @@ def test_what_earlier_runs_left_is_retired_by_one_that_is_settled(settled: bool,
     earlier.announce("10.0.0.2", 7022, b"", 0.0)
     home = Home(others="")
     home.ring.merge(earlier.full(), 0.0)
-    home.keeping.begin(NOW)
-    assert len(home.keeping.keep(NOW + 5, settled=settled)) == retired
+    home.keeping.start(NOW)
+    assert len(home.keeping.run(NOW + 5, settled=settled)) == retired
 
 
 def test_the_first_of_more_than_half_removes_who_was_down_for_so_long() -> None:
     home = Home(others="cd", auto=60.0)
-    home.keeping.begin(NOW)
+    home.keeping.start(NOW)
     home.fall("c", NOW)
-    assert home.keeping.keep(NOW + 59, settled=True) == []
-    assert [change.name for change in home.keeping.keep(NOW + 64, settled=True)] == ["c"]
+    assert home.keeping.run(NOW + 59, settled=True) == []
+    assert [change.name for change in home.keeping.run(NOW + 64, settled=True)] == ["c"]
 
 
 @pytest.mark.parametrize(("others", "fallen"), [("ac", "c"), ("c", "c"), ("cde", "cd")])
 def test_no_other_and_no_half_does(others: str, fallen: str) -> None:
     home = Home(others=others, auto=60.0)
-    home.keeping.begin(NOW)
+    home.keeping.start(NOW)
     for name in fallen:
         home.fall(name, NOW)
-    assert home.keeping.keep(NOW + 100, settled=True) == []
+    assert home.keeping.run(NOW + 100, settled=True) == []
 
 
 def test_nobody_is_removed_unless_the_user_wants_it() -> None:
     home = Home(others="cd")
-    home.keeping.begin(NOW)
+    home.keeping.start(NOW)
     home.fall("c", NOW)
-    assert home.keeping.keep(NOW + 10_000, settled=True) == []
+    assert home.keeping.run(NOW + 10_000, settled=True) == []

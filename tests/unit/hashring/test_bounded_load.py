@@ -117,11 +117,11 @@ def test_an_empty_ring() -> None:
 def test_bad_input() -> None:
     ring = HashRing(["a"])
     for c in (0.99, 0, -1, nan, inf):
-        with pytest.raises(ConfigError, match="c is finite and at least 1"):
+        with pytest.raises(ConfigError, match="c must be finite and at least 1"):
             BoundedLoad(ring, c)
     wrong: Any
     for wrong in ("1", None, True):
-        with pytest.raises(TypeError, match="c is a number"):
+        with pytest.raises(TypeError, match="c must be a number"):
             BoundedLoad(ring, wrong)
     for wrong in (1, None, bytearray(b"k")):
         with pytest.raises(TypeError):

@@ -70,7 +70,7 @@ def test_no_servers_make_an_empty_ring() -> None:
 
 @pytest.mark.parametrize("memory", [0, -1, 1.5, True, "1", None])
 def test_memory_that_is_no_positive_int(memory: Any) -> None:
-    with pytest.raises(ConfigError, match="memory is a positive int"):
+    with pytest.raises(ConfigError, match="memory must be a positive int"):
         ketama_ring({"a": 1, "b": memory})
 
 

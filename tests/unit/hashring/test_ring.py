@@ -219,9 +219,9 @@ class TestWholeRings:
         other = HashRing(["a"], tokens=KETAMA)
         assert other != HashRing(["a"])
         for mix in (ring.merge, ring.intersect, ring.diff):
-            with pytest.raises(ConfigError, match="draw tokens differently: 'sha256', 'ketama'"):
+            with pytest.raises(ConfigError, match="have different token schemes: 'sha256', 'ketama'"):
                 mix(other)
-            with pytest.raises(TypeError, match="is no HashRing"):
+            with pytest.raises(TypeError, match="must be a HashRing"):
                 mix(["a"])  # type: ignore[arg-type]
 
     def test_a_copy_is_independent(self, ring: HashRing[str]) -> None:
@@ -288,11 +288,11 @@ class TestWholeRings:
 class TestBadInput:
     @pytest.mark.parametrize("data", [None, 5, [], {}, {"nodes": []}, {"tokens": "sha256"}, "tokens nodes"])
     def test_what_describes_no_ring(self, data: Any) -> None:
-        with pytest.raises(ConfigError, match="describes no hash ring"):
+        with pytest.raises(ConfigError, match="not the data of a hash ring"):
             HashRing.from_dict(data)
 
     def test_a_description_with_other_tokens(self) -> None:
-        with pytest.raises(ConfigError, match="made with tokens 'ketama', not 'sha256'"):
+        with pytest.raises(ConfigError, match="has the token scheme 'ketama', not 'sha256'"):
             HashRing.from_dict({"tokens": "ketama", "nodes": []})
 
     def test_an_empty_ring_owns_nothing(self) -> None:
@@ -316,7 +316,7 @@ class TestBadInput:
     @pytest.mark.parametrize("key", [1, None, 1.5, bytearray(b"k"), ("k",)])
     def test_keys(self, ring: HashRing[str], key: Any) -> None:
         for look_up in (ring.find, ring.range, ring.range_prev, ring.walk):
-            with pytest.raises(TypeError, match="a key is a str or bytes"):
+            with pytest.raises(TypeError, match="a key must be a str or bytes"):
                 look_up(key)
 
     @pytest.mark.parametrize(
@@ -338,15 +338,15 @@ class TestBadInput:
         before = ring.copy()
         for call in (ring.insert, ring.update):
             for node in ("a", "new"):
-                with pytest.raises((TypeError, ConfigError), match="a weight is an int"):
+                with pytest.raises((TypeError, ConfigError), match="a weight must be an int"):
                     call(node, weight)
-        with pytest.raises((TypeError, ConfigError), match="a weight is an int"):
+        with pytest.raises((TypeError, ConfigError), match="a weight must be an int"):
             HashRing({"a": weight})
         assert ring == before
         assert list(ring) == list(before)
 
     def test_no_weight_is_no_weight_to_insert(self, ring: HashRing[str]) -> None:
-        with pytest.raises(TypeError, match="a weight is an int"):
+        with pytest.raises(TypeError, match="a weight must be an int"):
             ring.insert("new", None)  # type: ignore[arg-type]
 
     def test_unknown_nodes(self, ring: HashRing[str]) -> None:
@@ -358,9 +358,9 @@ class TestBadInput:
     @pytest.mark.parametrize("node", [5, None, b"a", ("a", 1)])
     def test_things_that_are_no_nodes(self, ring: HashRing[str], node: Any) -> None:
         for call in (ring.insert, ring.remove, ring.update, ring.get, ring.weight, ring.next, ring.__contains__):
-            with pytest.raises(TypeError, match="a node is a str or has"):
+            with pytest.raises(TypeError, match="a node must be a str, or have"):
                 call(node)
-        with pytest.raises(TypeError, match="a node is a str or has"):
+        with pytest.raises(TypeError, match="a node must be a str, or have"):
             HashRing([node])
 
     def test_a_name_that_is_no_text_changes_nothing(self, ring: HashRing[str]) -> None:
@@ -370,7 +370,7 @@ class TestBadInput:
 
     def test_a_token_scheme_that_gives_no_tokens(self) -> None:
         none = TokenScheme("none", 8, lambda _key: 0, lambda _name, _weight: [])
-        with pytest.raises(ConfigError, match="must give tokens"):
+        with pytest.raises(ConfigError, match="must return tokens"):
             HashRing(["a"], tokens=none)
 
     def test_a_token_of_a_key_out_of_range_is_told_from_an_empty_ring(self) -> None:

@@ -41,7 +41,7 @@ def test_names_that_run_together_do_not_share_tokens() -> None:
 
 @pytest.mark.parametrize("key", [1, 1.5, None, bytearray(b"k"), ["k"], True])
 def test_a_key_of_another_type_is_refused(key: object) -> None:
-    with pytest.raises(TypeError, match="a key is a str or bytes, not"):
+    with pytest.raises(TypeError, match="a key must be a str or bytes, not"):
         SHA256.of_key(key)  # type: ignore[arg-type]
 
 

@@ -2,11 +2,11 @@
 
 import contextlib
 from collections.abc import AsyncIterator
-from typing import Any
 
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.kernel.mailbox import From, Inbox, Mailbox, Overflow
+from clusterkit.kernel.mailbox import Inbox, Mailbox, Overflow
+from clusterkit.kernel.request import Caller, Request
 from clusterkit.testing.network import World
 from clusterkit.transport.link import Link
 from tests.conftest import eventually
@@ -23,10 +23,10 @@ class Ears:
     def __init__(self) -> None:
         self.exits: list[tuple[Address, str]] = []
 
-    def is_held_by(self, frm: From) -> bool:
+    def is_held_by(self, request: Request) -> bool:
         return False
 
-    def give_up(self, link: Any, number: int, waiting: Any) -> None:
+    def give_up(self, link: Link | None, number: int, call: Caller | None) -> None:
         raise AssertionError("nobody gives up here")
 
     def exited(self, address: Address, reason: str) -> None:

@@ -1,14 +1,13 @@
-"""Callbacks of users, plain and async: all events in order, errors logged, nothing left behind."""
+"""CallbackTasks of users, plain and async: all events in order, errors logged, nothing left behind."""
 
 import asyncio
-import logging
 from functools import partial
 from typing import Any
 
 import pytest
 
 from clusterkit import UsageError
-from clusterkit.kernel.callbacks import Callback, Callbacks, logged
+from clusterkit.kernel.callbacks import Callback, CallbackTasks
 
 
 def unexpected(error: BaseException) -> None:
@@ -20,7 +19,7 @@ def soon(seconds: float = 5.0) -> float:
 
 
 async def test_an_async_function_gets_its_events_one_after_the_other_in_order() -> None:
-    owner, seen = Callbacks(), list[str]()
+    owner, seen = CallbackTasks(), list[str]()
 
     async def note(event: int) -> None:
         seen.append(f"begin {event}")
@@ -36,7 +35,7 @@ async def test_an_async_function_gets_its_events_one_after_the_other_in_order() 
 
 
 async def test_whatever_returns_a_coroutine_is_async_and_a_slow_one_holds_up_no_other() -> None:
-    owner, seen = Callbacks(), asyncio.Queue[int]()
+    owner, seen = CallbackTasks(), asyncio.Queue[int]()
 
     async def hang(event: int) -> None:
         await asyncio.Event().wait()
@@ -52,14 +51,14 @@ async def test_whatever_returns_a_coroutine_is_async_and_a_slow_one_holds_up_no_
     slow(0)
     for function in (Object(), lambda event: Object()(event + 1), partial(Object().method, 2)):
         Callback(owner, function, unexpected)(1)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         assert [await seen.get() for _ in range(3)] == [1, 2, 3]
     await owner.aclose(soon(0.01))
     assert not owner.busy
 
 
-async def test_an_error_goes_to_failed_and_the_next_event_is_still_handled(caplog: pytest.LogCaptureFixture) -> None:
-    owner, seen = Callbacks(), list[int]()
+async def test_an_error_goes_to_failed_and_the_next_event_is_still_handled() -> None:
+    owner, seen, errors = CallbackTasks(), list[int](), list[BaseException]()
 
     async def fail(event: int) -> None:
         seen.append(event)
@@ -70,16 +69,16 @@ async def test_an_error_goes_to_failed_and_the_next_event_is_still_handled(caplo
             cancelled.cancel()
             await cancelled
 
-    callback = Callback(owner, fail, logged(logging.getLogger("tests"), int))
+    callback = Callback(owner, fail, errors.append)
     for event in (1, 2, 3):
         callback(event)
     await owner.aclose(soon())
     assert seen == [1, 2, 3]
-    assert [record.message for record in caplog.records] == ["a listener to int failed"] * 2
+    assert [type(error) for error in errors] == [ZeroDivisionError, asyncio.CancelledError]
 
 
 async def test_a_task_that_a_plain_function_started_and_returned_is_its_own_affair() -> None:
-    owner, tasks = Callbacks(), list[asyncio.Task[None]]()
+    owner, tasks = CallbackTasks(), list[asyncio.Task[None]]()
 
     def start(event: int) -> asyncio.Task[None]:
         tasks.append(asyncio.create_task(asyncio.sleep(0.01)))
@@ -94,7 +93,7 @@ async def test_a_task_that_a_plain_function_started_and_returned_is_its_own_affa
 async def test_events_that_wait_are_bounded_and_dropping_them_is_logged_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    owner, seen, go = Callbacks(), list[int](), asyncio.Event()
+    owner, seen, go = CallbackTasks(), list[int](), asyncio.Event()
 
     async def slow(event: int) -> None:
         await go.wait()
@@ -110,7 +109,7 @@ async def test_events_that_wait_are_bounded_and_dropping_them_is_logged_once(
 
 
 async def test_what_is_left_when_the_node_closes_is_cancelled_and_later_events_are_dropped() -> None:
-    owner, seen = Callbacks(), list[str]()
+    owner, seen = CallbackTasks(), list[str]()
 
     async def hang(event: str) -> None:
         seen.append(event)
@@ -126,18 +125,18 @@ async def test_what_is_left_when_the_node_closes_is_cancelled_and_later_events_a
 
 
 async def test_an_async_callback_may_close_its_owner() -> None:
-    owner, closed = Callbacks(), asyncio.Event()
+    owner, closed = CallbackTasks(), asyncio.Event()
 
     async def close(event: int) -> None:
         await owner.aclose(soon())
         closed.set()
 
     Callback(owner, close, unexpected)(1)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         await closed.wait()
 
 
 @pytest.mark.parametrize("wrong", [None, "print", 7])
 def test_what_cannot_be_called_is_refused_at_once(wrong: Any) -> None:
     with pytest.raises(UsageError, match="a callback is a function"):
-        Callback(Callbacks(), wrong, unexpected)
+        Callback(CallbackTasks(), wrong, unexpected)

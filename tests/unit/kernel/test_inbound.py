@@ -6,7 +6,8 @@ import pytest
 
 from clusterkit.errors import ProtocolError
 from clusterkit.kernel.kernel import Kernel
-from clusterkit.kernel.mailbox import From, Inbox
+from clusterkit.kernel.mailbox import Inbox
+from clusterkit.kernel.request import Caller
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Op
 from clusterkit.wire.payload import encode
@@ -23,7 +24,7 @@ class Hearing(Ears):
         super().__init__()
         self.given_up: list[int] = []
 
-    def give_up(self, link: Any, number: int, waiting: Any) -> None:
+    def give_up(self, link: Link | None, number: int, call: Caller | None) -> None:
         self.given_up.append(number)
 
 
@@ -43,7 +44,7 @@ def server(kernel: Kernel) -> tuple[Inbox, Hearing]:
 
 def numbers(inbox: Inbox) -> list[int]:
     """The calls that wait, by number; they are taken out."""
-    return [letter[4]._number for letter in iter(inbox.take, None)]
+    return [request.number for request in iter(inbox.take, None)]
 
 
 def another_link(kernel: Kernel) -> Link:
@@ -67,9 +68,9 @@ async def test_who_gives_up_what_was_taken_is_told_to_the_process() -> None:
         inbox, hearing = server(pair.b)
         deliver = pair.b.inbound.delivered
         deliver(pair.back, [call_of(1), call_of(2)])
-        letter = inbox.take()
-        assert letter is not None
-        letter[4]._holder = hearing
+        request = inbox.take()
+        assert request is not None
+        request.holder = hearing
         deliver(pair.back, [cancel_of(1), cancel_of(9)])
         assert sorted(hearing.given_up) == [1, 9]
         assert numbers(inbox) == [2]
@@ -137,9 +138,9 @@ async def test_a_call_with_a_chain_hands_it_on() -> None:
     async with linked() as pair:
         inbox, _ = server(pair.b)
         pair.b.inbound.delivered(pair.back, [[*call_of(1), None, ["a/1:1/x", "c/2:5/y"]]])
-        letter = inbox.take()
-        assert letter is not None
-        assert letter[4]._chain == ("a/1:1/x", "c/2:5/y")
+        request = inbox.take()
+        assert request is not None
+        assert request.chain == ("a/1:1/x", "c/2:5/y")
 
 
 async def test_a_call_to_who_waits_for_it_is_refused() -> None:
@@ -158,8 +159,18 @@ async def test_a_call_from_there_knows_how_long_it_is_waited_for() -> None:
     async with linked() as pair:
         inbox, _ = server(pair.b)
         pair.b.inbound.delivered(pair.back, [call_of(1)])
-        letter = inbox.take()
-        assert letter is not None
-        frm: From = letter[4]
-        assert frm.deadline == pytest.approx(pair.b.loop.time() + 60, abs=1)
-        assert (frm.peer.name, frm.expects_reply) == ("a", True)
+        request = inbox.take()
+        assert request is not None
+        assert request.deadline == pytest.approx(pair.b.loop.time() + 60, abs=1)
+        assert (request.peer.name, request.expects_reply) == ("a", True)
+
+
+async def test_a_function_handles_calls_to_a_name_without_an_actor() -> None:
+    async with linked() as pair:
+        handled: list[tuple[str, int]] = []
+        pair.b.inbound.handlers["topics"] = lambda request, _: handled.append((request.handler, request.number))
+        pair.b.inbound.delivered(pair.back, [call_of(1, "topics"), call_of(2, "other"), call_of(3, "topics")])
+        assert handled == [("get", 1), ("get", 3)]
+        pair.b.links.leaving = True
+        pair.b.inbound.delivered(pair.back, [call_of(4, "topics")])
+        assert len(handled) == 2

@@ -10,11 +10,13 @@ from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Call
-from clusterkit.kernel.mailbox import From, Inbox, Letter, Mailbox, Op, Overflow
+from clusterkit.kernel.mailbox import Inbox, Mailbox, Overflow
+from clusterkit.kernel.request import CALL, CAST, SIGNAL, STOP, Caller, Request
+from clusterkit.transport.link import Link
 
 HERE, THERE = NodeId("a", "127.0.0.1", 7022, 1), NodeId("b", "127.0.0.1", 7022, 2)
 LINK: Any = object()  # an inbox only compares links
-SESSION: Any = object()
+OTHER_LINK: Any = object()
 POLICIES: tuple[Overflow, ...] = ("reject", "block", "drop_oldest", "drop_newest")
 
 
@@ -23,10 +25,10 @@ class Held:
 
     turn: str | None = "a/3:7/srv"
 
-    def is_held_by(self, frm: From) -> bool:
+    def is_held_by(self, request: Request) -> bool:
         return False
 
-    def give_up(self, link: Any, number: int, waiting: Any) -> None:
+    def give_up(self, link: Link | None, number: int, call: Caller | None) -> None:
         raise AssertionError("nobody gives up here")
 
     def exited(self, address: Address, reason: str) -> None:
@@ -39,7 +41,7 @@ class Box:
     def __init__(self, limit: int = 3, *, most_bytes: int = 1_000, overflow: Overflow = "reject") -> None:
         self.dropped: list[str] = []
         policy = Mailbox(limit, bytes=most_bytes, overflow=overflow)
-        self.inbox = Inbox(3, "srv", policy, lambda letter, _: self.dropped.append(letter[1]))
+        self.inbox = Inbox(3, "srv", policy, lambda request, _: self.dropped.append(request.handler))
 
     def put(self, *names: str) -> list[bool]:
         return [self.inbox.put(cast_of(name)) for name in names]
@@ -47,41 +49,48 @@ class Box:
     def fill(self) -> None:
         assert all(self.put(*"abc"))
 
+    async def read(self) -> None:
+        await self.inbox.arrival
+
     def taken(self) -> list[str]:
         return names_of(iter(self.inbox.take, None))
 
 
-def names_of(letters: Iterable[Letter]) -> list[str]:
-    return [letter[1] for letter in letters]
+def names_of(requests: Iterable[Request]) -> list[str]:
+    return [request.handler for request in requests]
 
 
-def cast_of(name: str) -> Letter:
-    return (int(Op.CAST), name, (), {}, From(HERE, None, None, 0, None, False), False)
+def cast_of(name: str) -> Request:
+    return Request(CAST, name, (), {}, HERE)
 
 
-def packed(name: str, size: int, kwargs: bytes | None = None) -> Letter:
-    return (int(Op.CAST), name, b"x" * size, kwargs, From(THERE, None, LINK, 0, SESSION, False), True)
+def packed(name: str, size: int, kwargs: bytes | None = None) -> Request:
+    return Request(CAST, name, b"x" * size, kwargs, THERE, link=LINK)
 
 
-def signal(name: str) -> Letter:
-    return (int(Op.SIGNAL), name, (name,), None, From(HERE, None, None, 0, None, False), False)
+def signal(name: str) -> Request:
+    return Request(SIGNAL, name, (name,), None, HERE)
 
 
-def system(name: str) -> Letter:
-    return (int(Op.STOP), name, ("normal", True), None, From(HERE, None, None, 0, None, False), False)
+def system(name: str) -> Request:
+    return Request(STOP, name, ("normal", True), None, HERE)
 
 
-def call_of(name: str, chain: tuple[str, ...] | None = None) -> Letter:
-    call = Call(Address(None, "srv"), name, asyncio.get_running_loop().create_future(), chain)
-    return (int(Op.CALL), name, (), {}, From(HERE, None, None, 0, call, True, chain), False)
+def call_of(name: str, chain: tuple[str, ...] | None = None) -> Request:
+    call = Call(asyncio.get_running_loop(), Address(None, "srv"), name, chain)
+    request = Request(CALL, name, (), {}, HERE, None, chain)
+    request.call = call
+    return request
 
 
-def call_from_there(name: str, number: int, deadline: float | None = None) -> Letter:
-    return (int(Op.CALL), name, b"\x90", None, From(THERE, deadline, LINK, number, SESSION, True), True)
+def call_from_there(name: str, number: int, deadline: float | None = None) -> Request:
+    request = Request(CALL, name, b"\x90", None, THERE, deadline, None, LINK)
+    request.number = number
+    return request
 
 
-def give_up(letter: Letter) -> None:
-    letter[4]._waiting.future.cancel()
+def give_up(request: Request) -> None:
+    request.call.is_done = True
 
 
 def soon(after: float) -> float:
@@ -106,7 +115,7 @@ def test_a_mailbox_that_cannot_be_is_refused_with_its_value(bad: dict[str, Any])
 # -- two lanes
 
 
-async def test_letters_are_taken_in_the_order_in_which_they_came() -> None:
+async def test_requests_are_taken_in_the_order_in_which_they_came() -> None:
     box = Box()
     box.fill()
     assert (len(box.inbox), box.taken(), len(box.inbox)) == (3, ["a", "b", "c"], 0)
@@ -217,8 +226,8 @@ async def test_a_request_is_removed_when_its_caller_gives_up() -> None:
     first, gone = call_of("first"), call_of("gone")
     assert box.inbox.put(first)
     assert box.inbox.put(gone)
-    assert box.inbox.remove(gone[4])
-    assert not box.inbox.remove(gone[4]), "it is not here any more"
+    assert box.inbox.remove(gone)
+    assert not box.inbox.remove(gone), "it is not here any more"
     assert len(box.inbox) == 1
     assert box.put("b", "c", "d") == [True, True, False]
     assert box.taken() == ["first", "b", "c"]
@@ -227,13 +236,13 @@ async def test_a_request_is_removed_when_its_caller_gives_up() -> None:
 async def test_requests_of_another_node_are_found_by_their_numbers_on_its_link() -> None:
     box = Box(5, most_bytes=100_000)
     requests = [call_from_there(f"call {number}", number) for number in range(4)]
-    for letter in requests:
-        assert box.inbox.put(letter)
-    assert box.inbox.numbered(object(), {1, 2}) == []
+    for request in requests:
+        assert box.inbox.put(request)
+    assert box.inbox.numbered(OTHER_LINK, {1, 2}) == []
     assert box.inbox.numbered(LINK, {9}) == []
-    assert box.inbox.numbered(LINK, {2, 1, 9}) == [requests[1][4], requests[2][4]]
-    assert box.inbox.remove(requests[1][4])
-    assert box.inbox.numbered(LINK, {2, 1}) == [requests[2][4]]
+    assert box.inbox.numbered(LINK, {2, 1, 9}) == [requests[1], requests[2]]
+    assert box.inbox.remove(requests[1])
+    assert box.inbox.numbered(LINK, {2, 1}) == [requests[2]]
     assert (box.taken(), box.inbox.size) == (["call 0", "call 2", "call 3"], 0)
 
 
@@ -249,8 +258,8 @@ async def test_a_full_mailbox_makes_room_by_forgetting_requests_that_nobody_wait
     box = Box(4)
     expired, awaited = call_from_there("expired", 1, soon(-1)), call_from_there("awaited", 2, soon(60))
     local = call_of("given up")
-    for letter in (expired, awaited, local, cast_of("cast")):
-        assert box.inbox.put(letter)
+    for request in (expired, awaited, local, cast_of("cast")):
+        assert box.inbox.put(request)
     give_up(local)
     assert box.put("new") == [True]
     assert box.taken() == ["awaited", "cast", "new"]
@@ -269,18 +278,18 @@ async def test_a_request_that_is_handled_is_not_removed() -> None:
     request = call_of("a")
     assert box.inbox.put(request)
     assert box.taken() == ["a"]
-    request[4]._holder = Held()
-    assert not box.inbox.remove(request[4])
+    request.holder = Held()
+    assert not box.inbox.remove(request)
     assert (len(box.inbox), box.put("b", "c")) == (0, [True, False])
 
 
 async def test_those_who_give_up_leave_the_others_in_their_order() -> None:
     box = Box(1_000)
     calls = [call_of(str(number)) for number in range(300)]
-    for letter in calls:
-        assert box.inbox.put(letter)
-    for letter in calls[100:200]:
-        assert box.inbox.remove(letter[4])
+    for request in calls:
+        assert box.inbox.put(request)
+    for request in calls[100:200]:
+        assert box.inbox.remove(request)
     assert len(box.inbox) == 200
     assert box.taken() == [str(number) for number in (*range(100), *range(200, 300))]
     assert len(box.inbox) == 0
@@ -290,9 +299,9 @@ async def test_those_who_give_up_leave_the_others_in_their_order() -> None:
 async def test_a_request_behind_those_who_gave_up_is_what_next_shows() -> None:
     box = Box()
     gone, stays = call_of("gone"), call_of("stays")
-    for letter in (gone, stays):
-        assert box.inbox.put(letter)
-    assert box.inbox.remove(gone[4])
+    for request in (gone, stays):
+        assert box.inbox.put(request)
+    assert box.inbox.remove(gone)
     assert box.inbox.next() is stays
     assert box.inbox.take() is stays
 
@@ -301,7 +310,7 @@ async def test_drop_oldest_does_not_tell_of_a_request_that_nobody_waits_for() ->
     box = Box(overflow="drop_oldest")
     gone = call_of("gone")
     assert box.inbox.put(gone)
-    assert box.inbox.remove(gone[4])
+    assert box.inbox.remove(gone)
     assert all(box.put(*"abcd"))
     assert (box.dropped, box.taken()) == (["a"], ["b", "c", "d"])
 
@@ -319,9 +328,9 @@ async def test_senders_wait_in_the_order_in_which_they_came() -> None:
         assert not any(task.done() for task in waiting)
         seen: list[str] = []
         while len(seen) < 7:
-            letter = box.inbox.take()
-            assert letter is not None
-            seen.append(letter[1])
+            request = box.inbox.take()
+            assert request is not None
+            seen.append(request.handler)
             await turns()
     assert seen == list("abcdefg")
     assert [task.result() for task in waiting] == [True] * 4
@@ -389,7 +398,7 @@ async def test_a_removed_request_lets_a_sender_in() -> None:
     async with asyncio.TaskGroup() as group:
         group.create_task(box.inbox.put_when_room(cast_of("b"), soon(5)))
         await turns()
-        assert box.inbox.remove(gone[4])
+        assert box.inbox.remove(gone)
     assert box.taken() == ["b"]
 
 
@@ -446,7 +455,7 @@ async def test_a_mailbox_of_which_the_last_caller_gave_up_is_empty() -> None:
     box.inbox.put(request)
     for name in ("first", "second"):
         box.inbox.when_room(lambda name=name: told.append(name))  # type: ignore[misc]
-    assert box.inbox.remove(request[4])
+    assert box.inbox.remove(request)
     assert told == ["first", "second"]
 
 
@@ -468,15 +477,15 @@ async def test_one_who_asks_behind_others_that_wait_waits_too() -> None:
 async def test_a_concurrent_request_from_who_waits_for_the_turn_is_taken_out_of_its_place() -> None:
     box = Box(10)
     box.inbox.holder, box.inbox.concurrent = Held(), frozenset({"peek"})
-    letters = [
+    requests = [
         call_of("work"),
         call_of("peek"),
         call_of("peek", ("b/1:1/x",)),
         call_of("peek", ("a/3:7/srv", "b/1:1/x")),
     ]
-    for letter in letters:
-        assert box.inbox.put(letter)
-    assert box.inbox.take_reentrant() is letters[3]
+    for request in requests:
+        assert box.inbox.put(request)
+    assert box.inbox.take_reentrant() is requests[3]
     assert box.inbox.take_reentrant() is None, "the others wait for nobody"
     assert box.taken() == ["work", "peek", "peek"]
 
@@ -513,8 +522,8 @@ async def test_the_reader_is_woken_by_a_letter_of_each_lane() -> None:
         lambda: box.inbox.put_anyway(packed("b", 1)),
         box.inbox.wake,
     ):
-        async with asyncio.timeout(5), asyncio.TaskGroup() as group:
-            reader = group.create_task(box.inbox.arrival())
+        async with asyncio.timeout(30), asyncio.TaskGroup() as group:
+            reader = group.create_task(box.read())
             await turns()
             assert not reader.done()
             bring()
@@ -525,7 +534,7 @@ async def test_waking_nobody_does_nothing() -> None:
     box = Box()
     box.inbox.wake()
     async with asyncio.TaskGroup() as group:
-        reader = group.create_task(box.inbox.arrival())
+        reader = group.create_task(box.read())
         await turns()
         assert not reader.done()
         box.inbox.wake()
@@ -570,7 +579,7 @@ async def test_a_closed_one_hands_back_what_waited_but_for_signals() -> None:
     gone = call_of("gone")
     assert box.inbox.put(gone)
     assert box.inbox.put(packed("b", 5))
-    assert box.inbox.remove(gone[4])
+    assert box.inbox.remove(gone)
     assert names_of(box.inbox.close()) == ["a", "b"]
     assert (box.taken(), len(box.inbox), box.inbox.size) == ([], 0, 0)
 
@@ -580,8 +589,8 @@ async def test_a_closed_one_can_still_be_asked_to_remove() -> None:
     request = call_of("a")
     assert box.inbox.put(request)
     box.inbox.close()
-    request[4].expects_reply = False  # it was answered
-    assert not box.inbox.remove(request[4])
+    request.expects_reply = False  # it was answered
+    assert not box.inbox.remove(request)
 
 
 async def test_no_more_than_so_many_wait_for_room() -> None:

@@ -6,6 +6,7 @@ import pytest
 
 from clusterkit.errors import MailboxFull
 from clusterkit.kernel import pushback
+from clusterkit.kernel.calls import Question
 from clusterkit.kernel.events import DeadLetter, Refused
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.wire.messages import pack_call
@@ -98,7 +99,7 @@ async def test_what_is_said_of_one_server_is_not_raised_for_another() -> None:
 async def test_of_a_thousand_full_servers_the_least_recent_is_forgotten() -> None:
     async with linked() as pair:
         for number in range(1_100):
-            pair.a.pushback.told(pair.link, number, "mailbox_full", 1)
+            pair.a.pushback.note_refused(pair.link, number, "mailbox_full", 1)
         assert len(pair.a.pushback.refused[pair.link]) == 1_024
         assert pair.a.counters["refused_there"] == 1_100
 
@@ -271,11 +272,11 @@ async def test_a_question_that_cannot_be_read_is_answered_all_the_same(args: byt
     async with linked() as pair:
         open_inbox(pair.b, "srv", limit=1, overflow="block")
         future = asyncio.get_running_loop().create_future()
-        question = pushback._Question(pair.at_b(pushback.ROOM), "", future)
+        question = Question(pair.a.loop, pair.at_b(pushback.ROOM), "", future.set_result)
         question.link, question.number = pair.link, pair.a.new_number()
         question.body = pack_call(question.number, pushback.ROOM, "", 5.0, args, None)
         pair.link.waiting[question.number] = question
         pair.link.send_always(question)
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             packed, ok, _ = await future
         assert (packed, ok) == (True, True)

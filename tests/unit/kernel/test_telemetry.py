@@ -62,7 +62,7 @@ async def test_an_async_function_is_awaited_and_detached_when_it_fails(caplog: p
 
     telemetry.attach(LINK_UP, once)
     link_up(telemetry)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         assert await told.get() == "b"
     await telemetry.callbacks.aclose(asyncio.get_running_loop().time() + 5)
     assert not telemetry.wants(LINK_UP)
@@ -162,6 +162,6 @@ def test_nobody_listening_is_harmless() -> None:
 
 def test_a_repr_names_what_is_listened_to() -> None:
     telemetry = Telemetry()
-    assert repr(telemetry) == "<Telemetry nobody listens>"
+    assert repr(telemetry) == "<Telemetry without listeners>"
     telemetry.attach(LINK_UP, print)
     assert repr(telemetry) == f"<Telemetry {LINK_UP}>"

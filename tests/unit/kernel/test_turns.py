@@ -9,8 +9,10 @@ import pytest
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.kernel.address import Address
-from clusterkit.kernel.mailbox import From, Inbox, Mailbox
+from clusterkit.kernel.mailbox import Inbox, Mailbox
+from clusterkit.kernel.request import CALL, CAST, Caller, Request
 from clusterkit.kernel.turns import AMBIENT, current_turn, cycle_text, deadline, inherited
+from clusterkit.transport.link import Link
 
 HERE = NodeId("a", "127.0.0.1", 7022, 1)
 
@@ -20,21 +22,22 @@ class Turn:
 
     def __init__(self, name: str = "a/1:2/srv") -> None:
         self.turn: str | None = name
-        self.current: From | None = None
+        self.current: Request | None = None
 
-    def is_held_by(self, frm: From) -> bool:
-        return frm is self.current
+    def is_held_by(self, request: Request) -> bool:
+        return request is self.current
 
-    def give_up(self, link: Any, number: int, waiting: Any) -> None: ...
+    def give_up(self, link: Link | None, number: int, call: Caller | None) -> None: ...
 
     def exited(self, address: Address, reason: str) -> None: ...
 
-    def begin(self, *, ends_in: float | None = None, chain: tuple[str, ...] | None = None) -> From:
+    def begin(self, *, ends_in: float | None = None, chain: tuple[str, ...] | None = None) -> Request:
         at = None if ends_in is None else now() + ends_in
-        frm = self.current = From(HERE, at, None, 0, None, ends_in is not None, chain)
-        frm._holder = self
-        AMBIENT.set(frm)
-        return frm
+        kind = CAST if ends_in is None else CALL
+        request = self.current = Request(kind, "work", (), {}, HERE, at, chain)
+        request.holder = self
+        AMBIENT.set(request)
+        return request
 
 
 def now() -> float:
@@ -122,8 +125,8 @@ async def test_work_beside_the_turn_hands_its_deadline_on_and_keeps_nobody_waiti
 
 
 async def test_a_turn_that_is_over_hands_on_nothing() -> None:
-    frm = Turn().begin(ends_in=5, chain=("b/3:1/front",))
-    frm._holder = None
+    request = Turn().begin(ends_in=5, chain=("b/3:1/front",))
+    request.holder = None
     assert left() == pytest.approx(100, abs=1)
     assert chain() is None
 

@@ -151,6 +151,22 @@ def test_any_thread_may_call_one_at_a_time(directory: Path) -> None:
 # -- moved, restored
 
 
+def test_an_older_copy_of_another_file_is_found(directory: Path) -> None:
+    with StateFile.open(directory, "a") as state:
+        assert state.is_latest("store.sqlite 5f", 1)
+        assert state.is_latest("store.sqlite 5f", 3)
+        assert not state.is_latest("store.sqlite 5f", 3)
+    with StateFile.open(directory, "a") as state:
+        assert not state.is_latest("store.sqlite 5f", 2)
+        assert state.is_latest("store.sqlite 77", 1)
+        assert state.is_latest("store.sqlite 5f", 4)
+    change(directory, "UPDATE opened SET times = 1")
+    with StateFile.open(directory, "a") as state, pytest.raises(StateError, match="does not match its digest"):
+        state.is_latest("store.sqlite 5f", 5)
+    with pytest.raises(UsageError, match="was closed"):
+        state.is_latest("store.sqlite 5f", 5)
+
+
 def test_the_directory_may_be_moved(directory: Path) -> None:
     there = directory.rename(directory.with_name("elsewhere"))
     with StateFile.open(there, "a") as state:
@@ -242,6 +258,18 @@ def test_a_closed_one_is_closed(directory: Path) -> None:
     ):
         with pytest.raises(UsageError, match="was closed"):
             write()
+
+
+def test_closing_waits_for_a_save_in_another_thread(directory: Path) -> None:
+    state = StateFile.open(directory, "a")
+    closing = threading.Thread(target=state.close)
+    with state._busy:  # as a save has it; sqlite would crash the process
+        closing.start()
+        closing.join(0.05)
+        assert closing.is_alive()
+    closing.join()
+    with pytest.raises(UsageError, match="was closed"):
+        state.save("demo", 1, b"")
 
 
 def test_a_closed_one_without_a_ring_is_closed_too(tmp_path: Path) -> None:
@@ -357,7 +385,7 @@ def test_a_journal_without_its_file_is_refused(directory: Path) -> None:
 
 def test_a_file_in_place_of_the_directory_is_refused(tmp_path: Path) -> None:
     (tmp_path / "state").write_text("x")
-    assert "is no directory" in refused(tmp_path / "state")
+    assert "is not a directory" in refused(tmp_path / "state")
 
 
 def test_a_directory_that_another_makes_at_this_moment_is_a_directory(

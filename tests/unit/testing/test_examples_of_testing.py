@@ -14,14 +14,24 @@ EXAMPLES = {each.name: each.read_text() for each in sorted((ROOT / "examples").g
 BLOCKS = re.findall(r"```python\n(.*?)```", (ROOT / "docs" / "testing.md").read_text(), re.DOTALL)
 
 
-@pytest.mark.parametrize("example", EXAMPLES)
-def test_example(example: str) -> None:
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"examples/{example}"]
+def assert_passes(example: str, *options: str) -> None:
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"examples/{example}", *options]
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=HUNG, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "passed" in done.stdout
     assert "skipped" not in done.stdout
+
+
+@pytest.mark.parametrize("example", EXAMPLES)
+def test_example(example: str) -> None:
+    has_many = "seeds=" in EXAMPLES[example]  # each costs two seconds of processor time
+    assert_passes(example, *(["--seeds=3"] if has_many else []))
+
+
+@pytest.mark.long
+def test_the_cluster_example_under_all_its_seeds() -> None:
+    assert_passes("test_my_cluster.py")
 
 
 @pytest.mark.parametrize("block", [block for block in BLOCKS if "async def test_" in block])

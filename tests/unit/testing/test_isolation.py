@@ -22,7 +22,7 @@ from clusterkit import (
     cast,
     on,
 )
-from clusterkit.kernel.faults import RemoteTraceback
+from clusterkit.kernel.exceptions import RemoteTraceback
 from clusterkit.testing import SimCluster, isolated
 from clusterkit.testing.loop import SimulationLoop
 
@@ -67,7 +67,7 @@ class Mirror(GenServer):
         raise NoReply
 
     def _answer(self, frm: Any) -> None:
-        self.node._open_kernel().reply(frm, (1, 2))
+        self.node.kernel.reply(frm, (1, 2))
 
     @call
     async def sleep(self, seconds: float) -> None:

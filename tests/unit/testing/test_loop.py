@@ -311,7 +311,7 @@ async def test_hosts_resolve_from_a_list_and_others_do_not() -> None:
     assert await runtime.resolve("seed.example", 7022) == [("10.0.0.1", 7022), ("10.0.0.2", 7022)]
     assert await runtime.resolve("127.0.0.1", 1) == [("127.0.0.1", 1)]
     assert await runtime.resolve("::1", 1) == [("::1", 1)]
-    with pytest.raises(OSError, match=r"no host 'elsewhere\.example'"):
+    with pytest.raises(OSError, match=r"unknown host 'elsewhere\.example'"):
         await runtime.resolve("elsewhere.example", 1)
 
 

@@ -176,10 +176,10 @@ def test_the_last_alarm_counts() -> None:
 
 def test_names_are_checked() -> None:
     net, _, _ = pair()
-    with pytest.raises(UsageError, match="host a runs already"):
+    with pytest.raises(UsageError, match="host a is running already"):
         join(net, "a")
     for act in (net.crash, net.leave, net.host):
-        with pytest.raises(UsageError, match="no host 'x' runs"):
+        with pytest.raises(UsageError, match="host 'x' is not running"):
             act("x")
 
 

@@ -282,7 +282,7 @@ async def test_a_killed_process_resets_its_peers_and_refuses_connects() -> None:
     async with pair(world) as (near, _far):
         world.crash("b", reset=True)
         assert isinstance(await ends_within(1, near), ConnectionResetError)
-        with pytest.raises(ConnectionRefusedError, match=r"nobody listens on 10\.0\.0\.\d:7022"):
+        with pytest.raises(ConnectionRefusedError, match=r"nothing listens on 10\.0\.0\.\d:7022"):
             await world.network("a").connect("b", listener.port)
 
 
@@ -347,7 +347,7 @@ async def test_an_address_that_nobody_has_is_a_black_hole() -> None:
 
 
 async def test_a_name_that_nobody_has_does_not_resolve() -> None:
-    with pytest.raises(OSError, match="no host 'nowhere'"):
+    with pytest.raises(OSError, match="unknown host 'nowhere'"):
         await World().network("a").connect("nowhere", 7022)
 
 

@@ -38,7 +38,7 @@ async def test_whoever_listens_in_our_place_is_told_with_the_address() -> None:
     ("number", "advice"),
     [
         (errno.EADDRINUSE, "another program there"),
-        (errno.EADDRNOTAVAIL, "this machine has no such address"),
+        (errno.EADDRNOTAVAIL, "this machine does not have that address"),
         (errno.EACCES, "ports below 1024"),
     ],
 )

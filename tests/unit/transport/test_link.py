@@ -52,7 +52,7 @@ async def test_a_long_turn_goes_in_parts() -> None:
         b.batches.clear()
         put(link, *range(3 * SHARE))
         await asyncio.sleep(SOON)
-        assert [len(batch) for batch in b.batches] == [1, SHARE, SHARE, SHARE - 1]
+        assert [len(batch) for batch in b.batches] == [1, SHARE, 2 * SHARE - 1]
 
 
 async def test_who_comes_later_does_not_overtake_those_who_wait_but_replies_do() -> None:
@@ -132,7 +132,7 @@ async def test_a_refused_dial_is_down_at_once_and_dialled_until_somebody_listens
         await asyncio.sleep(0.5)
         [(name, why)] = a.of("down")
         assert (name, link.down, link.why == why) == ("b", True, True)
-        assert "nobody listens" in why
+        assert "nothing listens" in why
         late = await stage.floor("b", boot=11, port=5000)
         await eventually(lambda: link.open, timeout=6)
         assert not link.down
@@ -167,7 +167,7 @@ async def test_a_dial_that_failed_stands_in_nobodys_way() -> None:
         b = await stage.floor("b", config=Config(link_limit=1))
         await b.open_to(await stage.floor("c"))
         link = a.links.link_to(b.id)
-        await eventually(lambda: "takes no more links" in link.why)
+        await eventually(lambda: "accepts no more links" in link.why)
         assert link.challenged_at is None
         back = b.links.link_to(a.id)
         await eventually(lambda: back.open and link.open, timeout=0.05)

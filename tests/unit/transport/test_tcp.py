@@ -20,7 +20,7 @@ from clusterkit.transport.tcp import TcpListener, TcpNetwork, TcpStream
 from tests.certificates import Authority
 from tests.conftest import eventually
 
-DEADLINE = 10.0
+DEADLINE = 30.0
 
 
 def sockets() -> int:

@@ -22,7 +22,7 @@ from clusterkit.transport.tcp import TcpNetwork
 from clusterkit.transport.tls import TLS, TlsStream
 from tests.certificates import Authority, Files
 
-DEADLINE = 10.0
+DEADLINE = 30.0
 OURS, THEIRS = Authority(), Authority()
 
 

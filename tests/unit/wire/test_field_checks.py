@@ -184,15 +184,15 @@ UNCHECKABLE: list[tuple[Any, str]] = [
     (dict[Decimal, str], "Decimal cannot be checked"),
     (Plain, "Plain cannot be checked"),
     (Rights, "Rights cannot be checked"),
-    (Unmarked, "Unmarked is not marked with @message, and cannot be made of its fields alone"),
-    (Decimal, "Decimal cannot be checked on arrival (None, bool"),
+    (Unmarked, "Unmarked cannot be built from its fields alone"),
+    (Decimal, "Decimal cannot be checked on arrival; use None, bool"),
     (date, "date cannot be checked"),
     (bytearray, "bytearray cannot be checked"),
     (Sequence[int], "collections.abc.Sequence[int] cannot be checked"),
     (T, "~T cannot be checked"),
     ([int], "[<class 'int'>] cannot be checked"),
     (int | Decimal, "Decimal cannot be checked"),
-    (Literal[Plain.ONE], "cannot be checked on arrival: None, bool, int, str and bytes can"),
+    (Literal[Plain.ONE], "cannot be checked on arrival; use None, bool, int, str and bytes"),
 ]
 
 
@@ -214,7 +214,7 @@ WRAPS: list[Callable[[Any], Any]] = [
 def test_an_alias_that_contains_itself_is_a_type_error(wrap: Callable[[Any], Any]) -> None:
     alias = TypeAliasType(None)
     alias.__value__ = wrap(alias)
-    with pytest.raises(TypeError, match="an alias that contains itself"):
+    with pytest.raises(TypeError, match="does an alias contain itself"):
         compiled(alias)
 
 

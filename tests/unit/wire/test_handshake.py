@@ -40,7 +40,7 @@ from clusterkit.wire.handshake import (
     Judged,
     Proven,
     Received,
-    Refused,
+    Rejected,
     Responder,
     Tick,
     Write,
@@ -118,8 +118,8 @@ def test_text_is_utf8_and_a_padded_cookie_is_another() -> None:
 @pytest.mark.parametrize(
     ("cookies", "says"),
     [
-        ([], "0 cookies given"),
-        ([COOKIE] * 5, "5 cookies given"),
+        ([], "got 0 cookies"),
+        ([COOKIE] * 5, "got 5 cookies"),
         ("tooshort", "the cookie is 8 bytes long; the minimum is 16"),
         (b"k" * 15, "the cookie is 15 bytes long; the minimum is 16"),
         ([5], "a str or bytes, not int"),
@@ -267,7 +267,7 @@ def test_a_refusal_is_signed_told_and_ends_both(status: Status) -> None:
     feed(listener, at_proof(listener, dialler))
     answered = listener.step(Judged(status, 77), 0.0)
     assert isinstance(failed(answered), JoinError)
-    assert feed(dialler, written(answered)) == [Refused(status, replace(B, boot=77))]
+    assert feed(dialler, written(answered)) == [Rejected(status, replace(B, boot=77))]
     assert (dialler.wants, dialler.next_deadline, listener.wants, listener.next_deadline) == (0, None, 0, None)
 
 
@@ -330,13 +330,13 @@ def test_a_stranger_who_says_no_hello_gets_nothing(data: bytes) -> None:
 def test_a_proof_of_a_length_that_cannot_be_is_refused_before_it_is_read(length: int) -> None:
     listener = responder()
     feed(listener, opening(1, bytes(32)))
-    assert "proof of" in str(failed(listener.step(Received(length.to_bytes(2, "big")), 0.0)))
+    assert "proof length" in str(failed(listener.step(Received(length.to_bytes(2, "big")), 0.0)))
 
 
 def test_a_machine_takes_no_more_bytes_than_it_wants() -> None:
     for machine, kind in ((responder(), 1), (initiator(), 2)):
         error = failed(machine.step(Received(opening(kind, bytes(32)) + b"x"), 0.0))
-        assert str(error) == "more bytes than the handshake has"
+        assert str(error) == "more bytes than the handshake expects"
 
 
 def test_nothing_is_read_while_the_caller_is_judged() -> None:
@@ -547,5 +547,5 @@ def test_a_verdict_that_nobody_asked_for_is_ignored() -> None:
 
 @pytest.mark.parametrize("cookies", [5, None, object()])
 def test_what_is_no_cookie_at_all_is_a_config_error(cookies: object) -> None:
-    with pytest.raises(ConfigError, match="a cookie is a str or bytes"):
+    with pytest.raises(ConfigError, match="a cookie must be a str or bytes"):
         prepare_cookies(cookies)  # type: ignore[arg-type]

@@ -187,15 +187,15 @@ def test_a_class_that_gets_a_new_name_is_taken_under_both() -> None:
 
 
 def test_a_name_that_nobody_has() -> None:
-    with pytest.raises(Mismatch, match=r"no message type 'json.JSONDecoder' here"):
+    with pytest.raises(Mismatch, match=r"unknown message type 'json.JSONDecoder'"):
         find_type("json.JSONDecoder")
-    with pytest.raises(Mismatch, match=r"no message type 'x{59}\.\.\.' here"):
+    with pytest.raises(Mismatch, match=r"unknown message type 'x{59}\.\.\.'"):
         find_type("x" * 1000)
 
 
 @pytest.mark.parametrize("name", ["", "x" * 256, "ö" * 128, "two\nlines", "\ud800", b"bytes", 5])
 def test_a_name_is_a_short_printable_text(name: Any) -> None:
-    with pytest.raises(TypeError, match="a message name is 1 to 255 bytes of printable text"):
+    with pytest.raises(TypeError, match="it must be 1 to 255 bytes of printable text"):
 
         @message(name=name)
         @dataclass
@@ -240,12 +240,12 @@ class BelowDataclass(Price):
 
 @pytest.mark.parametrize("what", [NoDataclass, BelowDataclass, 5, Price("a", 1)])
 def test_what_is_no_dataclass_is_refused(what: Any) -> None:
-    with pytest.raises(TypeError, match="@message stands above @dataclass"):
+    with pytest.raises(TypeError, match="must stand above @dataclass"):
         message(what)
 
 
 def test_the_mark_below_dataclass_is_refused() -> None:
-    with pytest.raises(TypeError, match="@message stands above @dataclass"):
+    with pytest.raises(TypeError, match="must stand above @dataclass"):
 
         @dataclass
         @message
@@ -273,7 +273,7 @@ class OwnNew:
 
 @pytest.mark.parametrize("what", [AnError, AList, OwnNew])
 def test_a_class_that_makes_its_objects_itself_is_refused(what: Any) -> None:
-    with pytest.raises(TypeError, match="has a __new__ of its own or of a built-in base"):
+    with pytest.raises(TypeError, match="built-in base class, defines __new__"):
         message(what)
 
 
@@ -305,7 +305,7 @@ def test_an_init_var_is_refused() -> None:
         path: str
         mode: InitVar[str] = "r"
 
-    with pytest.raises(TypeError, match="Opened.mode is an InitVar, which no object keeps"):
+    with pytest.raises(TypeError, match="Opened.mode is an InitVar and cannot be sent"):
         message(Opened)
 
 
@@ -429,7 +429,7 @@ def test_a_missing_field_gets_its_default() -> None:
 
 
 def test_a_missing_field_without_a_default_is_refused() -> None:
-    with pytest.raises(Mismatch, match="Price without its field 'cents'"):
+    with pytest.raises(Mismatch, match="Price lacks its field 'cents'"):
         kind_of(Price).build({"sku": "a"})
 
 
@@ -442,7 +442,7 @@ def test_an_unknown_field_is_refused_unless_it_tells_nothing() -> None:
     told: dict[str, Any] = {"sku": "a", "cents": 1, "currency": None}
     kind.sift(told)
     assert kind.build(told) == Price("a", 1)
-    with pytest.raises(Mismatch, match="Price has no field 'currency' here"):
+    with pytest.raises(Mismatch, match="Price has no field 'currency' on this node"):
         kind.sift(told | {"currency": "EUR"})
 
 
@@ -472,10 +472,10 @@ class Unspeakable(Exception):
 def test_what_post_init_raises_refuses_the_object() -> None:
     kind = kind_of(Positive)
     assert kind.build({"cents": 5}) == Positive(5)
-    with pytest.raises(Mismatch, match="Positive refused what came: ValueError: less than nothing") as caught:
+    with pytest.raises(Mismatch, match="Positive refused the fields: ValueError: less than nothing") as caught:
         kind.build({"cents": -1})
     assert isinstance(caught.value.__cause__, ValueError)
-    with pytest.raises(Mismatch, match="Positive refused what came: Unspeakable$"):
+    with pytest.raises(Mismatch, match="Positive refused the fields: Unspeakable$"):
         kind.build({"cents": 0})
 
 
@@ -533,10 +533,12 @@ def test_a_name_without_meaning_is_told_at_first_use_and_asked_for_until_it_has_
     class Waiting:
         later: "Later"  # type: ignore[name-defined] # noqa: F821 - that is the case
 
-    with pytest.raises(Mismatch, match="Waiting has annotations that cannot be checked: NameError"):
+    with pytest.raises(Mismatch, match="Waiting has invalid annotations: NameError"):
         crossed(Waiting(1))
     monkeypatch.setitem(globals(), "Later", complex)
-    with pytest.raises(Mismatch, match=r"cannot be checked: TypeError: .*Waiting.later: complex cannot be checked"):
+    with pytest.raises(
+        Mismatch, match=r"has invalid annotations: TypeError: .*Waiting.later: complex cannot be checked"
+    ):
         crossed(Waiting(1))
     monkeypatch.setitem(globals(), "Later", int)
     assert crossed(Waiting(1)) == Waiting(1)
@@ -549,7 +551,7 @@ def test_quotes_around_what_is_no_annotation_are_refused_at_the_mark() -> None:
     class Broken:
         x: "1 +"  # type: ignore[valid-type] # noqa: F722 - that is the case
 
-    with pytest.raises(TypeError, match="Broken has annotations that cannot be read: SyntaxError"):
+    with pytest.raises(TypeError, match="Broken has invalid annotations: SyntaxError"):
         message(Broken)
 
 

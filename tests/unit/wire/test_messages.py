@@ -123,7 +123,7 @@ def test_every_operation_has_a_packer() -> None:
     ],
 )
 def test_anything_else_breaks_the_protocol_and_a_holder_of_the_key_did_it(message: Any) -> None:
-    with pytest.raises(ProtocolError, match="no known shape") as caught:
+    with pytest.raises(ProtocolError, match="unknown message") as caught:
         check(message)
     assert caught.value.proven
 

@@ -11,7 +11,7 @@ import msgpack
 import pytest
 
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.wire.payload import MOST_DEEP, MOST_WIDE, PayloadError, decode, encode
+from clusterkit.wire.payload import MAX_DEPTH, MAX_WIDTH, PayloadError, decode, encode
 
 Point = namedtuple("Point", "x y")  # noqa: PYI024 - the plain one, as users have it
 
@@ -53,7 +53,7 @@ def nested(depth: int, make: Callable[[Any], Any] = lambda inner: [inner]) -> An
         ({Text("t"): 1}, {"t": 1}),
         (datetime(1969, 12, 31, 23, 59, 59, 5, tzinfo=UTC), datetime(1969, 12, 31, 23, 59, 59, 5, tzinfo=UTC)),
         ([datetime(2026, 1, 1, 1, tzinfo=timezone(timedelta(hours=1)))], [datetime(2026, 1, 1, tzinfo=UTC)]),
-        ([0] * MOST_WIDE, [0] * MOST_WIDE),
+        ([0] * MAX_WIDTH, [0] * MAX_WIDTH),
     ],
 )
 def test_a_value_arrives(value: Any, arrives: Any) -> None:
@@ -62,29 +62,29 @@ def test_a_value_arrives(value: Any, arrives: Any) -> None:
 
 @pytest.mark.parametrize("make", [lambda inner: [inner], lambda inner: (inner,), lambda inner: {"k": inner}])
 def test_64_containers_in_one_another_arrive_and_65_do_not(make: Callable[[Any], Any]) -> None:
-    assert decode(encode(nested(MOST_DEEP, make)))
+    assert decode(encode(nested(MAX_DEPTH, make)))
     with pytest.raises(UnsupportedPayload, match="nested deeper than 64"):
-        encode(nested(MOST_DEEP + 1, make))
+        encode(nested(MAX_DEPTH + 1, make))
 
 
 REFUSED: list[tuple[Any, str, str]] = [
-    ({1: "x"}, "args", "a key 1 of type int; keys are str"),
-    ([{(1, 2): 3}], "args[0]", "a key (1, 2) of type tuple"),
+    ({1: "x"}, "args", "the key 1 is of type int; keys must be str"),
+    ([{(1, 2): 3}], "args[0]", "the key (1, 2) is of type tuple"),
     ({"a": {b"k": 1}}, "args['a']", "of type bytes"),
-    ([0] * (MOST_WIDE + 1), "args", "65537 elements, 65536 are the most"),
-    (["x", [0] * (MOST_WIDE + 1)], "args[1]", "65537 elements"),
-    ({"a": dict.fromkeys(map(str, range(MOST_WIDE + 1)))}, "args['a']", "65537 elements"),
-    (2**64, "args", "an int of 65 bits, 64 are the most"),
-    ([1, -(2**63) - 1], "args[1]", "an int of 64 bits"),
-    ({"a": [2**99]}, "args['a'][0]", "an int of 100 bits"),
+    ([0] * (MAX_WIDTH + 1), "args", "65537 elements; the maximum is 65536"),
+    (["x", [0] * (MAX_WIDTH + 1)], "args[1]", "65537 elements"),
+    ({"a": dict.fromkeys(map(str, range(MAX_WIDTH + 1)))}, "args['a']", "65537 elements"),
+    (2**64, "args", "the int has 65 bits; the maximum is 64"),
+    ([1, -(2**63) - 1], "args[1]", "the int has 64 bits"),
+    ({"a": [2**99]}, "args['a'][0]", "the int has 100 bits"),
     ("\ud800", "args", "lone surrogate"),
     (["ok", "\udfff"], "args[1]", "lone surrogate"),
     ({"\ud800": 1}, "args['\\ud800']", "lone surrogate"),
-    ([[1], {"k": 2}, [2**64]], "args[2][0]", "an int of 65 bits"),
+    ([[1], {"k": 2}, [2**64]], "args[2][0]", "the int has 65 bits"),
     ({"a": ({"b": "\ud800"},)}, "args['a'][0]['b']", "lone surrogate"),
-    (datetime(2026, 1, 1), "args", "a datetime without a time zone"),  # noqa: DTZ001 - that is the case
-    ({"at": [datetime(2026, 1, 1)]}, "args['at'][0]", "a datetime without a time zone"),  # noqa: DTZ001
-    ({1, 2}, "args", "builtins.set cannot cross the wire"),
+    (datetime(2026, 1, 1), "args", "has no time zone"),  # noqa: DTZ001 - that is the case
+    ({"at": [datetime(2026, 1, 1)]}, "args['at'][0]", "has no time zone"),  # noqa: DTZ001
+    ({1, 2}, "args", "builtins.set cannot be sent"),
     ([frozenset()], "args[0]", "builtins.frozenset"),
     (object(), "args", "builtins.object"),
     ([1j], "args[0]", "builtins.complex"),
@@ -191,8 +191,8 @@ BAD = {
     "an extension": packed(msgpack.ExtType(5, b"x")),
     "a timestamp of 3 bytes": b"\xc7\x03\xff\x00\x00\x00",
     "a timestamp out of range": b"\xc7\x0c\xff" + bytes(4) + b"\x7f" + b"\xff" * 7,
-    "65,537 elements": packed([0] * (MOST_WIDE + 1)),
-    "65,537 keys": packed(dict.fromkeys(map(str, range(MOST_WIDE + 1)))),
+    "65,537 elements": packed([0] * (MAX_WIDTH + 1)),
+    "65,537 keys": packed(dict.fromkeys(map(str, range(MAX_WIDTH + 1)))),
     "an array larger than its bytes": b"\xdd\xff\xff\xff\xff",
     "65 arrays": packed(nested(65)),
     "65 maps": packed(nested(65, lambda inner: {"k": inner})),

@@ -9,9 +9,9 @@ import msgpack
 import pytest
 
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.kernel.faults import pack_exception, unpack_exception
+from clusterkit.kernel.exceptions import pack_exception, unpack_exception
 from clusterkit.wire.message_types import message
-from clusterkit.wire.payload import MOST_DEEP, PayloadError, decode, decode_without_messages, encode
+from clusterkit.wire.payload import MAX_DEPTH, PayloadError, decode, decode_plain, decode_without_messages, encode
 
 
 class Size(StrEnum):
@@ -94,7 +94,7 @@ def boxed(depth: int, inner: Any = None) -> Any:
         {"order": ORDER},
         [[1, Line("a", 1)], {"k": [Line("b", 2)]}, datetime(2026, 1, 1, tzinfo=UTC)],
         Box(Box([Line("a", 1), {"k": Positive(1)}])),
-        boxed(MOST_DEEP),
+        boxed(MAX_DEPTH),
         [Line("x" * 70_000, 1), list(range(200))],
     ],
 )
@@ -120,17 +120,17 @@ UNSENT: list[tuple[Any, str, str]] = [
     (Order((Line("a", 1), Line("b", "2"))), "args[0].lines[1].cents", "expected int, got str"),  # type: ignore[arg-type]
     (Order(lines=Line("a", 1)), "args[0].lines", "expected tuple[Line, ...], got Line"),  # type: ignore[arg-type]
     (Order((), notes={"k": [1]}), "args[0].notes['k'][0]", "expected str, got int"),  # type: ignore[list-item]
-    (Order((), notes={1: []}), "args[0].notes", "a key 1 of type int; keys are str"),  # type: ignore[dict-item]
-    (Order(({1},)), "args[0].lines[0]", "builtins.set cannot cross"),  # type: ignore[arg-type]
-    (Box(datetime(2026, 1, 1)), "args[0].content", "without a time zone"),  # noqa: DTZ001
-    (Line("a", 2**64), "args[0].cents", "an int of 65 bits"),
+    (Order((), notes={1: []}), "args[0].notes", "the key 1 is of type int; keys must be str"),  # type: ignore[dict-item]
+    (Order(({1},)), "args[0].lines[0]", "builtins.set cannot be sent"),  # type: ignore[arg-type]
+    (Box(datetime(2026, 1, 1)), "args[0].content", "no time zone"),  # noqa: DTZ001
+    (Line("a", 2**64), "args[0].cents", "the int has 65 bits"),
     ({"k": Box([Line("\ud800", 1)])}, "args[0]['k'].content[0].sku", "lone surrogate"),
-    (Box(object()), "args[0].content", "builtins.object cannot cross the wire"),
-    (Box(Unmarked(1)), "args[0].content", "and @message classes can"),
-    (BelowLine("a", 1), "args[0]", "BelowLine cannot cross"),
+    (Box(object()), "args[0].content", "builtins.object cannot be sent"),
+    (Box(Unmarked(1)), "args[0].content", "mark the class with @message"),
+    (BelowLine("a", 1), "args[0]", "BelowLine cannot be sent"),
     (object.__new__(Line), "args[0].sku", "cannot be read: AttributeError"),
-    (boxed(MOST_DEEP), "args[0]" + ".content" * (MOST_DEEP - 1), "nested deeper than 64"),
-    (boxed(MOST_DEEP - 1, []), "args[0]" + ".content" * (MOST_DEEP - 1), "nested deeper than 64"),
+    (boxed(MAX_DEPTH), "args[0]" + ".content" * (MAX_DEPTH - 1), "nested deeper than 64"),
+    (boxed(MAX_DEPTH - 1, []), "args[0]" + ".content" * (MAX_DEPTH - 1), "nested deeper than 64"),
 ]
 
 
@@ -196,13 +196,13 @@ def order_with(line: Any) -> msgpack.ExtType:
 
 
 REFUSED: dict[str, tuple[Any, str, str]] = {
-    "an unknown name": (ext("os.system", {}), "args[0]", "no message type 'os.system' here"),
-    "an unknown name inside": (order_with(ext("gone", {})), "args[0].lines[1]", "no message type 'gone' here"),
+    "an unknown name": (ext("os.system", {}), "args[0]", "unknown message type 'os.system'"),
+    "an unknown name inside": (order_with(ext("gone", {})), "args[0].lines[1]", "unknown message type 'gone'"),
     "a bad field": (order_with(ext("test.Line", {"sku": "a", "cents": "1"})), "args[0].lines[1].cents", "got str"),
-    "a missing field": (order_with(ext("test.Line", {"sku": "a"})), "args[0].lines[1]", "without its field 'cents'"),
-    "an unknown field": (ext("test.Box", {"content": 1, "lid": 2}), "args[0]", "has no field 'lid' here"),
-    "a long unknown field": (ext("test.Box", {"x" * 999: 2}), "args[0]", f"no field '{'x' * 59}...' here"),
-    "a field that is no str": (ext("test.Box", {b"lid": 2}), "args[0]", "no [name, map of fields by name]"),
+    "a missing field": (order_with(ext("test.Line", {"sku": "a"})), "args[0].lines[1]", "lacks its field 'cents'"),
+    "an unknown field": (ext("test.Box", {"content": 1, "lid": 2}), "args[0]", "has no field 'lid' on this node"),
+    "a long unknown field": (ext("test.Box", {"x" * 999: 2}), "args[0]", f"no field '{'x' * 59}...' on this node"),
+    "a field that is no str": (ext("test.Box", {b"lid": 2}), "args[0]", "expected [name, map of fields by name]"),
     "another message": (order_with(ext("test.Box", {"content": 1})), "args[0].lines[1]", "expected Line, got Box"),
     "no message": (order_with({"sku": "a", "cents": 1}), "args[0].lines[1]", "expected Line, got dict"),
     "too few elements": (ext("test.Order", {"lines": [], "span": [1]}), "args[0].span", "got 1 elements"),
@@ -210,25 +210,33 @@ REFUSED: dict[str, tuple[Any, str, str]] = {
     "an object that refuses": (
         {"k": [ext("test.Positive", {"cents": -1})]},
         "args[0]['k'][0]",
-        "refused what came: ValueError: less than nothing",
+        "refused the fields: ValueError: less than nothing",
     ),
     "no bytes": (msgpack.ExtType(1, b""), "args[0]", "ValueError"),
     "bytes left over": (msgpack.ExtType(1, packed(["test.Box", {}]) + b"\x00"), "args[0]", "ExtraData"),
-    "no array": (msgpack.ExtType(1, packed({})), "args[0]", "no [name, map of fields by name]"),
-    "one element": (msgpack.ExtType(1, packed(["test.Box"])), "args[0]", "no [name, map of fields by name]"),
-    "three elements": (msgpack.ExtType(1, packed(["test.Box", {}, 1])), "args[0]", "no [name, map of fields by name]"),
-    "a name of bytes": (ext(b"test.Box", {"content": 1}), "args[0]", "no [name, map of fields by name]"),
-    "fields in an array": (ext("test.Box", [1]), "args[0]", "no [name, map of fields by name]"),
-    "a message for a name": (ext(ext("test.Box", {}), {}), "args[0]", "no [name, map of fields by name]"),
-    "a message for the fields": (ext("test.Box", ext("test.Box", {})), "args[0]", "no [name, map of fields by name]"),
+    "no array": (msgpack.ExtType(1, packed({})), "args[0]", "expected [name, map of fields by name]"),
+    "one element": (msgpack.ExtType(1, packed(["test.Box"])), "args[0]", "expected [name, map of fields by name]"),
+    "three elements": (
+        msgpack.ExtType(1, packed(["test.Box", {}, 1])),
+        "args[0]",
+        "expected [name, map of fields by name]",
+    ),
+    "a name of bytes": (ext(b"test.Box", {"content": 1}), "args[0]", "expected [name, map of fields by name]"),
+    "fields in an array": (ext("test.Box", [1]), "args[0]", "expected [name, map of fields by name]"),
+    "a message for a name": (ext(ext("test.Box", {}), {}), "args[0]", "expected [name, map of fields by name]"),
+    "a message for the fields": (
+        ext("test.Box", ext("test.Box", {})),
+        "args[0]",
+        "expected [name, map of fields by name]",
+    ),
     "an int key": (ext("test.Box", {"content": [{1: 2}]}), "args[0]", "int is not allowed for map key"),
-    "a key of bytes": (ext("test.Box", {"content": [{b"k": 2}]}), "args[0].content[0]", "a key that is no str"),
-    "another extension": (ext("test.Box", {"content": msgpack.ExtType(3, b"")}), "args[0]", "extension of type 3"),
-    "another extension of 0 bytes": (msgpack.ExtType(0, b""), "args", "extension of type 0"),
+    "a key of bytes": (ext("test.Box", {"content": [{b"k": 2}]}), "args[0].content[0]", "a map key is not a str"),
+    "another extension": (ext("test.Box", {"content": msgpack.ExtType(3, b"")}), "args[0]", "extension type 3"),
+    "another extension of 0 bytes": (msgpack.ExtType(0, b""), "args", "extension type 0"),
     "65,537 elements": (ext("test.Box", {"content": [0] * 65_537}), "args[0]", "65537"),
     "65,537 fields": (ext("test.Box", dict.fromkeys(map(str, range(65_537)), 0)), "args[0]", "65537"),
-    "a bad part of a map": ({"k": {"j": ext("gone", {})}}, "args[0]['k']['j']", "no message type"),
-    "a bad part of a long key": ({"k" * 999: ext("gone", {})}, f"args[0]['{'k' * 59}...']", "no message type"),
+    "a bad part of a map": ({"k": {"j": ext("gone", {})}}, "args[0]['k']['j']", "unknown message type"),
+    "a bad part of a long key": ({"k" * 999: ext("gone", {})}, f"args[0]['{'k' * 59}...']", "unknown message type"),
 }
 
 
@@ -263,7 +271,7 @@ def test_a_receiver_of_the_newer_code_fills_in_defaults() -> None:
 
 def test_nothing_is_imported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("builtins.__import__", None)
-    with pytest.raises(PayloadError, match="no message type"):
+    with pytest.raises(PayloadError, match="unknown message type"):
         decode(packed(ext("this.This", {})))
 
 
@@ -289,7 +297,7 @@ def raw_boxes(depth: int, inner: bytes = b"\xc0", name: bytes = b"\xa8test.Box")
 def test_messages_nested_without_end_are_refused_at_the_64th(bomb: bytes) -> None:
     with pytest.raises(PayloadError) as caught:
         decode(bomb)
-    assert caught.value.path.count(".content") <= MOST_DEEP
+    assert caught.value.path.count(".content") <= MAX_DEPTH
 
 
 def test_64_levels_arrive() -> None:
@@ -309,6 +317,15 @@ def test_a_payload_can_be_read_without_its_messages() -> None:
     for bad in (b"", packed(msgpack.ExtType(3, b"")), packed([{b"k": 1}])):
         with pytest.raises(PayloadError):
             decode_without_messages(bad)
+
+
+def test_people_see_messages_and_tagged_values_as_plain_data() -> None:
+    assert decode_plain(packed(msgpack.ExtType(2, packed(["map", [[1], ["s"]]])))) == {"1": "s"}
+    value = [1, ext("gone", {"box": ext("test.Box", {"content": 1})}), {"l": [2]}]
+    assert decode_plain(packed(value)) == [1, {"box": {"content": 1}}, {"l": [2]}]
+    for bad in (b"", packed(msgpack.ExtType(3, b"")), packed(msgpack.ExtType(1, b"\xc0"))):
+        with pytest.raises(PayloadError):
+            decode_plain(bad)
 
 
 def test_an_exception_may_carry_a_message_and_never_fails_for_one() -> None:

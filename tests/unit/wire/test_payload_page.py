@@ -10,7 +10,7 @@ import pytest
 from clusterkit.wire import message_types
 from clusterkit.wire.field_checks import compile_check
 from clusterkit.wire.message_types import message
-from clusterkit.wire.payload import MESSAGE_EXT, MOST_DEEP, MOST_WIDE, TYPED_EXT, decode, encode
+from clusterkit.wire.payload import MAX_DEPTH, MAX_WIDTH, MESSAGE_EXT, TYPED_EXT, decode, encode
 from tests.unit.wire_page import PAGE, rows
 
 
@@ -42,9 +42,9 @@ def test_the_numbers_in_the_text() -> None:
     text = " ".join(section().split())
     assert f"the message extension (type {MESSAGE_EXT}, below)" in text
     assert f"the typed extension (type {TYPED_EXT}, below)" in text
-    assert f"At most {MOST_DEEP} arrays, maps and messages" in text
-    assert f"and {MOST_WIDE:,} elements" in text
-    assert f"The name is 1 to {message_types._LONGEST_NAME} bytes" in text
+    assert f"At most {MAX_DEPTH} arrays, maps and messages" in text
+    assert f"and {MAX_WIDTH:,} elements" in text
+    assert f"The name is 1 to {message_types._MAX_NAME} bytes" in text
 
 
 def test_the_table_of_annotations_names_what_can_be_checked() -> None:

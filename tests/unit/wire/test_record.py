@@ -76,7 +76,7 @@ def test_the_first_record_has_33_bytes_and_others_are_refused_unread(length: int
 @pytest.mark.parametrize("length", [0, 4, LIMIT + 1, 2**32 - 1])
 def test_a_length_outside_the_limits_is_refused_unread(length: int) -> None:
     _, there = opened()
-    with pytest.raises(ProtocolError, match=f"5 to {LIMIT} are allowed") as caught:
+    with pytest.raises(ProtocolError, match=f"allowed are 5 to {LIMIT}") as caught:
         list(there.feed(length.to_bytes(4, "big")))
     assert not caught.value.proven
 

@@ -1,5 +1,7 @@
 """What survives a connection: numbers, acknowledgements, the outbox and its bounds, RESUME."""
 
+from random import Random
+
 import pytest
 
 from clusterkit.errors import ProtocolError
@@ -163,7 +165,7 @@ def test_a_written_message_cannot_be_withdrawn() -> None:
     take(one)
     assert not one.withdraw(message)
     one.acknowledge(1)
-    assert message.fate == Fate.DONE
+    assert (message.fate, len(one)) == (Fate.ABANDONED, 0)
     assert not one.withdraw(message)
 
 
@@ -293,7 +295,7 @@ def test_the_peer_never_heard_of_this_object_so_all_goes_again() -> None:
 
 
 def test_the_peer_cannot_have_acknowledged_what_it_never_heard_of() -> None:
-    with pytest.raises(ProtocolError, match="never heard"):
+    with pytest.raises(ProtocolError, match="no longer knows it"):
         met(written=2, acked=1).resumed(Resume(7, 2, 0, MOST))
 
 
@@ -385,3 +387,41 @@ def test_one_that_arrived_before_it_was_given_up_keeps_its_number() -> None:
     one.resumed(Resume(7, 3, 1, MOST))
     assert take(one) == [b"2"]
     assert one.written == 2
+
+
+# -- the short way
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_short_queue_is_taken_as_one_by_one(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`Session.take` has a shorter way for nearly all queues: it gives and counts what the general one does."""
+
+    def run() -> list[object]:
+        rng, one, seen = Random(seed), session(), list[object]()
+        queued: list[Outgoing] = []
+        for _ in range(60):
+            match rng.randrange(4):
+                case 0 | 1:
+                    queued += put(one, *[bytes(rng.randrange(9))] * rng.randrange(4), lane=rng.choice(list(Lane)))
+                case 2:
+                    seen.append(one.take(rng.choice((6, 12, WIDE)), rng.choice((7, WIDE))))
+                case 3 if one.written:
+                    one.acknowledge(rng.randint(one.acked, one.written))
+                case _ if queued:
+                    seen.append(one.withdraw(rng.choice(queued)))
+            seen += [len(one), one.size, one.unacked, one.written, one.has_queued]
+        return seen
+
+    short = run()
+    monkeypatch.setattr("clusterkit.wire.session._SHORT", -1)
+    assert run() == short
+
+
+def test_a_part_of_a_record_may_be_acknowledged() -> None:
+    one = session()
+    put(one, b"1", b"22", b"333")
+    take(one)
+    one.acknowledge(1)
+    assert (len(one), one.size, one.unacked) == (2, 5, 2)
+    one.acknowledge(3)
+    assert (len(one), one.size, one.unacked) == (0, 0, 0)

@@ -11,7 +11,7 @@ import pytest
 
 from clusterkit.errors import UnsupportedPayload
 from clusterkit.wire.payload import decode, encode
-from clusterkit.wire.signatures import Crossing, Signature, method_signature, signature_of
+from clusterkit.wire.signatures import LazyCodec, Signature, method_signature, signature_of
 
 DAY, PI = date(2026, 1, 2), Decimal("3.1")
 K = TypeVar("K")
@@ -48,11 +48,11 @@ class Prices(Store[str, Decimal]):
         """Where there is no annotation, that of the method holds which it overrides."""
 
 
-def goes(crossing: Crossing, value: Any) -> bool:
+def goes(codec: LazyCodec, value: Any) -> bool:
     """Whether a value arrives as it was; it is refused, if not."""
-    root = "reply" if crossing.is_result else "args"
+    root = "reply" if codec.is_result else "args"
     try:
-        arrived = decode(encode(value, root, crossing), root, crossing)
+        arrived = decode(encode(value, root, codec), root, codec)
     except UnsupportedPayload:
         return False
     assert arrived == value
@@ -85,12 +85,12 @@ def test_a_wrapped_method_has_the_annotations_of_its_own() -> None:
 
 def test_without_annotations_nothing_converts() -> None:
     for signature in (method_signature(Store, "bare"), signature_of(Store.bare)):
-        for crossing in (signature.arguments, signature.named, signature.result):
-            assert not crossing.packs
-            assert not crossing.unpacks
+        for codec in (signature.arguments, signature.named, signature.result):
+            assert not codec.packs
+            assert not codec.unpacks
         assert not goes(signature.arguments, [DAY])
     with pytest.raises(AttributeError):
-        signature.arguments.other  # noqa: B018
+        signature.arguments.other  # type: ignore[attr-defined]  # noqa: B018
 
 
 def test_a_function_alone_knows_what_its_class_does_not_change() -> None:

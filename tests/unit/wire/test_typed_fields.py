@@ -67,11 +67,11 @@ def test_an_object_arrives_as_it_was() -> None:
 
 UNSENT: list[tuple[Bill, str, str]] = [
     (Bill("3.1"), "args[0].total", "expected Decimal, got str"),  # type: ignore[arg-type]
-    (Bill(DAY), "args[0].total", "datetime.date cannot cross"),  # type: ignore[arg-type]
-    (Bill(PI, {5: {DAY, PI}}), "args[0].days[5]", "decimal.Decimal cannot cross"),  # type: ignore[arg-type]
-    (Bill(PI, plain=[Plain(PI)]), "args[0].plain[0].day", "decimal.Decimal cannot cross"),  # type: ignore[arg-type]
-    (Bill(PI, other=DAY), "args[0].other", "datetime.date cannot cross"),
-    (Bill(PI, other=2**70), "args[0].other", "an int of 71 bits"),
+    (Bill(DAY), "args[0].total", "datetime.date cannot be sent"),  # type: ignore[arg-type]
+    (Bill(PI, {5: {DAY, PI}}), "args[0].days[5]", "decimal.Decimal cannot be sent"),  # type: ignore[arg-type]
+    (Bill(PI, plain=[Plain(PI)]), "args[0].plain[0].day", "decimal.Decimal cannot be sent"),  # type: ignore[arg-type]
+    (Bill(PI, other=DAY), "args[0].other", "datetime.date cannot be sent"),
+    (Bill(PI, other=2**70), "args[0].other", "the int has 71 bits"),
 ]
 
 
@@ -91,9 +91,9 @@ def typed(tag: str, value: Any) -> msgpack.ExtType:
     ("fields", "says"),
     [
         ({"total": "3.1"}, "args.total: expected Decimal, got str"),
-        ({"total": typed("date", "2026-01-02")}, "args.total: a value of type 'date'"),
-        ({"total": typed("Decimal", "much")}, "args.total: no Decimal can be made"),
-        ({"total": typed("Decimal", "1"), "other": typed("Decimal", "1")}, "args.other: a value of type 'Decimal'"),
+        ({"total": typed("date", "2026-01-02")}, "args.total: got a value of type 'date'"),
+        ({"total": typed("Decimal", "much")}, "args.total: not a valid Decimal"),
+        ({"total": typed("Decimal", "1"), "other": typed("Decimal", "1")}, "args.other: got a value of type 'Decimal'"),
         ({"total": typed("Decimal", "1"), "days": typed("map", [[1], [[]]])}, "expected a set of date, got list"),
     ],
 )

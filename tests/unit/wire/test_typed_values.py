@@ -35,10 +35,10 @@ import pytest
 from pydantic import BaseModel, ConfigDict, Field, HttpUrl, RootModel, SecretStr
 
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.wire.form import Tagged
-from clusterkit.wire.form_objects import register_type
+from clusterkit.wire.codec import Tagged
+from clusterkit.wire.codec_objects import register_type
 from clusterkit.wire.message_types import message
-from clusterkit.wire.payload import MOST_DEEP, TYPED_EXT, PayloadError, decode, encode
+from clusterkit.wire.payload import MAX_DEPTH, TYPED_EXT, PayloadError, decode, encode
 from clusterkit.wire.signatures import UNTYPED, Signature, signature_of
 
 T = TypeVar("T")
@@ -397,21 +397,21 @@ class Child(Order):
 endless: list[Any] = [DAY]
 endless.append(endless)
 REFUSED: list[tuple[Any, Any, str, str]] = [
-    (Any, DAY, "args[0]", "datetime.date cannot cross the wire"),
-    (int, DAY, "args[0]", "datetime.date cannot cross the wire"),
-    (str, {1: 1}, "args[0]", "a key 1 of type int"),
-    (list[Decimal], [PI, ID], "args[0][1]", "uuid.UUID cannot cross"),
+    (Any, DAY, "args[0]", "datetime.date cannot be sent"),
+    (int, DAY, "args[0]", "datetime.date cannot be sent"),
+    (str, {1: 1}, "args[0]", "the key 1 is of type int"),
+    (list[Decimal], [PI, ID], "args[0][1]", "uuid.UUID cannot be sent"),
     (dict[int, list[date]], {7: [DAY, ID]}, "args[0][7][1]", "uuid.UUID cannot"),
     (dict[Any, int], {ID: 1}, "args[0]", "the key UUID"),
-    (dict[int, int], {1: 2**70}, "args[0]", "an int of 71 bits"),
+    (dict[int, int], {1: 2**70}, "args[0]", "the int has 71 bits"),
     (Item, Item("a", PI, (Item(ID, PI),)), "args[0].parts[0].name", "uuid.UUID cannot"),  # type: ignore[arg-type]
     (Order, Order(orderNumber=1, due=DAY, more=DAY), "args[0].more", "datetime.date cannot"),  # type: ignore[call-arg]
     (Order, Child(orderNumber=1, due=DAY), "args[0]", "Child cannot"),
-    (time, time(1, tzinfo=ZoneInfo("Europe/Berlin")), "args[0]", "a time in a zone whose offset depends on the date"),
-    (list[time], [time(1, tzinfo=ZoneInfo("Europe/Berlin"))], "args[0][0]", "a time in a zone"),
-    (np.ndarray, np.array([{}]), "args[0]", "a ndarray of object cannot be sent"),
-    (np.ndarray, np.ma.masked_array([1]), "args[0]", "a MaskedArray of int64 cannot be sent"),
-    (np.ndarray, np.zeros(1, "i4,i4"), "args[0]", "cannot be sent"),
+    (time, time(1, tzinfo=ZoneInfo("Europe/Berlin")), "args[0]", "offset of this time depends on the date"),
+    (list[time], [time(1, tzinfo=ZoneInfo("Europe/Berlin"))], "args[0][0]", "offset of this time"),
+    (np.ndarray, np.array([{}]), "args[0]", "cannot send a ndarray of object"),
+    (np.ndarray, np.ma.masked_array([1]), "args[0]", "cannot send a MaskedArray of int64"),
+    (np.ndarray, np.zeros(1, "i4,i4"), "args[0]", "cannot send a ndarray"),
     (Temporary, Temporary(1), "args[0]", "Temporary cannot"),
     (Broken, Broken(1), "args[0].fine", "cannot be read: OSError: gone"),
     (Rights | date, Shape.ROUND, "args[0]", "Shape cannot"),
@@ -436,21 +436,21 @@ def test_what_a_type_of_ones_own_raises_refuses_the_value() -> None:
         raise OSError("no")
 
     register_type(Odd, pack=fail, unpack=fail)
-    with pytest.raises(UnsupportedPayload, match="Odd that cannot be sent: OSError: no"):
+    with pytest.raises(UnsupportedPayload, match="Odd cannot be sent: OSError: no"):
         encode((Odd(),), "args", handler(Odd).arguments)
     with pytest.raises(TypeError, match="takes a class"):
         register_type("Odd", pack=fail, unpack=fail)  # type: ignore[arg-type]
-    with pytest.raises(TypeError, match="must be a text"):
+    with pytest.raises(TypeError, match="must be a non-empty str"):
         register_type(Odd, pack=fail, unpack=fail, name="")
 
 
 def test_what_the_sender_takes_for_not_too_deep_the_receiver_does_too() -> None:
     value: Any = 1
     annotation: Any = int
-    for _ in range(MOST_DEEP // 3):
+    for _ in range(MAX_DEPTH // 3):
         value, annotation = {1: value}, dict[int, annotation]
-    crossing = handler(annotation).result
-    assert decode(encode(value, "reply", crossing), "reply", crossing) == value
+    codec = handler(annotation).result
+    assert decode(encode(value, "reply", codec), "reply", codec) == value
     value = {1: value}
     with pytest.raises(UnsupportedPayload, match="nested deeper"):
         encode(value, "reply", handler(dict[int, annotation]).result)
@@ -464,12 +464,12 @@ def test_values_with_a_type_nest_as_deep_as_others() -> None:
         return value
 
     annotation: Any = Any
-    for _ in range(MOST_DEEP // 2):
+    for _ in range(MAX_DEPTH // 2):
         annotation = frozenset[annotation]
-    crossing = handler(annotation).result
-    assert decode(encode(nested(MOST_DEEP // 2), "reply", crossing), "reply", crossing) == nested(MOST_DEEP // 2)
+    codec = handler(annotation).result
+    assert decode(encode(nested(MAX_DEPTH // 2), "reply", codec), "reply", codec) == nested(MAX_DEPTH // 2)
     with pytest.raises(UnsupportedPayload, match="nested deeper"):
-        encode([nested(MOST_DEEP // 2)], "reply", handler(list[annotation]).result)
+        encode([nested(MAX_DEPTH // 2)], "reply", handler(list[annotation]).result)
 
 
 # -- what comes from elsewhere
@@ -484,39 +484,39 @@ def typed(tag: Any, value: Any, *more: Any) -> bytes:
 
 
 HOSTILE: list[tuple[Any, bytes, str]] = [
-    (date, typed("Decimal", "1"), "a value of type 'Decimal', which the annotation here does not name"),
+    (date, typed("Decimal", "1"), "a value of type 'Decimal', which the annotation does not name"),
     (int, typed("date", "2026-01-01"), "a value of type 'date'"),
     (list[int], typed("set", [1]), "a value of type 'set'"),
-    (date, typed("date", "soon"), "no date can be made of what came: ValueError"),
+    (date, typed("date", "soon"), "not a valid date: ValueError"),
     (date, typed("date", Tagged("date", "2026-01-01")), "a value of type 'date'"),
     (timedelta, typed("timedelta", float("inf")), "OverflowError"),
     (timedelta, typed("timedelta", [1, 2, 3, 4, 5, 6, 7, 8]), "TypeError"),
-    (UUID, typed("UUID", 5), "no UUID can be made"),
-    (Shape, typed("tests.unit.wire.test_typed_values.Shape", "SQUARE"), "Shape has no member 'SQUARE' here"),
+    (UUID, typed("UUID", 5), "not a valid UUID"),
+    (Shape, typed("tests.unit.wire.test_typed_values.Shape", "SQUARE"), "Shape has no member 'SQUARE' on this node"),
     (Shape, typed("tests.unit.wire.test_typed_values.Shape", 5), "Shape has no member '5'"),
-    (Money, typed("money", -5), "no Money can be made of what came: ValueError: too little"),
-    (set[Any], typed("set", [{}]), "cannot be in one"),
+    (Money, typed("money", -5), "not a valid Money: ValueError: too little"),
+    (set[Any], typed("set", [{}]), "invalid set"),
     (set, typed("set", 5), "a value of type 'set'"),
-    (dict[Any, Any], typed("map", [[{}], [1]]), "keys that cannot be in one"),
-    (dict[int, Any], typed("map", [[1], []]), "not [keys, values]"),
-    (dict[int, Any] | None, typed("map", 1), "not [keys, values]"),
-    (dict[int, date], typed("map", [[1], [Tagged("UUID", "")]]), "args[0][1]: a value of type 'UUID'"),
+    (dict[Any, Any], typed("map", [[{}], [1]]), "invalid dict"),
+    (dict[int, Any], typed("map", [[1], []]), "expected [keys, values]"),
+    (dict[int, Any] | None, typed("map", 1), "expected [keys, values]"),
+    (dict[int, date], typed("map", [[1], [Tagged("UUID", "")]]), "args[0][1]: got a value of type 'UUID'"),
     (Item, typed("tests.unit.wire.test_typed_values.Item", 5), "a value of type"),
-    (Item, typed("tests.unit.wire.test_typed_values.Item", {}), "without its field 'name'"),
-    (Item, typed("tests.unit.wire.test_typed_values.Item", {"size": 1}), "has no field 'size' here"),
-    (Item, typed("tests.unit.wire.test_typed_values.Item", {"name": Tagged("date", "")}), "args[0].name: a value"),
+    (Item, typed("tests.unit.wire.test_typed_values.Item", {}), "lacks its field 'name'"),
+    (Item, typed("tests.unit.wire.test_typed_values.Item", {"size": 1}), "has no field 'size' on this node"),
+    (Item, typed("tests.unit.wire.test_typed_values.Item", {"name": Tagged("date", "")}), "args[0].name: got a value"),
     (
         Order,
         typed("tests.unit.wire.test_typed_values.Order", {"number": "x"}),
-        "Order refused what came: ValidationError",
+        "Order refused the fields: ValidationError",
     ),
-    (np.ndarray, typed("array", ["|O", [1], b"12345678"]), "an array of '|O'"),
-    (np.ndarray, typed("array", ["f8,f8", [1], b"1" * 16]), "an array of 'f8,f8'"),
+    (np.ndarray, typed("array", ["|O", [1], b"12345678"]), "arrays of '|O'"),
+    (np.ndarray, typed("array", ["f8,f8", [1], b"1" * 16]), "arrays of 'f8,f8'"),
     (np.ndarray, typed("array", ["<f8", [1 << 40], b"1" * 16]), "cannot reshape"),
-    (np.ndarray, typed("array", ["<f8", [-1], b"1" * 16]), "not [dtype, shape, data]"),
+    (np.ndarray, typed("array", ["<f8", [-1], b"1" * 16]), "expected [dtype, shape, data]"),
     (date | Decimal, typed("UUID", ""), "a value of type 'UUID'"),
-    (date, msgpack.packb(5), "not [type, value]"),
-    (date, msgpack.packb([5, 5]), "not [type, value]"),
+    (date, msgpack.packb(5), "expected [type, value]"),
+    (date, msgpack.packb([5, 5]), "expected [type, value]"),
     (date, b"", "Unpack"),
 ]
 
@@ -532,9 +532,9 @@ def test_the_receiver_refuses_what_the_annotation_does_not_admit(annotation: Any
 
 def test_a_value_with_a_type_is_refused_where_nothing_is_annotated() -> None:
     packed = encode(({"day": [DAY]},), "args", handler(dict[str, list[date]]).arguments)
-    for crossing in (None, UNTYPED.arguments, handler(Any).arguments):
-        with pytest.raises(PayloadError, match=r"args\[0\]\['day'\]\[0\]: a value of type 'date'"):
-            decode(packed, "args", crossing)
+    for codec in (None, UNTYPED.arguments, handler(Any).arguments):
+        with pytest.raises(PayloadError, match=r"args\[0\]\['day'\]\[0\]: got a value of type 'date'"):
+            decode(packed, "args", codec)
 
 
 PLAIN: list[tuple[Any, Any, Any]] = [

@@ -15,13 +15,13 @@ from clusterkit.wire.handshake import (
     Judged,
     Proven,
     Received,
-    Refused,
+    Rejected,
     Responder,
     Write,
 )
 from clusterkit.wire.proof import Party, RecordKeys, Role, Status, expand, opening, prepare_cookies, proof
 from clusterkit.wire.record import Kind, RecordWriter, part
-from clusterkit.wire.session import Lane, Outbox, Outgoing, Resume, Session
+from clusterkit.wire.session import Lane, Outbox, Outgoing, Resume, Session, Written
 
 VECTORS = """
 PRK          5f0407b34441b48acef7821652686dd5659a0fc17f4d23382ce2724370d0ea76
@@ -192,7 +192,7 @@ def test_the_last_record_of_the_second_meeting() -> None:
     _, other = Meeting(NODE_A, NODE_B, NEXT_COOKIE, (0x33, 0x44)).channels()
     b = Session(7, Outbox())
     b.peer, b.received, b.written, b.acked = 3, 3, 1, 0
-    b._unacked.append(Outgoing(NIL, Lane.REQUEST))
+    b._unacked.append(Written.of([Outgoing(NIL, Lane.REQUEST)]))
     effects = []
     for effect in other.receive(V["again.I0"] + V["again.I1"] + V["again.I2"], 0.0):
         if isinstance(effect, Resumed):
@@ -205,13 +205,13 @@ def test_a_responder_in_another_ring() -> None:
     there = replace(NODE_B, ring="test")
     meeting = Meeting(NODE_A, there)
     assert (meeting.auth_i, meeting.auth_r) == (V["AUTH_I"], V["ring.AUTH_R"])
-    assert meeting.by_initiator == Refused(Status.RING, there)
+    assert meeting.by_initiator == Rejected(Status.RING, there)
 
 
 def test_an_initiator_of_another_version() -> None:
     meeting = Meeting(replace(NODE_A, version=2), NODE_B)
     assert (meeting.auth_i, meeting.auth_r) == (V["vers.AUTH_I"], V["vers.AUTH_R"])
-    assert meeting.by_initiator == Refused(Status.VERSION, NODE_B)
+    assert meeting.by_initiator == Rejected(Status.VERSION, NODE_B)
 
 
 def test_a_client_in_no_ring() -> None:

@@ -15,33 +15,34 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from clusterkit.core.liveness_timers import LivenessSafeguards, Timers
-from clusterkit.gossip.liveness.detector import Liveness
+from clusterkit.config import Timers
+from clusterkit.gossip.liveness.detector import FailureDetector
 from clusterkit.gossip.liveness.events import (
     Accuse,
     Accused,
-    AccusedMe,
-    Answered,
-    AnswerProbe,
-    AskedToProbe,
-    AskProbe,
-    AskToProbe,
-    Believed,
+    ClaimChanged,
     DialRefused,
     Effect,
     Event,
-    IndirectAnswered,
+    IndirectProbeAnswered,
     LinkLost,
     LinkOpened,
-    Probe,
+    ProbeAnswered,
     ProbeRequested,
-    RefusedElsewhere,
+    ProbeUrged,
+    RefusalReported,
     Refute,
-    TellRefused,
+    ReportProbe,
+    ReportRefusal,
+    RequestProbe,
+    SelfAccused,
+    SendProbe,
     Tick,
     Unwatch,
+    UrgeProbe,
     Watch,
 )
+from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
 from clusterkit.gossip.replication.entry import Claim, Rank
 
 TIMERS = Timers()
@@ -61,7 +62,7 @@ class AnyOrder(RuleBasedStateMachine):
     def begin(self, seed: int) -> None:
         self.now = 10.0
         self.claims = {name: Claim(1, 0, Rank.ALIVE, ready=True) for name in ("me", *"bcdex")}
-        self.liveness = Liveness("me", self, Random(seed), TIMERS, self.guards)
+        self.liveness = FailureDetector("me", self, Random(seed), TIMERS, self.guards)
         self.watched: set[str] = set()
         self.alive: set[str] = set()
         self.probed: dict[int, tuple[str, float]] = {}
@@ -112,34 +113,34 @@ class AnyOrder(RuleBasedStateMachine):
     @rule(name=someone, boot=small, by=names)
     def refused_elsewhere(self, name: str, boot: int, by: str) -> None:
         self.refused.setdefault((name, boot), {})[by] = self.now
-        self.take(RefusedElsewhere(name, boot, by))
+        self.take(RefusalReported(name, boot, by))
 
     @rule(name=someone, boot=small, inc=small, rank=ranks, by=names)
     def claimed(self, name: str, boot: int, inc: int, rank: Rank, by: str) -> None:
         claim = Claim(boot, inc, rank, ready=True)
         self.store(name, claim)
-        self.take(Believed(name))
+        self.take(ClaimChanged(name))
         if rank in (Rank.SUSPECT, Rank.DOWN):
             self.take(Accused(name, claim, by))
 
     @rule(boot=small, inc=small, rank=ranks)
     def accused_me(self, boot: int, inc: int, rank: Rank) -> None:
-        self.take(AccusedMe(Claim(boot, inc, rank, ready=True)))
+        self.take(SelfAccused(Claim(boot, inc, rank, ready=True)))
 
     @rule(name=someone, by=names, number=small)
     def asked(self, name: str, by: str, number: int) -> None:
         self.take(ProbeRequested(number, by, name))
-        self.take(AskedToProbe(name))
+        self.take(ProbeUrged(name))
 
     @precondition(lambda self: self.probed)
     @rule(data=st.data())
     def answered(self, data: st.DataObject) -> None:
         number = data.draw(st.sampled_from(sorted(self.probed)))
-        self.take(Answered(number, self.probed[number][0]))
+        self.take(ProbeAnswered(number, self.probed[number][0]))
 
     @rule(number=st.integers(1, 30), via=names, ok=st.booleans())
     def indirectly(self, number: int, via: str, ok: bool) -> None:
-        self.take(IndirectAnswered(number, via, ok))
+        self.take(IndirectProbeAnswered(number, via, ok))
 
     @rule(seconds=st.sampled_from([0.05, 0.3, 0.7, 2.5, 6.0]))
     def time_passes(self, seconds: float) -> None:
@@ -158,18 +159,18 @@ class AnyOrder(RuleBasedStateMachine):
 
     def check(self, effect: Effect) -> None:
         match effect:
-            case Probe(to=to, number=number):
+            case SendProbe(to=to, number=number):
                 assert to in self.watched
                 assert number not in self.probed
                 self.probed[number] = to, self.now
-            case AskProbe(via=via, target=target, number=number):
+            case RequestProbe(via=via, target=target, number=number):
                 assert self.probed[number][0] == target
                 self.check_helper(via, target)
-            case AskToProbe(via=via, target=target):
+            case UrgeProbe(via=via, target=target):
                 self.check_helper(via, target)
-            case AnswerProbe(to=to):
+            case ReportProbe(to=to):
                 assert to in "bcde"
-            case TellRefused(name=name, boot=boot):
+            case ReportRefusal(name=name, boot=boot):
                 assert "me" in self.refused[name, boot]
             case Refute(inc=inc):
                 assert inc not in self.refuted
@@ -241,7 +242,7 @@ def test_a_member_that_falls_silent_is_down_in_bounded_time_and_nobody_else_is(
     """Alone, without any other's confirmation; the others answer all."""
     others = [f"n{number}" for number in range(count)]
     claims = Claims({name: Claim(1, 0, Rank.ALIVE, ready=True) for name in ("me", *others)})
-    liveness = Liveness("me", claims, Random(seed))
+    liveness = FailureDetector("me", claims, Random(seed))
     for name in others:
         liveness.step(Watch(name), 0.0)
     down: dict[str, float] = {}
@@ -253,13 +254,13 @@ def test_a_member_that_falls_silent_is_down_in_bounded_time_and_nobody_else_is(
             events: list[Event] = []
             for effect in effects:
                 match effect:
-                    case Probe(to=to, number=number) if to != silent or now < after:
-                        events.append(Answered(number, to))
-                    case AskProbe(via=via, number=number):
-                        events.append(IndirectAnswered(number, via, ok=False))
+                    case SendProbe(to=to, number=number) if to != silent or now < after:
+                        events.append(ProbeAnswered(number, to))
+                    case RequestProbe(via=via, number=number):
+                        events.append(IndirectProbeAnswered(number, via, ok=False))
                     case Accuse(name=name, claim=claim):
                         claims[name] = claim
-                        events.append(Believed(name))
+                        events.append(ClaimChanged(name))
                         if claim.rank is Rank.DOWN:
                             down[name] = now
             effects = [answer for event in events for answer in liveness.step(event, now)]
@@ -275,7 +276,7 @@ def test_a_member_that_falls_silent_is_down_in_bounded_time_and_nobody_else_is(
 def test_one_history_is_one_run(seed: int, members: int, at: int) -> None:
     def run() -> list[Effect]:
         claims = Claims({f"n{number}": Claim(1, 0, Rank.ALIVE, ready=True) for number in range(members)})
-        liveness = Liveness("me", claims, Random(seed))
+        liveness = FailureDetector("me", claims, Random(seed))
         effects = [effect for name in claims for effect in liveness.step(Watch(name), 0.0)]
         for step in range(at):
             effects += liveness.step(Tick(), 0.1 * step)

@@ -11,6 +11,7 @@ from clusterkit.gossip.messages import (
     Asked,
     Claims,
     Closed,
+    FullState,
     Got,
     Hello,
     HelloAck,
@@ -21,12 +22,11 @@ from clusterkit.gossip.messages import (
     Pull,
     Refusal,
     RingMessage,
-    State,
     Update,
     Urge,
 )
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, Stamp
-from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full, Item
+from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
+from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
 
 U64 = (1 << 64) - 1
 MOST_TIME = (1 << 64) - (1 << 32)  # of a stamp that is taken from others
@@ -38,7 +38,7 @@ boots = st.sampled_from([10, 10, 10, 11]) | from_one
 times = st.sampled_from([0, 1, 1_700_000_000_000 << 16, MOST_TIME - 1, MOST_TIME]) | st.integers(0, MOST_TIME)
 actors = st.builds(Actor, names, boots)
 dots = st.builds(Dot, actors, from_one)
-stamps = st.builds(lambda time, actor: Stamp(time, *actor), times, actors)
+stamps = st.builds(lambda time, actor: WriteStamp(time, *actor), times, actors)
 metas = st.sampled_from([b"", b"\x81\xa1k\x01", b"\xc1", b"\x01", b"\xc4"]) | st.binary(max_size=8)
 hosts = st.sampled_from(["10.0.0.1", "::1", "h"])
 entries = st.builds(Entry, boots, stamps, hosts, st.integers(1, 65_535), metas, stamps, st.integers(1, 1_000))
@@ -48,7 +48,7 @@ counts = st.dictionaries(actors, from_one, max_size=4)
 by_name = st.dictionaries(names, boots, max_size=3)
 clocks = st.builds(Clock, counts, by_name)
 changes = st.builds(Change, dots, names, siblings, counts, numbers, numbers, st.none() | claims)
-items = st.builds(Item, names, siblings, counts, numbers, st.none() | claims)
+items = st.builds(DeltaItem, names, siblings, counts, numbers, st.none() | claims)
 deltas = st.builds(Delta, clocks, clocks, st.lists(items, max_size=3).map(tuple))
 logs = st.dictionaries(actors, by_name.filter(bool), max_size=3)
 fulls = st.builds(
@@ -82,7 +82,7 @@ messages: st.SearchStrategy[RingMessage] = st.one_of(
     st.builds(Urge, names),
     st.builds(Pull, clocks, digests),
     st.builds(Update, deltas),
-    st.builds(State, fulls),
+    st.builds(FullState, fulls),
     told,
     st.builds(Piece, numbers, numbers, st.binary(max_size=8)),
     st.builds(GotPiece, numbers),

@@ -37,7 +37,7 @@ def write(state: RingState, name: str, kind: int) -> Change | None:
     if kind == 0:
         state.forget_removals()
     elif kind == 1:
-        state.hear(name, Claim(state.known(name), 0, Rank.SUSPECT, ready=True))
+        state.merge_claim(name, Claim(state.known(name), 0, Rank.SUSPECT, ready=True))
     elif name not in state:
         return state.insert(name, "10.0.0.1", 7022, NOW)
     elif kind < 4 and name != state.me.name:
@@ -127,7 +127,7 @@ def test_digests_tell_states_apart_and_nothing_else(history: list[tuple[int, int
 
 @given(steps, st.randoms(use_true_random=False))
 def test_changes_in_any_order_end_in_one_state(history: list[tuple[int, int, int, set[int]]], chance: Any) -> None:
-    """Every change delivered in any order, some twice, then a delta: all equal (I3)."""
+    """Every change delivered in any order, some twice, then a delta: all equal."""
     writers = [RingState(Actor(f"w{number}", 7)) for number in range(4)]
     changes = [state.announce("10.0.0.1", 7022, b"", NOW) for state in writers]
     for writer, name, kind, hearers in history:

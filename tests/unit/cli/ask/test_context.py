@@ -69,7 +69,7 @@ def test_a_file_that_others_may_write_is_refused(environ: dict[str, str], mode: 
     path = kept(environ, a=Context())
     path.chmod(mode)
     for trying in (lambda: read(path), lambda: find(settings(), environ), lambda: changing(environ).__enter__()):
-        with pytest.raises(Failure, match=f"others may write .*{mode:04o}") as caught:
+        with pytest.raises(Failure, match=f"other users may write .*{mode:04o}") as caught:
             trying()
         assert caught.value.exit_code is Exit.USAGE
         assert caught.value.hint.startswith(f"chmod go-w {path}")
@@ -78,7 +78,7 @@ def test_a_file_that_others_may_write_is_refused(environ: dict[str, str], mode: 
 def test_a_folder_that_others_may_write_is_refused_too(environ: dict[str, str]) -> None:
     path = kept(environ, a=Context())
     path.parent.chmod(0o777)
-    with pytest.raises(Failure, match="others may write .*clusterkit .*0777"):
+    with pytest.raises(Failure, match="other users may write .*clusterkit .*0777"):
         read(path)
 
 
@@ -126,7 +126,7 @@ def test_a_home_that_is_closed_to_us_holds_nothing_of_ours(tmp_path: Path) -> No
 def test_a_file_that_cannot_be_read_is_said(environ: dict[str, str]) -> None:
     path = path_of(environ)
     path.mkdir(0o700, parents=True)
-    with pytest.raises(Failure, match="cannot be read: Is a directory"):
+    with pytest.raises(Failure, match="contexts.toml: Is a directory"):
         read(path)
 
 
@@ -134,7 +134,7 @@ def test_a_file_that_cannot_be_read_is_said(environ: dict[str, str]) -> None:
 def test_a_file_of_another_user_is_refused(environ: dict[str, str]) -> None:
     path = kept(environ, a=STAGING)
     os.chown(path, 65534, 65534)
-    with pytest.raises(Failure, match="is another user's"):
+    with pytest.raises(Failure, match="belongs to another user"):
         read(path)
 
 
@@ -144,7 +144,7 @@ def test_a_change_that_fails_leaves_the_file_as_it_was(environ: dict[str, str]) 
     with pytest.raises(ZeroDivisionError), changing(environ) as draft:
         draft.contexts = Contexts()
         raise ZeroDivisionError
-    with pytest.raises(Failure, match="is no UTF-8"), changing(environ) as draft:
+    with pytest.raises(Failure, match="is not valid UTF-8"), changing(environ) as draft:
         draft.contexts = draft.contexts.put("b", Context(cookie_file="/\udcff"))
     assert path.read_bytes() == before
     assert list(path.parent.iterdir()) == [path]
@@ -195,24 +195,24 @@ def test_what_a_killed_one_left_is_no_hindrance(environ: dict[str, str]) -> None
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("current", "is no TOML"),
-        ("\xff", "is no TOML"),
-        ("a" + " = [" * 5000, "is no TOML"),
-        ("cookies = 1", "has 'cookies', which is neither"),
-        ("contexts = 1", "has contexts that are no tables"),
-        ("[contexts]\na = 1", "has a context 'a' that is no table"),
-        ('[contexts.""]', "has a context ''"),
-        ('current = "b"\n[contexts.a]', "says that 'b' is current, and has no such context"),
-        ("current = 1", "says that 1 is current"),
-        ('[contexts.a]\ncookie = "0123456789abcdef"', "has a cookie in 'a': write it to a file of mode 0600"),
-        ("[contexts.a]\nprot = 1", "has 'prot' in 'a': there are host, port"),
-        ("[contexts.a]\nport = 0", "has port 0 in 'a'"),
+        ("current", "invalid TOML"),
+        ("\xff", "invalid TOML"),
+        ("a" + " = [" * 5000, "invalid TOML"),
+        ("cookies = 1", "unknown key 'cookies'"),
+        ("contexts = 1", "contexts must hold tables"),
+        ("[contexts]\na = 1", "context 'a' must be a table"),
+        ('[contexts.""]', "context '' must be a table"),
+        ('current = "b"\n[contexts.a]', "the current context 'b' is not among"),
+        ("current = 1", "the current context 1 is not among"),
+        ('[contexts.a]\ncookie = "0123456789abcdef"', "context 'a' has a cookie: write that to a file of mode 0600"),
+        ("[contexts.a]\nprot = 1", "context 'a' has an unknown key 'prot'; the keys are host, port"),
+        ("[contexts.a]\nport = 0", "context 'a' has port 0"),
         ("[contexts.a]\nport = 65536", "has port 65536"),
         ("[contexts.a]\nport = true", "has port True"),
         ('[contexts.a]\nport = "7022"', "has port '7022'"),
-        ("[contexts.a]\nhost = 1", "has host 1 in 'a', which is no text"),
-        ('[contexts.a]\nhost = ""', "has host '' in 'a'"),
-        ("#" * (1 << 20) + "#", "is larger than"),
+        ("[contexts.a]\nhost = 1", "context 'a' has host 1; it must be a text"),
+        ('[contexts.a]\nhost = ""', "context 'a' has host ''"),
+        ("#" * (1 << 20) + "#", "larger than"),
     ],
 )
 def test_what_is_wrong_in_it_is_said(environ: dict[str, str], text: str, said: str) -> None:
@@ -238,9 +238,9 @@ def test_paths_that_a_hand_wrote_are_made_whole(environ: dict[str, str], monkeyp
 
 
 def test_one_that_is_not_there_is_named_with_those_that_are() -> None:
-    with pytest.raises(Failure, match="there is no context 'c'") as caught:
+    with pytest.raises(Failure, match="unknown context 'c'") as caught:
         Contexts({"b": STAGING, "a": STAGING}).get("c")
-    assert caught.value.hint == "there are: a, b"
+    assert caught.value.hint == "known contexts: a, b"
     with pytest.raises(Failure):
         Contexts().use("c")
 
@@ -270,6 +270,7 @@ def test_the_current_one_counts_when_nothing_else_is_said(environ: dict[str, str
     assert find(settings(), environ) == STAGING
     found = effective(settings(), environ)
     assert found.pop("context") == Setting("staging", "context use")
+    assert found.pop("group") == Setting(None, "default")
     assert {each.origin for each in found.values()} == {"context staging"}
 
 
@@ -277,7 +278,7 @@ def test_the_variable_comes_before_the_current_one_and_the_option_before_the_var
     kept(environ, "a", a=Context("of-a"), b=Context("of-b"), c=Context("of-c"))
     assert find(settings(env_context="b"), environ).host == "of-b"
     assert find(settings(context="c"), environ).host == "of-c"
-    with pytest.raises(Failure, match="no context 'd'"):
+    with pytest.raises(Failure, match="unknown context 'd'"):
         find(settings(context="d"), environ)
 
 
@@ -308,6 +309,25 @@ def test_a_context_that_was_typed_comes_before_the_environment_and_after_other_o
 def test_a_typed_context_leaves_open_what_it_does_not_say(environ: dict[str, str]) -> None:
     kept(environ, bare=Context(port=7040))
     assert find(settings(context="bare", env_host="of-env", env_port=1), environ) == Context("of-env", 7040)
+
+
+def test_a_group_replaces_an_address_of_a_weaker_source_and_gives_way_to_a_stronger(environ: dict[str, str]) -> None:
+    kept(environ, "staging", staging=STAGING, workers=Context(group="chat"))
+
+    def target(**given: Any) -> tuple[str | None, int | None, str | None]:
+        found = find(settings(**given), environ)
+        return found.host, found.port, found.group
+
+    assert target(group="shop") == target(env_group="shop") == target(group="shop", env_port=1) == (None, None, "shop")
+    assert find(settings(group="shop"), environ).instance is None  # that of the context is at its address
+    assert target(context="workers", env_port=1) == (None, None, "chat")
+    assert target(env_context="workers", env_host="h") == ("h", 7022, None)
+    assert target(port=1, env_group="shop") == ("10.0.0.7", 1, None)
+    with pytest.raises(Failure, match="--group and --port exclude each other"):
+        target(group="shop", port=1)
+    kept(environ, "both", both=Context("h", group="chat"))
+    with pytest.raises(Failure, match="context both has a group and an address"):
+        target()
 
 
 @pytest.mark.parametrize("elsewhere", [{"host": "h"}, {"port": 1}, {"env_host": "h"}, {"env_port": 1}])

@@ -16,6 +16,7 @@ from clusterkit.cli.ask.cookie import (
     write_cookie_file,
 )
 from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.storage.local_group import LocalGroup
 
 GOOD = "0123456789abcdef"
 
@@ -74,7 +75,7 @@ def test_a_value_of_the_environment_is_used_as_it_stands() -> None:
     [
         ({}, "no cookie was given"),
         ({"CLUSTERKIT_COOKIE": ""}, "no cookie was given"),
-        ({"CLUSTERKIT_COOKIE": "short"}, "CLUSTERKIT_COOKIE cannot be used.*5 bytes"),
+        ({"CLUSTERKIT_COOKIE": "short"}, "invalid cookie in CLUSTERKIT_COOKIE.*5 bytes"),
         ({"CLUSTERKIT_COOKIE_FILE": "/nosuch/cookie"}, "cannot read the cookie file /nosuch/cookie"),
         ({"CLUSTERKIT_COOKIE_FILE": "/"}, "cannot read the cookie file /"),
     ],
@@ -84,6 +85,16 @@ def test_no_cookie_is_exit_5_with_a_hint(environ: dict[str, str], message: str) 
         find_cookie([], environ)
     assert caught.value.exit_code is Exit.COOKIE
     assert "clusterkit keygen" in caught.value.hint
+
+
+def test_without_a_cookie_the_hint_names_the_groups_that_run_here(tmp_path: Path) -> None:
+    environ = {"CLUSTERKIT_LOCAL_DIR": str(tmp_path / "local")}
+    place = LocalGroup.open("chat", GOOD, environ)
+    place.announce("chat-1@127.0.0.1:4000")
+    with pytest.raises(Failure, match="no cookie was given") as caught:
+        find_cookie([], environ)
+    place.close()
+    assert "`clusterkit --group chat ...` needs none" in caught.value.hint
 
 
 def test_a_new_cookie_is_32_random_bytes_as_text() -> None:
@@ -105,7 +116,7 @@ def test_a_cookie_file_is_new_and_its_owners_alone(tmp_path: Path) -> None:
 
 def test_a_cookie_file_is_replaced_only_by_force(tmp_path: Path) -> None:
     path = cookie_file(tmp_path, b"old", 0o644)
-    with pytest.raises(Failure, match="is there already") as caught:
+    with pytest.raises(Failure, match="exists, and may hold") as caught:
         write_cookie_file(path, GOOD, force=False)
     assert (caught.value.exit_code, path.read_bytes()) == (Exit.USAGE, b"old")
     write_cookie_file(path, GOOD, force=True)
@@ -159,7 +170,7 @@ def test_the_same_cookie_in_two_files_counts_once(tmp_path: Path) -> None:
 
 def test_a_fault_in_any_file_is_named(tmp_path: Path) -> None:
     both = files(tmp_path, OLD, b"short")
-    with pytest.raises(Failure, match="cookie-1 cannot be used.*5 bytes"):
+    with pytest.raises(Failure, match="invalid cookie in .*cookie-1.*5 bytes"):
         find_cookies(both, {}).read()
     with pytest.raises(Failure, match="cannot read the cookie file /nosuch/cookie"):
         find_cookies([both[0], "/nosuch/cookie"], {}).read()

@@ -30,14 +30,14 @@ def member(kind: str, node: str = "bravo", why: str = "") -> dict[str, Any]:
         (member("MemberUpdated") | {"ready": False}, "127.0.0.1:7022 weight 2, not ready"),
         (event("LinkUp"), ""),
         (event("LinkDown", why="refused", lost=0), "refused"),
-        (event("LinkDown", why="refused", lost=3), "refused, 3 messages in doubt"),
-        (event("RingChanged", moved=0.125), "12.5% of the keys have another owner"),
+        (event("LinkDown", why="refused", lost=3), "refused, 3 messages may be lost"),
+        (event("RingChanged", moved=0.125), "12.5% of the keys changed their owner"),
         (
             event("ServiceOffline", module="m", resource="r", healthy=True, why="left"),
             "module=m resource=r healthy=True why=left",
         ),
         (event("Connected", restarted=False), "connected"),
-        (event("Connected", restarted=True), "connected to another run of the node"),
+        (event("Connected", restarted=True), "connected; the node was restarted"),
         (event("Disconnected", why="gone"), "gone; trying again"),
         (event("Missed", None, missed=None), "an unknown number of events was missed"),
         (event("Missed", None, missed=2), "2 events were missed"),
@@ -70,7 +70,7 @@ def test_members_are_told_as_they_come_and_go() -> None:
     def told(kind: str, **more: Any) -> str:
         return notices.of(member(kind, **more), "me")
 
-    assert told("MemberJoined") == "bravo came, from 127.0.0.1:7022"
+    assert told("MemberJoined") == "bravo joined from 127.0.0.1:7022"
     assert told("MemberUp") == ""
     assert told("MemberSuspect") == ""
     assert told("MemberUp") == "bravo is up"

@@ -19,6 +19,7 @@ from clusterkit.errors import (
     MessageTooLarge,
     NameConflict,
     NodeDown,
+    NoQuorum,
     NoSuchMethod,
     NoSuchServer,
     NotInRing,
@@ -83,7 +84,7 @@ def test_what_a_start_can_end_in(error: ClusterError, exit_code: Exit) -> None:
     ("error", "exit_code", "code"),
     [
         (AlreadyInRing("in ring 'a': `await node.ring.leave()` first"), Exit.REFUSED, "already-in-ring"),
-        (NotInRing("the seed is in no ring"), Exit.REFUSED, "not-in-ring"),
+        (NotInRing("the seed is not in a ring"), Exit.REFUSED, "not-in-ring"),
         (NameConflict("taken"), Exit.REFUSED, "name-conflict"),
         (AuthFailed("another cookie"), Exit.COOKIE, "cookie"),
         (WrongNode("another"), Exit.WRONG, "wrong-node"),
@@ -91,6 +92,7 @@ def test_what_a_start_can_end_in(error: ClusterError, exit_code: Exit) -> None:
         (VersionMismatch("2"), Exit.WRONG, "wrong-protocol"),
         (ProtocolError("garbage"), Exit.WRONG, "wrong-protocol"),
         (JoinTimeout("no seed"), Exit.TIMEOUT, "timeout"),
+        (NoQuorum("b did not answer; it may have happened: `retry=error` repeats it"), Exit.TIMEOUT, "no-quorum"),
         (CallTimeout("no answer of a third"), Exit.TIMEOUT, "timeout"),
         (NodeDown("a third is down"), Exit.UNREACHABLE, "unreachable"),
         (JoinError("connection refused"), Exit.UNREACHABLE, "unreachable"),
@@ -107,8 +109,8 @@ def test_what_a_node_can_answer_that_was_not_asked_for(
 ) -> None:
     error.add_note("raised by clusterkit.command.join on alpha@127.0.0.1:7022")
     failure = of_answer(error, "alpha", "127.0.0.1:7022", 5.0)
-    assert (failure.exit_code, failure.code) == (exit_code, code)
-    assert failure.message.startswith("alpha says no: ")
+    assert (failure.exit_code, failure.code, "`" in failure.message) == (exit_code, code, False)
+    assert failure.message.startswith("alpha reports: ")
     assert "await" not in failure.message
     assert failure.hint
 
@@ -132,7 +134,7 @@ def test_a_value_that_cannot_be_sent_is_the_mistake_of_who_typed_it() -> None:
     for error in (UnsupportedPayload("args[0]: an int of 97 bits"), MessageTooLarge("2 MiB")):
         failure = of_answer(error, "alpha", "127.0.0.1:7022", 5.0)
         assert (failure.exit_code, failure.code) == (Exit.USAGE, "usage")
-        assert failure.message == f"it cannot be sent: {error}"
+        assert failure.message == f"cannot send the arguments: {error}"
 
 
 def test_a_name_that_is_not_known_comes_with_those_that_are() -> None:

@@ -26,13 +26,13 @@ def test_nodes_are_triples_or_addresses(typed: str, read: list[str]) -> None:
     ("typed", "said"),
     [
         ("a", "no '@'"),
-        ("a h", "a h: a part of the node is missing"),
+        ("a h", "a h: the host or the port is missing"),
         ("a h 1 b", "no '@'"),
-        ("a h 1 b h", "b h: a part of the node is missing"),
-        ("a@h:1 b h", "b h: a part of the node is missing"),
+        ("a h 1 b h", "b h: the host or the port is missing"),
+        ("a@h:1 b h", "b h: the host or the port is missing"),
         ("a h x", "port 'x' is not a number"),
         ("a h 70000", "port '70000' is not a number from 0 to 65535"),
-        ("a h 0", "nobody listens on port 0"),
+        ("a h 0", "port 0 cannot be dialled"),
         ("a@h", "no port"),
         ("a/b h 1", "'/' in it"),
         ("a h:1 2", "IPv6"),
@@ -48,7 +48,7 @@ def test_a_node_that_lacks_a_part_is_a_slip(typed: str, said: str) -> None:
 
 def test_one_node_is_one() -> None:
     assert read_node(["a", "h", "1"]) == "a@h:1"
-    with pytest.raises(Failure, match="one node is taken here, not 2"):
+    with pytest.raises(Failure, match="expected one node, not 2"):
         read_node(["a@h:1", "b@h:2"])
 
 

@@ -29,21 +29,21 @@ def test_stdin_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(Failure, match="stdin has more than 1048576 characters"):
         read_json("-")
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xff"), "utf-8"))
-    with pytest.raises(Failure, match="stdin is no text"):
+    with pytest.raises(Failure, match="stdin is not text"):
         read_json("-")
 
 
 @pytest.mark.parametrize("text", ["hello", "", "{", "[1,]", "[" * 100_000])
 def test_what_is_no_json_is_a_slip_with_a_hint(text: str) -> None:
-    with pytest.raises(Failure, match="this is no JSON") as caught:
+    with pytest.raises(Failure, match="invalid JSON") as caught:
         read_json(text)
     assert caught.value.exit_code == 2
-    assert "quotes" in caught.value.hint
+    assert "quote" in caught.value.hint
 
 
 def test_a_slip_is_told_before_a_node_is_asked(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["call", "a", "b", "c", "nojson"]) == (2, False)
-    assert "this is no JSON" in capsys.readouterr().err
+    assert "invalid JSON" in capsys.readouterr().err
 
 
 def test_an_answer_is_a_text_or_json() -> None:
@@ -86,7 +86,7 @@ def test_services_are_a_line_for_each_offer() -> None:
         ["a", "online", "db", "m", "no", "-", "-"],
         ["b", "offline", "-", "-", "-", "gate", "-"],
     ]
-    assert show_services([]) == "no member offers or requires anything"
+    assert show_services([]) == "no member offers or requires a service"
 
 
 def test_caches_stand_side_by_side() -> None:
@@ -98,9 +98,9 @@ def test_caches_stand_side_by_side() -> None:
 
 
 def test_who_knows_of_an_invalidation_is_told() -> None:
-    assert show_invalidated({"reached": ["b"], "missed": []}) == "1 other node knows"
+    assert show_invalidated({"reached": ["b"], "missed": []}) == "invalidated on 1 other node"
     missed = show_invalidated({"reached": ["b", "c"], "missed": ["d"]})
-    assert missed == "2 other nodes know; not yet: d; they are told when they can be reached"
+    assert missed == "invalidated on 2 other nodes; not yet on d, which will be retried"
 
 
 @pytest.mark.parametrize(

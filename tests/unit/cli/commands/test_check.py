@@ -30,7 +30,7 @@ def test_members_that_see_the_same_agree() -> None:
     assert shown(told) == [
         "[ok]   3 of 3 members of ring r answer",
         "[ok]   ring digest d1 on all of them",
-        "[ok]   each sees every other alive, over an open link",
+        "[ok]   all members see each other alive, over open links",
     ]
 
 
@@ -39,7 +39,7 @@ def test_a_one_way_partition_is_a_matrix() -> None:
     assert not told["agree"]
     assert told["sees"]["b"] == {"a": "ok", "b": ".", "c": "no link"}
     assert shown(told)[2:] == [
-        "[FAIL] not all see alive, over an open link: c",
+        "[FAIL] not seen alive by all members, over open links: c",
         "",
         "WHO \\ SEES  a   b   c",
         "a           .   ok  ok",
@@ -57,7 +57,7 @@ def test_who_does_not_answer_is_named_and_sees_what_nobody_knows() -> None:
         "[FAIL] 2 of 3 members of ring r answer",
         "       c: no answer within 2 s",
         "[part] ring digest d1 on the 2 that answer",
-        "[FAIL] not all see alive, over an open link: c",
+        "[FAIL] not seen alive by all members, over open links: c",
     ]
     assert lines[-3:] == ["a           .   ok  down", "b           ok  .   down", "c           ?   ?   ?"]
 
@@ -103,7 +103,7 @@ def test_of_a_large_ring_only_what_is_wrong_is_shown() -> None:
     views = [view(name, members=members, reaches={"n07": name != "n03"}) for name in names]
     lines = shown(judge(views, {}, "n00"))
     assert lines[2:] == [
-        "[FAIL] not all see alive, over an open link: n07",
+        "[FAIL] not seen alive by all members, over open links: n07",
         "",
         "WHO \\ SEES  n07",
         "n03         no link",
@@ -111,7 +111,7 @@ def test_of_a_large_ring_only_what_is_wrong_is_shown() -> None:
 
 
 def test_a_node_in_no_ring_has_nothing_to_check() -> None:
-    with pytest.raises(Failure, match="a is in no ring") as caught:
+    with pytest.raises(Failure, match="a is not in a ring") as caught:
         judge([view("a", ring="", digest="")], {}, "a")
     assert (caught.value.exit_code, caught.value.code) == (1, "not-in-ring")
 
@@ -155,5 +155,5 @@ def test_owners_come_in_order_with_a_star_at_who_is_used_now() -> None:
     shown = click.unstyle(show_owner(owners("alive", "alive", available="a")))
     assert [line.split()[:2] for line in shown.splitlines()] == [["#", "NAME"], ["1", "a"], ["2", "b"]]
     assert "a *" in shown
-    assert show_owner(owners("down", "alive", available="b")).endswith("b stands in for a now")
-    assert show_owner(owners("down", available=None)).endswith("no member can be used now")
+    assert show_owner(owners("down", "alive", available="b")).endswith("b stands in for a")
+    assert show_owner(owners("down", available=None)).endswith("no member is available")

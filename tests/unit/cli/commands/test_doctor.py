@@ -16,12 +16,12 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.commands.doctor import (
     PACKAGES,
     Finding,
-    _judged,
-    _of_node,
+    _compared,
+    _judge_node,
     examine,
     run_checks,
     show_findings,
-    tell_findings,
+    summarize,
 )
 from tests.certificates import Authority
 
@@ -71,7 +71,7 @@ def test_a_check_that_hangs_fails_when_the_time_is_up_and_the_others_do_not_wait
     released.set()
     assert time.monotonic() - begin < 5
     assert [(each.check, each.state) for each in findings] == [("first", "ok"), ("slow", "fail"), ("quick", "ok")]
-    assert "no end within 0.3 s" in findings[1].text
+    assert "not finished within 0.3 s" in findings[1].text
 
 
 def test_a_check_that_fails_by_itself_is_a_finding() -> None:
@@ -89,7 +89,7 @@ def test_a_check_that_fails_by_itself_is_a_finding() -> None:
 
 
 def test_it_is_shown_as_lines_with_hints_and_counted() -> None:
-    told = tell_findings([Finding("a", "ok", "fine"), Finding("tls", "fail", "old\x1b[2J", "renew")])
+    told = summarize([Finding("a", "ok", "fine"), Finding("tls", "fail", "old\x1b[2J", "renew")])
     assert {name: told[name] for name in ("ok", "warn", "fail")} == {"ok": 1, "warn": 0, "fail": 1}
     assert told["findings"][1] == {"check": "tls", "state": "fail", "text": "old\x1b[2J", "hint": "renew"}
     shown = show_findings(told)
@@ -105,7 +105,7 @@ def test_the_least_versions_are_those_of_the_project() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
     wanted = dict.fromkeys(project["dependencies"], "")
-    wanted |= {each: extra for extra in ("cli", "web", "uvloop") for each in extras[extra]}
+    wanted |= {each: extra for extra in ("cli", "web", "portal", "uvloop") for each in extras[extra]}
     listed = {f"{name}>={least}": extra for name, (least, extra) in PACKAGES.items()}
     assert listed == {each.partition(",")[0]: extra for each, extra in wanted.items()}
 
@@ -119,9 +119,9 @@ def test_what_is_installed_is_listed(settings: Settings, environ: dict[str, str]
 
 
 def test_an_old_version_fails() -> None:
-    assert _judged("msgpack", "1.10.0rc1", "1.2.3", "").state == "ok"
-    old = _judged("msgpack", "1.2", "1.2.3", "pip install msgpack")
-    assert (old.state, old.text) == ("fail", "1.2 is too old: 1.2.3 is the least")
+    assert _compared("msgpack", "1.10.0rc1", "1.2.3", "").state == "ok"
+    old = _compared("msgpack", "1.2", "1.2.3", "pip install msgpack")
+    assert (old.state, old.text) == ("fail", "1.2 is too old: the minimum is 1.2.3")
 
 
 # -- cookie, contexts, certificates
@@ -134,7 +134,7 @@ def test_an_old_version_fails() -> None:
         ({"CLUSTERKIT_COOKIE": COOKIE + "\n"}, "ok", f"{len(COOKIE)} bytes in CLUSTERKIT_COOKIE"),
         ({"CLUSTERKIT_COOKIE": "short"}, "fail", "5 bytes"),
         ({"CLUSTERKIT_COOKIE": ""}, "fail", "no cookie was given"),
-        ({"CLUSTERKIT_COOKIE_FILE": "/other"}, "ok", "which comes before CLUSTERKIT_COOKIE_FILE"),
+        ({"CLUSTERKIT_COOKIE_FILE": "/other"}, "ok", "which overrides CLUSTERKIT_COOKIE_FILE"),
     ],
 )
 def test_a_cookie_of_the_environment(
@@ -145,7 +145,9 @@ def test_a_cookie_of_the_environment(
     assert text in cookie.text
 
 
-@pytest.mark.parametrize(("mode", "state", "text"), [(0o600, "ok", "28 bytes in"), (0o640, "fail", "others may read")])
+@pytest.mark.parametrize(
+    ("mode", "state", "text"), [(0o600, "ok", "28 bytes in"), (0o640, "fail", "other users may read")]
+)
 def test_a_cookie_of_a_file(
     settings: Settings, environ: dict[str, str], tmp_path: Path, mode: int, state: str, text: str
 ) -> None:
@@ -165,9 +167,9 @@ def test_contexts_that_cannot_be_read_are_said_once(
     (folder / "contexts.toml").write_text("no toml")
     (folder / "contexts.toml").chmod(0o600)
     findings = {each.check: each for each in examine(settings, environ, None)}
-    assert "is no TOML" in findings["context"].text
+    assert "invalid TOML" in findings["context"].text
     for name in ("cookie", "tls", "node"):
-        assert (findings[name].state, findings[name].text) == ("fail", "not looked at: see `context` above")
+        assert (findings[name].state, findings[name].text) == ("fail", "not checked: see `context` above")
 
 
 def test_certificates_are_read_and_judged(settings: Settings, environ: dict[str, str], tmp_path: Path) -> None:
@@ -200,7 +202,7 @@ NODE = {"name": "a", "address": "127.0.0.1:1", "ring": "demo", "seconds": 0.001}
 
 
 def told(**more: Any) -> dict[str, Finding]:
-    return {each.check: each for each in _of_node(NODE | more, 100.0, 100.5)}
+    return {each.check: each for each in _judge_node(NODE | more, 100.0, 100.5)}
 
 
 def test_what_a_node_tells_is_judged() -> None:
@@ -220,7 +222,7 @@ def test_a_ring_with_silent_members_is_not_well() -> None:
 @pytest.mark.parametrize(
     ("at", "state", "text"),
     [
-        (100.2, "ok", "agree"),
+        (100.2, "ok", "same time"),
         (98.5, "ok", "1.5 s"),
         (97.0, "warn", "3.0 s behind"),
         (103.5, "warn", "3.0 s ahead"),
@@ -247,14 +249,19 @@ def test_an_address_that_can_be_bound(settings: Settings, environ: dict[str, str
     assert found("listen", settings, environ) == []
 
 
-def test_an_address_that_is_taken_or_not_ours(settings: Settings, environ: dict[str, str]) -> None:
+def test_an_address_that_is_taken_or_not_ours(
+    settings: Settings, environ: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def unknown(*_: object, **__: object) -> None:
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
     with socket.create_server(("127.0.0.1", 0)) as taken:
         (listen,) = found("listen", settings, environ, f"node@127.0.0.1:{taken.getsockname()[1]}")
     assert listen.state == "fail"
     assert "Address already in use" in listen.text
-    for text in ("192.0.2.1:0", "nosuch.invalid:1"):
-        (listen,) = found("listen", settings, environ, text)
-        assert listen.state == "fail"
+    assert found("listen", settings, environ, "192.0.2.1:0")[0].state == "fail"
+    monkeypatch.setattr(socket, "getaddrinfo", unknown)
+    assert found("listen", settings, environ, "nosuch.invalid:1")[0].state == "fail"
 
 
 def test_what_is_no_address_is_a_slip(settings: Settings, environ: dict[str, str]) -> None:

@@ -119,7 +119,7 @@ def test_config_for_people_is_a_table(capsys: pytest.CaptureFixture[str]) -> Non
     assert lines[0].split() == ["SETTING", "VALUE", "FROM"]
     assert "timeout 2.5 s --timeout" in [" ".join(line.split()) for line in lines]
     assert "host 127.0.0.1 default" in [" ".join(line.split()) for line in lines]
-    assert ["OF", "START", "VALUE", "FROM"] in [line.split() for line in lines]
+    assert ["FOR", "START", "VALUE", "FROM"] in [line.split() for line in lines]
 
 
 # -- context
@@ -138,6 +138,7 @@ def test_a_context_from_its_making_to_its_end(capsys: pytest.CaptureFixture[str]
         "tls_cert": None,
         "tls_key": None,
         "tls_ca": "/ca",
+        "group": None,
     }
     assert Typed("-H ::1 context add b --use", capsys).data["current"] is True
     assert [(each["name"], each["current"]) for each in Typed("context ls", capsys).data] == [("a", False), ("b", True)]
@@ -171,17 +172,17 @@ def test_a_context_for_people(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_what_cannot_be_done_to_contexts(capsys: pytest.CaptureFixture[str]) -> None:
     assert Typed("context add a", capsys).code == 0
-    assert Typed("context add a", capsys).refused == (2, "there is a context 'a' already")
+    assert Typed("context add a", capsys).refused == (2, "context 'a' exists already")
     assert Typed("context add a -p 1 --force", capsys).data["port"] == 1
     for line in ("context use b", "context rm b", "context show b", "-c b context show"):
-        assert Typed(line, capsys).refused == (2, "there is no context 'b'")
+        assert Typed(line, capsys).refused == (2, "unknown context 'b'")
     assert Typed("context use", capsys).refused == (2, "give either NAME or --none")
     assert Typed("context use a --none", capsys).code == 2
 
 
 def test_a_context_without_a_name_is_none(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["context", "add", ""])[0] == 2
-    assert "needs a name" in capsys.readouterr().out
+    assert "must not be empty" in capsys.readouterr().out
 
 
 def test_what_the_environment_says_is_not_kept(

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit.cli.commands.monitor import Enough, Teller
+from clusterkit.cli.commands.monitor import Enough, Printer
 
 
 def event(kind: str, node: str | None = "a") -> dict[str, Any]:
@@ -14,7 +14,7 @@ def event(kind: str, node: str | None = "a") -> dict[str, Any]:
 def told(*events: dict[str, Any], **asked: Any) -> tuple[list[str], list[str]]:
     printed: list[Any] = []
     aside: list[Any] = []
-    teller = Teller(printed.append, aside.append, **asked)
+    teller = Printer(printed.append, aside.append, **asked)
     for each in events:
         teller(each)
     return [each["type"] for each in printed], [each["type"] for each in aside]
@@ -36,7 +36,7 @@ def test_what_befalls_the_connection_is_said_aside_when_other_events_are_asked_f
 
 def test_it_has_enough_after_so_many_events_of_the_node() -> None:
     printed: list[Any] = []
-    teller = Teller(printed.append, printed.append, count=2)
+    teller = Printer(printed.append, printed.append, count=2)
     teller(event("Connected"))
     teller(event("MemberUp"))
     with pytest.raises(Enough):

@@ -31,7 +31,7 @@ def test_one_member_is_no_plural() -> None:
 
 def test_a_node_in_no_ring_answers_too() -> None:
     data = {"name": "a", "address": "127.0.0.1:7022", "ring": "", "seconds": 0.01}
-    assert show_ping(data) == "pong from a@127.0.0.1:7022, in no ring, in 10.0 ms"
+    assert show_ping(data) == "pong from a@127.0.0.1:7022, not in a ring, in 10.0 ms"
 
 
 def test_nodes_are_lines() -> None:

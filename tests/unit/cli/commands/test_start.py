@@ -11,7 +11,7 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.commands.cache import serve
 from clusterkit.cli.commands.start import plan_of, start
 from clusterkit.cli.main import cli, run
-from clusterkit.cli.run.node import Plan
+from clusterkit.cli.run.node import StartPlan, _node
 
 WHOLE = """
 address = "foo@127.0.0.1:7022"
@@ -21,6 +21,8 @@ listen = "0.0.0.0:7022"
 state-dir = "/var/lib/foo"
 cookie-file = ["/etc/cookie"]
 join-timeout = 2.5
+auto-remove-after = 60
+metrics = "127.0.0.1:9400"
 app = "my_app:main"
 """
 
@@ -43,7 +45,7 @@ def context_of(command: click.Command, *typed: str) -> click.Context:
     return command.make_context(str(command.name), list(typed), parent=click.Context(cli, **cli.context_settings))
 
 
-def read(command: click.Command, *typed: str, settings: Settings | None = None) -> tuple[Plan, dict[str, Any]]:
+def read(command: click.Command, *typed: str, settings: Settings | None = None) -> tuple[StartPlan, dict[str, Any]]:
     """What would be started, and the options that are not a node's."""
     with context_of(command, *typed) as context:
         options = dict(context.params)
@@ -56,7 +58,8 @@ def test_a_file_gives_all_that_a_command_line_can(file: Path) -> None:
     assert (plan.address, plan.ring, plan.listen) == ("foo@127.0.0.1:7022", "demo", "0.0.0.0:7022")
     assert plan.seeds == ("10.0.0.1:7022", "10.0.0.2:7022")
     assert (plan.state_dir, plan.join_timeout, plan.cookies.files) == ("/var/lib/foo", 2.5, ("/etc/cookie",))
-    assert more == {"app": "my_app:main"}
+    assert (more, plan.metrics) == ({"app": "my_app:main"}, ("127.0.0.1", 9400))
+    assert _node(plan, [b"0123456789abcdef"]).config.auto_remove_after == 60.0
 
 
 def test_what_is_typed_counts_first(file: Path) -> None:
@@ -98,15 +101,15 @@ def test_a_cache_takes_a_file_too(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ('rnig = "demo"', "there is no option 'rnig'"),
+        ('rnig = "demo"', "unknown option 'rnig'"),
         ("ring = [1]", "ring must be a text or a number, not [1]"),
         ('seed = "h:1"', "seed must be a list of texts"),
         ("seed = [1]", "seed must be a list of texts"),
         ("ring = true", "ring must be a text or a number"),
         ("ring = demo", "is not TOML"),
         ("\xff\xfe", "is not TOML"),
-        ("[node]", "there is no option 'node'"),
-        ('config = "x"', "there is no option 'config'"),
+        ("[node]", "unknown option 'node'"),
+        ('config = "x"', "unknown option 'config'"),
     ],
 )
 def test_a_fault_in_the_file_is_told(tmp_path: Path, text: str, said: str) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from clusterkit.cli.commands.status import show_status
 from clusterkit.cli.commands.status_reports import ask_status, judge
-from clusterkit.errors import CallTimeout, NodeDown
+from clusterkit.errors import CallTimeout, NodeDown, NoSuchMethod
 from clusterkit.runtime import now
 from clusterkit.testing import simulate
 
@@ -43,7 +43,7 @@ def test_ok_is_said_of_all_or_not_at_all() -> None:
         "ok    actors    none crashed",
         "ok    versions  1.0",
         "",
-        "ring r is well",
+        "ring r is healthy",
     ]
     told = judge("r", "a", [member("a"), silent("b")])
     assert not told["well"]
@@ -53,7 +53,7 @@ def test_ok_is_said_of_all_or_not_at_all() -> None:
         "part  actors    none crashed on 1 of 2 members",
         "ok    versions  1.0",
         "",
-        "not well: members",
+        "unhealthy: members",
     ]
 
 
@@ -62,7 +62,7 @@ def test_ok_is_said_of_all_or_not_at_all() -> None:
     [
         (silent("b", state="down", why="stopped"), "b: down for 3.0s: stopped"),
         (member("b", state="suspect"), "b: suspect for 3.0s"),
-        (member("b", ready=False), "b: not ready: its health check says so"),
+        (member("b", ready=False), "b: not ready: its health check fails"),
         (member("b", unreached={"a": "no link"}), "b: does not reach a: no link"),
     ],
 )
@@ -97,6 +97,27 @@ def test_versions_are_listed_when_they_differ() -> None:
     )
 
 
+@pytest.mark.parametrize(
+    ("copies", "line", "is_well"),
+    [
+        ({"can_stop": True}, "ok    stores    any one member may be stopped", True),
+        ({"under_replicated": 3}, "warn  stores    stop no member yet: 3 without all copies, of 9 partitions", True),
+        ({"moving": 1}, "warn  stores    stop no member yet: 1 still moving, of 9 partitions", True),
+        ({}, "warn  stores    with fewer than 3 copies, keys are unavailable while a member is stopped", True),
+        (
+            {"unavailable": 1},
+            "fail  stores    1 partition without a majority of copies: their keys can be neither read nor written",
+            False,
+        ),
+        ({"silent": "boom"}, "part  stores    unknown: boom", False),
+    ],
+)
+def test_the_copies_of_stores_are_one_row(copies: dict[str, Any], line: str, is_well: bool) -> None:
+    fine = {"keys": 9, "partitions": 9, "under_replicated": 0, "moving": 0, "unavailable": 0, "can_stop": False}
+    told = judge("r", "a", [member("a")], fine | copies)
+    assert (shown(told)[2], told["well"]) == (line, is_well)
+
+
 def test_a_long_reason_keeps_its_line() -> None:
     told = judge("r", "a", [member("a", row(problem("x", why="long\n" * 1_000)))])
     assert max(map(len, shown(told))) < 200
@@ -126,7 +147,9 @@ class Asked:
     def left(self) -> float:
         return self._end - now()
 
-    async def call(self, command: str) -> Any:
+    async def call(self, command: str, *_: Any) -> Any:
+        if command == "store":
+            raise NoSuchMethod("a node of an older release")
         return {"ring": "r"} if command == "ping" else [{**each, "silent": None} for each in self._members]
 
     async def member(self, name: str, command: str, *_: Any, timeout: float) -> Any:

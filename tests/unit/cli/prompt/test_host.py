@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from clusterkit.cli.ask.failure import Failure
-from clusterkit.cli.prompt.host import Backstage, Host, addresses, default_name
+from clusterkit.cli.prompt.host import BackgroundLoop, HostedNode, addresses, default_name
 
 COOKIE = b"the cookie of the host's tests"
 
@@ -27,7 +27,7 @@ def test_an_address_is_taken_as_given_or_made_on_loopback() -> None:
 
 
 def test_work_runs_on_a_loop_of_its_own_thread_and_ends_with_it() -> None:
-    backstage = Backstage()
+    backstage = BackgroundLoop()
     ended = threading.Event()
 
     async def thread() -> str:
@@ -56,16 +56,16 @@ async def fails() -> None:
 
 
 async def test_a_hosted_node_is_a_ring_of_one_until_it_joins_another() -> None:
-    one, other = Host([COOKIE], None, 5.0), Host([COOKIE], None, 5.0)
+    one, other = HostedNode([COOKIE], None, 5.0), HostedNode([COOKIE], None, 5.0)
     try:
         first = await one.start("one@127.0.0.1:0", "ring-of-one")
         assert (first.ring.id, len(first.ring)) == ("ring-of-one", 1)
-        with pytest.raises(Failure, match="hosts one@"):
+        with pytest.raises(Failure, match="runs one@"):
             await one.start(None, "cluster")
         second = await other.start("two@127.0.0.1:0", "elsewhere")
         assert await other.join("127.0.0.1", first.id.port) is second
         assert (second.ring.id, [node.name for node in second.ring.nodes]) == ("ring-of-one", ["one", "two"])
-        third = Host([COOKIE], None, 5.0)
+        third = HostedNode([COOKIE], None, 5.0)
         try:
             lone = await third.start("three@127.0.0.1:0", "third")
             with pytest.raises(Failure, match="with others") as refused:
@@ -79,7 +79,7 @@ async def test_a_hosted_node_is_a_ring_of_one_until_it_joins_another() -> None:
 
 
 async def test_rings_of_one_id_are_merged() -> None:
-    one, other = Host([COOKIE], None, 5.0), Host([COOKIE], None, 5.0)
+    one, other = HostedNode([COOKIE], None, 5.0), HostedNode([COOKIE], None, 5.0)
     try:
         first, second = await one.start("one@127.0.0.1:0", "cluster"), await other.start("two@127.0.0.1:0", "cluster")
         await other.join("127.0.0.1", first.id.port)
@@ -90,7 +90,7 @@ async def test_rings_of_one_id_are_merged() -> None:
 
 
 async def test_a_join_that_fails_leaves_no_node_behind() -> None:
-    one, other = Host([COOKIE], None, 5.0), Host([b"quite another cookie of them"], None, 5.0)
+    one, other = HostedNode([COOKIE], None, 5.0), HostedNode([b"quite another cookie of them"], None, 5.0)
     try:
         first = await one.start("one@127.0.0.1:0", "cluster")
         with pytest.raises(Failure) as refused:
@@ -98,7 +98,7 @@ async def test_a_join_that_fails_leaves_no_node_behind() -> None:
         assert refused.value.exit_code == 5
         assert other.node is None
         await first.ring.leave()
-        with pytest.raises(Failure, match="in no ring"):
-            await Host([COOKIE], None, 5.0).join("127.0.0.1", first.id.port)
+        with pytest.raises(Failure, match="not in a ring"):
+            await HostedNode([COOKIE], None, 5.0).join("127.0.0.1", first.id.port)
     finally:
         await one.aclose()

@@ -48,7 +48,7 @@ def test_the_prompts_own_commands_read_their_arguments_as_all_do() -> None:
     assert parse("join_cluster", ["::1", "7022"], PARAMS) == {"ip": "::1", "port": 7022}
     with pytest.raises(Failure, match="Missing argument 'PORT'") as slip:
         parse("join_cluster", ["::1"], PARAMS)
-    assert (slip.value.exit_code, slip.value.hint) == (2, "`join_cluster --help` tells what it takes")
+    assert (slip.value.exit_code, slip.value.hint) == (2, "`join_cluster --help` shows the usage")
 
 
 def test_the_history_stands_where_state_belongs() -> None:

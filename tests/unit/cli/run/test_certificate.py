@@ -5,7 +5,7 @@ from pathlib import Path
 
 import trustme
 
-from clusterkit.cli.run.certificate import look_at
+from clusterkit.cli.run.certificate import check_certificate
 from clusterkit.transport.tls import TLS
 from tests.certificates import Authority, Files
 
@@ -14,7 +14,7 @@ NOW = 1_900_000_000.0
 
 def judged(files: Files, authority: Path | None = None, now: float = NOW) -> tuple[str, str, str]:
     tls = TLS.from_files(files.certificate, files.key, authority or files.authority)
-    return look_at(tls, str(files.certificate), str(files.key), now)
+    return check_certificate(tls, str(files.certificate), str(files.key), now)
 
 
 def ends(files: Files) -> float:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit.cli.run.node import _news, _tell_joined, load_app
+from clusterkit.cli.run.node import _change_of, _print_joined, load_app
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import Member, State
 
@@ -31,14 +31,14 @@ DOWN = Member(NodeId("a", "127.0.0.1", 7022, 1), State.DOWN)
     ],
 )
 def test_what_is_told_of_a_member(before: Member | None, after: Member | None, news: str) -> None:
-    assert _news(before, after) == news
+    assert _change_of(before, after) == news
 
 
 def test_the_next_command_has_an_address_that_can_be_typed(capfd: pytest.CaptureFixture[str]) -> None:
     me = NodeId("a", "fe80::1%eth0", 7022, 1)
     ring = type("Ring", (), {"nodes": [me], "__len__": lambda _: 1})()
     node: Any = SimpleNamespace(id=me, ring=ring)
-    _tell_joined(node, SimpleNamespace(ring="demo"))  # type: ignore[arg-type]
+    _print_joined(node, SimpleNamespace(ring="demo"))  # type: ignore[arg-type]
     told = "".join(capfd.readouterr())
     assert "start NAME@[fe80::1%eth0]:0 --ring demo --seed [fe80::1%eth0]:7022" in told
     assert str(NodeId.parse("NAME@[fe80::1%eth0]:0")) in told

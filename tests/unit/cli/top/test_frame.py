@@ -7,7 +7,7 @@ import pytest
 from rich.console import Console
 
 from clusterkit.cli.ask.output import plain
-from clusterkit.cli.top.frame import Frame, Look, allot, make_frame
+from clusterkit.cli.top.frame import Frame, Snapshot, allot, make_frame
 from clusterkit.cli.top.screen import draw
 
 
@@ -30,10 +30,10 @@ def actor(serial: int, name: str | None, handled: int, *, depth: int = 0, since:
     return {"serial": serial, "name": name, "kind": "Worker", "handled": handled, "suspended": False} | state
 
 
-def looks(incarnation: int = 1) -> tuple[Look, Look]:
+def looks(incarnation: int = 1) -> tuple[Snapshot, Snapshot]:
     return (
-        Look(10.0, ping(incarnation), [], [link("b", 100)], [actor(1, "a", 10), actor(2, "b", 0)]),
-        Look(
+        Snapshot(10.0, ping(incarnation), [], [link("b", 100)], [actor(1, "a", 10), actor(2, "b", 0)]),
+        Snapshot(
             12.0,
             ping(),
             [member("alpha", me=True), member("b", "down")],
@@ -108,8 +108,8 @@ def drawn(frame: Frame, height: int | None, width: int = 80, note: str = "") -> 
 
 
 def crowd(count: int) -> Frame:
-    before = Look(0.0, ping())
-    after = Look(
+    before = Snapshot(0.0, ping())
+    after = Snapshot(
         1.0,
         ping(),
         [member(f"member-{n}") for n in range(count)],
@@ -140,7 +140,7 @@ def test_what_does_not_fit_is_counted() -> None:
 
 
 def test_what_there_is_none_of_is_left_out() -> None:
-    shown = "\n".join(drawn(make_frame(None, Look(0.0, ping(), [member("alpha", me=True)])), 24))
+    shown = "\n".join(drawn(make_frame(None, Snapshot(0.0, ping(), [member("alpha", me=True)])), 24))
     assert "alpha *" in shown
     assert "LINK" not in shown
     assert "EVENT" not in shown
@@ -153,14 +153,14 @@ def test_without_a_height_all_is_drawn_and_no_keys_are_named() -> None:
 
 
 def test_a_note_and_names_cannot_move_the_cursor() -> None:
-    look = Look(0.0, ping() | {"name": "x\x1b[2J"}, [member("y\n\x1b[2J")])
+    look = Snapshot(0.0, ping() | {"name": "x\x1b[2J"}, [member("y\n\x1b[2J")])
     shown = drawn(make_frame(None, look), 24, note="lost\x1b[2J\nit")
     assert "\x1b" not in "".join(shown)
     assert "lost?[2J it" in shown[0]
 
 
 def test_a_node_in_no_ring_and_an_unknown_share_are_shown() -> None:
-    look = Look(0.0, ping() | {"ring": "", "uptime": None}, [member("alpha", me=True) | {"share": None}])
+    look = Snapshot(0.0, ping() | {"ring": "", "uptime": None}, [member("alpha", me=True) | {"share": None}])
     head, _, row, *_ = drawn(make_frame(None, look), 24)
     assert head.startswith("alpha  in no ring  1/1 alive")
     assert row.split()[4] == "-"

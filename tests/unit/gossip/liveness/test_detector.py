@@ -5,35 +5,36 @@ from random import Random
 
 import pytest
 
-from clusterkit.core.liveness_timers import LivenessSafeguards, Timers
+from clusterkit.config import Timers
 from clusterkit.gossip.liveness import probes as probes_module
-from clusterkit.gossip.liveness.detector import Liveness
+from clusterkit.gossip.liveness.detector import FailureDetector
 from clusterkit.gossip.liveness.events import (
     Accuse,
     Accused,
-    AccusedMe,
-    Answered,
-    AnswerProbe,
-    AskedToProbe,
-    AskProbe,
-    AskToProbe,
-    Believed,
+    ClaimChanged,
     DialRefused,
     Effect,
     Event,
-    IndirectAnswered,
+    IndirectProbeAnswered,
     LinkLost,
     LinkOpened,
-    Probe,
+    ProbeAnswered,
     ProbeRequested,
-    RefusedElsewhere,
+    ProbeUrged,
+    RefusalReported,
     Refute,
+    ReportProbe,
+    ReportRefusal,
+    RequestProbe,
+    SelfAccused,
+    SendProbe,
     SignOfLife,
-    TellRefused,
     Tick,
     Unwatch,
+    UrgeProbe,
     Watch,
 )
+from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
 from clusterkit.gossip.replication.entry import Claim, Rank
 
 ALIVE, SUSPECT, DOWN, LEFT = Rank
@@ -52,7 +53,7 @@ class Member:
 
     def __init__(self, others: str = "b", timers: Timers = BY_HAND, **off: bool) -> None:
         self.claims = {name: claim() for name in ("me", *others)}
-        self.liveness = Liveness("me", self, Random(1), timers, replace(LivenessSafeguards(), **off))
+        self.liveness = FailureDetector("me", self, Random(1), timers, replace(LivenessSafeguards(), **off))
         self.now = 1.0
         for name in others:
             self.take(Watch(name))
@@ -71,7 +72,7 @@ class Member:
 
     def believe(self, name: str, what: Claim) -> list[Effect]:
         self.claims[name] = what
-        return self.take(Believed(name))
+        return self.take(ClaimChanged(name))
 
     def pass_time(self, seconds: float) -> list[Effect]:
         """Tick in time, at each deadline."""
@@ -82,10 +83,10 @@ class Member:
         self.now = end
         return effects
 
-    def probe(self, target: str = "b") -> Probe:
+    def probe(self, target: str = "b") -> SendProbe:
         """Have it probe a member."""
-        (probe,) = self.take(AskedToProbe(target))
-        assert isinstance(probe, Probe)
+        (probe,) = self.take(ProbeUrged(target))
+        assert isinstance(probe, SendProbe)
         return probe
 
     def suspected(self, name: str = "b") -> list[Effect]:
@@ -123,30 +124,30 @@ def test_members_are_probed_in_turn() -> None:
         assert deadline is not None
         assert deadline <= member.now + 0.5
         (probe,) = member.pass_time(deadline - member.now)
-        assert isinstance(probe, Probe)
+        assert isinstance(probe, SendProbe)
         seen.append(probe.to)
-        assert member.take(Answered(probe.number, probe.to), after=0.001) == []
+        assert member.take(ProbeAnswered(probe.number, probe.to), after=0.001) == []
     assert sorted(seen) == ["b", "c", "d"]
 
 
 def test_who_does_not_answer_is_asked_through_three_others_and_then_accused() -> None:
     member = Member("bcdef")
     member.probe()
-    asked = of(AskProbe, member.pass_time(0.301))
-    helpers = {each.via for each in asked if isinstance(each, AskProbe) and each.target == "b"}
+    asked = of(RequestProbe, member.pass_time(0.301))
+    helpers = {each.via for each in asked if isinstance(each, RequestProbe) and each.target == "b"}
     assert len(helpers) == 3
     assert "b" not in helpers
     effects = member.pass_time(0.401)
     assert of(Accuse, effects) == [Accuse("b", claim(SUSPECT), push=True)]
-    assert {each.via for each in effects if isinstance(each, AskToProbe)} == {*"cdef"}
+    assert {each.via for each in effects if isinstance(each, UrgeProbe)} == {*"cdef"}
 
 
 def test_a_late_answer_is_an_answer_but_no_sign_of_health() -> None:
     member = Member("bc")
-    member.take(AccusedMe(claim(SUSPECT)))
+    member.take(SelfAccused(claim(SUSPECT)))
     probe = member.probe()
     member.pass_time(0.9)
-    member.take(Answered(probe.number, "b"))
+    member.take(ProbeAnswered(probe.number, "b"))
     assert of(Accuse, member.pass_time(1.0)) == []
     assert member.liveness.health == 1
 
@@ -155,9 +156,9 @@ def test_an_answer_through_a_helper_is_as_good() -> None:
     member = Member("bc")
     probe = member.probe()
     member.pass_time(0.301)
-    assert member.take(IndirectAnswered(probe.number, "x", ok=True)) == []
-    assert member.take(IndirectAnswered(99, "c", ok=True)) == []
-    assert member.take(IndirectAnswered(probe.number, "c", ok=True)) == []
+    assert member.take(IndirectProbeAnswered(probe.number, "x", ok=True)) == []
+    assert member.take(IndirectProbeAnswered(99, "c", ok=True)) == []
+    assert member.take(IndirectProbeAnswered(probe.number, "c", ok=True)) == []
     assert of(Accuse, member.pass_time(0.4)) == []
 
 
@@ -166,19 +167,19 @@ def test_only_those_believed_alive_are_asked() -> None:
     member.believe("c", claim(DOWN))
     member.believe("d", claim(SUSPECT))
     probe = member.probe()
-    assert member.pass_time(0.301) == [AskProbe("e", "b", probe.number)]
+    assert member.pass_time(0.301) == [RequestProbe("e", "b", probe.number)]
 
 
 def test_one_probe_at_a_time_for_a_member() -> None:
     member = Member()
     member.probe()
-    assert member.take(AskedToProbe("b")) == []
+    assert member.take(ProbeUrged("b")) == []
     assert member.take(LinkLost("b")) == []
 
 
 def test_a_lost_link_is_probed_at_once() -> None:
     member = Member()
-    assert member.take(LinkLost("b")) == [Probe("b", 1)]
+    assert member.take(LinkLost("b")) == [SendProbe("b", 1)]
     assert member.take(LinkLost("x")) == []
 
 
@@ -194,7 +195,7 @@ def test_what_a_probe_before_a_refutation_found_is_void_after_it() -> None:
 
 def test_an_unknown_answer_is_nothing() -> None:
     member = Member()
-    assert member.take(Answered(99, "b")) == []
+    assert member.take(ProbeAnswered(99, "b")) == []
 
 
 # -- probes for others -----------------------------------------------------------------------
@@ -202,28 +203,28 @@ def test_an_unknown_answer_is_nothing() -> None:
 
 def test_it_probes_for_another_and_says_yes() -> None:
     member = Member("bc")
-    assert member.take(ProbeRequested(5, "c", "b")) == [Probe("b", 1)]
-    assert member.take(Answered(1, "b")) == [AnswerProbe("c", 5, "b", ok=True)]
+    assert member.take(ProbeRequested(5, "c", "b")) == [SendProbe("b", 1)]
+    assert member.take(ProbeAnswered(1, "b")) == [ReportProbe("c", 5, "b", ok=True)]
 
 
 def test_it_probes_for_another_and_says_no_in_time() -> None:
     member = Member("bc")
     member.take(ProbeRequested(5, "c", "b"))
-    assert member.pass_time(0.31) == [AnswerProbe("c", 5, "b", ok=False)]
+    assert member.pass_time(0.31) == [ReportProbe("c", 5, "b", ok=False)]
 
 
 def test_who_is_no_member_is_not_probed_and_who_asks_of_me_hears_me() -> None:
     member = Member("bc")
-    assert member.take(ProbeRequested(5, "c", "x")) == [AnswerProbe("c", 5, "x", ok=False)]
-    assert member.take(ProbeRequested(6, "c", "me")) == [AnswerProbe("c", 6, "me", ok=True)]
+    assert member.take(ProbeRequested(5, "c", "x")) == [ReportProbe("c", 5, "x", ok=False)]
+    assert member.take(ProbeRequested(6, "c", "me")) == [ReportProbe("c", 6, "me", ok=True)]
 
 
 def test_there_is_a_bound_on_probes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(probes_module, "_MOST", 1)
     member = Member("bc")
     member.take(ProbeRequested(5, "c", "b"))
-    assert member.take(ProbeRequested(6, "c", "b")) == [AnswerProbe("c", 6, "b", ok=False)]
-    assert member.take(AskedToProbe("b")) == []
+    assert member.take(ProbeRequested(6, "c", "b")) == [ReportProbe("c", 6, "b", ok=False)]
+    assert member.take(ProbeUrged("b")) == []
 
 
 # -- suspicion -------------------------------------------------------------------------------
@@ -276,9 +277,9 @@ def test_a_refutation_ends_it() -> None:
     member.suspected()
     member.believe("b", claim(inc=1))
     for _ in range(10):  # b answers all that comes
-        for probe in of(Probe, member.pass_time(0.5)):
-            assert isinstance(probe, Probe)
-            member.take(Answered(probe.number, "b"))
+        for probe in of(SendProbe, member.pass_time(0.5)):
+            assert isinstance(probe, SendProbe)
+            member.take(ProbeAnswered(probe.number, "b"))
     assert member.claims["b"] == claim(inc=1)
 
 
@@ -287,7 +288,7 @@ def test_an_answer_since_then_begins_it_anew() -> None:
         member = Member(proof_of_life=guarded)
         member.suspected()
         member.pass_time(2.0)
-        member.take(Answered(member.probe().number, "b"))
+        member.take(ProbeAnswered(member.probe().number, "b"))
         assert of(Accuse, member.pass_time(1.0)) == ends
 
 
@@ -295,7 +296,7 @@ def test_an_answer_to_what_was_asked_before_does_not() -> None:
     member = Member()
     probe = member.probe()
     member.believe("b", claim(SUSPECT))
-    member.take(Answered(probe.number, "b"))
+    member.take(ProbeAnswered(probe.number, "b"))
     assert of(Accuse, member.pass_time(2.6)) == [Accuse("b", claim(DOWN), push=True)]
 
 
@@ -339,8 +340,8 @@ def test_one_that_is_down_is_probed_in_turn_only_while_its_link_is_open() -> Non
     member = Member(timers=Timers())
     member.believe("b", claim(DOWN))
     assert member.pass_time(2.0) == []
-    assert member.take(LinkOpened("b")) == [Probe("b", 1)]
-    assert {type(effect) for effect in member.pass_time(4.0)} == {Probe}
+    assert member.take(LinkOpened("b")) == [SendProbe("b", 1)]
+    assert {type(effect) for effect in member.pass_time(4.0)} == {SendProbe}
     member.take(LinkLost("b"))
     member.pass_time(1.0)
     assert member.pass_time(2.0) == []
@@ -350,7 +351,7 @@ def test_one_that_left_is_let_be() -> None:
     member = Member(timers=Timers())
     member.take(LinkOpened("b"))
     member.believe("b", claim(LEFT))
-    assert member.take(AskedToProbe("b")) == []
+    assert member.take(ProbeUrged("b")) == []
     assert member.pass_time(2.0) == []
 
 
@@ -358,7 +359,7 @@ def test_a_verdict_of_others_ends_our_own_efforts() -> None:
     member = Member("bc")
     member.probe()
     member.believe("b", claim(DOWN))
-    assert AskProbe("c", "b", 1) not in member.pass_time(0.4)
+    assert RequestProbe("c", "b", 1) not in member.pass_time(0.4)
 
 
 def test_one_that_goes_out_is_of_no_interest() -> None:
@@ -368,7 +369,7 @@ def test_one_that_goes_out_is_of_no_interest() -> None:
     member.take(Unwatch("b"))
     member.take(Unwatch("b"))
     assert member.liveness.next_deadline is None
-    assert member.take(Believed("b")) == []
+    assert member.take(ClaimChanged("b")) == []
 
 
 def test_one_that_comes_in_suspected_is_on_trial_at_once() -> None:
@@ -387,9 +388,9 @@ def test_alone_with_it_one_refused_dial_is_proof() -> None:
 
 def test_with_others_it_takes_a_second_observer() -> None:
     member = Member("bc")
-    assert member.take(DialRefused("b", 7)) == [TellRefused("b", 7)]
+    assert member.take(DialRefused("b", 7)) == [ReportRefusal("b", 7)]
     assert member.take(DialRefused("b", 7), after=0.1) == [], "once is enough"
-    assert member.take(RefusedElsewhere("b", 7, by="c"), after=0.1) == [Accuse("b", claim(DOWN), push=True)]
+    assert member.take(RefusalReported("b", 7, by="c"), after=0.1) == [Accuse("b", claim(DOWN), push=True)]
 
 
 def test_it_may_be_off() -> None:
@@ -401,20 +402,20 @@ def test_two_refusals_far_apart_are_no_proof() -> None:
     for guarded, found in ((True, []), (False, [Accuse("b", claim(DOWN), push=True)])):
         member = Member("bc", refusal_window=guarded)
         member.take(DialRefused("b", 7))
-        assert member.take(RefusedElsewhere("b", 7, by="c"), after=1.1) == found
+        assert member.take(RefusalReported("b", 7, by="c"), after=1.1) == found
 
 
 def test_two_others_are_proof_too() -> None:
     member = Member("bcd")
-    assert member.take(RefusedElsewhere("b", 7, by="c")) == []
-    assert member.take(RefusedElsewhere("b", 7, by="d")) == [Accuse("b", claim(DOWN), push=True)]
+    assert member.take(RefusalReported("b", 7, by="c")) == []
+    assert member.take(RefusalReported("b", 7, by="d")) == [Accuse("b", claim(DOWN), push=True)]
 
 
 def test_a_refusal_of_another_boot_or_of_one_that_is_down_is_nothing() -> None:
     member = Member("bcd")
     member.take(DialRefused("b", 7))
     member.believe("b", claim(boot=8))
-    assert member.take(RefusedElsewhere("b", 7, by="c")) == []
+    assert member.take(RefusalReported("b", 7, by="c")) == []
     assert member.take(DialRefused("b", 7)) == []
     assert member.take(DialRefused("x", 7)) == []
     member.believe("b", claim(DOWN, boot=8))
@@ -430,12 +431,12 @@ def test_a_link_takes_our_refusal_back() -> None:
     member = Member("bc")
     member.take(DialRefused("b", 7))
     member.take(LinkOpened("b"))
-    assert member.take(RefusedElsewhere("b", 7, by="c")) == []
+    assert member.take(RefusalReported("b", 7, by="c")) == []
 
 
 def test_when_all_refuse_the_last_one_settles_the_first() -> None:
     member = Member("bc")
-    assert member.take(DialRefused("b", 7)) == [TellRefused("b", 7)]
+    assert member.take(DialRefused("b", 7)) == [ReportRefusal("b", 7)]
     downs = [Accuse(name, claim(DOWN), push=True) for name in "bc"]
     assert member.take(DialRefused("c", 7)) == downs
 
@@ -446,8 +447,8 @@ def test_most_observers_tell_only_when_nobody_did() -> None:
     member = Member(names)
     assert member.take(DialRefused(target, 7)) == []
     assert member.pass_time(0.24) == []
-    assert of(TellRefused, member.pass_time(0.3)) == [TellRefused(target, 7)]
-    assert member.take(RefusedElsewhere(target, 7, by="a" if target != "a" else "b")) == [
+    assert of(ReportRefusal, member.pass_time(0.3)) == [ReportRefusal(target, 7)]
+    assert member.take(RefusalReported(target, 7, by="a" if target != "a" else "b")) == [
         Accuse(target, claim(DOWN), push=False)
     ]
 
@@ -455,7 +456,7 @@ def test_most_observers_tell_only_when_nobody_did() -> None:
 def test_tellers_can_be_off() -> None:
     names = "abcdefghijklmnop"
     member = Member(names, tellers=False)
-    assert all(member.take(DialRefused(name, 7)) == [TellRefused(name, 7)] for name in names[:-1])
+    assert all(member.take(DialRefused(name, 7)) == [ReportRefusal(name, 7)] for name in names[:-1])
 
 
 # -- accused ---------------------------------------------------------------------------------
@@ -463,29 +464,29 @@ def test_tellers_can_be_off() -> None:
 
 def test_an_accusation_is_refuted_once_with_a_higher_number() -> None:
     member = Member()
-    assert member.take(AccusedMe(claim(SUSPECT))) == [Refute(1)]
+    assert member.take(SelfAccused(claim(SUSPECT))) == [Refute(1)]
     assert member.liveness.health == 1
     assert member.take(Accused("me", claim(DOWN), by="b")) == []
     member.claims["me"] = claim(inc=1)
-    assert member.take(AccusedMe(claim(DOWN))) == []
-    assert member.take(AccusedMe(claim(DOWN, inc=1))) == [Refute(2)]
+    assert member.take(SelfAccused(claim(DOWN))) == []
+    assert member.take(SelfAccused(claim(DOWN, inc=1))) == [Refute(2)]
     assert member.believe("me", claim(SUSPECT, inc=4)) == [Refute(5)]
 
 
 @pytest.mark.parametrize("other", [claim(), claim(LEFT), claim(SUSPECT, boot=6), claim(DOWN, boot=8)])
 def test_what_is_no_accusation_of_this_run_is_not_refuted(other: Claim) -> None:
-    assert Member().take(AccusedMe(other)) == []
+    assert Member().take(SelfAccused(other)) == []
 
 
 def test_leaving_is_final() -> None:
     member = Member()
     member.claims["me"] = claim(LEFT)
-    assert member.take(AccusedMe(claim(SUSPECT))) == []
+    assert member.take(SelfAccused(claim(SUSPECT))) == []
 
 
 def test_a_refutation_that_raises_nothing_can_be_planted() -> None:
     member = Member(refutation_raises=False)
-    assert member.take(AccusedMe(claim(SUSPECT, inc=3))) == [Refute(3)]
+    assert member.take(SelfAccused(claim(SUSPECT, inc=3))) == [Refute(3)]
 
 
 # -- our own trouble -------------------------------------------------------------------------
@@ -513,7 +514,7 @@ def test_a_little_late_it_judges_when_the_sockets_are_read() -> None:
     member.pass_time(0.25)
     assert late(member, 0.06) == [], "due, but there may be an answer"
     assert member.liveness.health == 1
-    assert member.pass_time(0.06) == [AskProbe("c", "b", probe.number)]
+    assert member.pass_time(0.06) == [RequestProbe("c", "b", probe.number)]
 
 
 def test_late_with_no_probe_under_way_is_no_trouble() -> None:
@@ -538,8 +539,8 @@ def test_after_a_stall_it_judges_nobody_for_a_while() -> None:
     member.take(Accused("b", claim(SUSPECT), by="d"))
     assert late(member, 3.0) == []
     assert member.take(DialRefused("b", 7)) == []
-    member.take(RefusedElsewhere("b", 7, by="d"))
-    assert member.take(RefusedElsewhere("b", 7, by="c")) == []
+    member.take(RefusalReported("b", 7, by="d"))
+    assert member.take(RefusalReported("b", 7, by="c")) == []
     member.probe()
     assert of(Accuse, member.pass_time(2.4)) == []
     assert of(Accuse, member.pass_time(4.0)) == [Accuse("b", claim(DOWN), push=True)]
@@ -558,25 +559,25 @@ def test_helpers_that_are_well_and_say_nothing_are_a_sign_of_our_own_trouble() -
         probe = member.probe()
         member.pass_time(0.301)
         if answer is not None:
-            member.take(IndirectAnswered(probe.number, "c", ok=answer))
+            member.take(IndirectProbeAnswered(probe.number, "c", ok=answer))
         member.pass_time(0.401)
         assert member.liveness.health == health
 
 
 def test_good_probes_mend_it() -> None:
     member = Member()
-    member.take(AccusedMe(claim(SUSPECT)))
-    member.take(Answered(member.probe().number, "b"))
+    member.take(SelfAccused(claim(SUSPECT)))
+    member.take(ProbeAnswered(member.probe().number, "b"))
     assert member.liveness.health == 0
 
 
 def test_in_bad_health_everything_takes_longer() -> None:
     member = Member("bc")
     for inc in range(3):
-        member.take(AccusedMe(claim(SUSPECT, inc=inc)))
+        member.take(SelfAccused(claim(SUSPECT, inc=inc)))
     member.probe()
     assert member.pass_time(1.1) == []
-    assert of(AskProbe, member.pass_time(0.2)) == [AskProbe("c", "b", 1)]
+    assert of(RequestProbe, member.pass_time(0.2)) == [RequestProbe("c", "b", 1)]
 
 
 # -- signs of life
@@ -584,8 +585,8 @@ def test_in_bad_health_everything_takes_longer() -> None:
 
 def test_any_record_answers_a_probe_that_it_came_after() -> None:
     member = Member("bc")
-    [probe] = member.take(AskedToProbe("b"))
-    assert (probe, member.liveness.awaited) == (Probe("b", 1), ["b"])
+    [probe] = member.take(ProbeUrged("b"))
+    assert (probe, member.liveness.awaited) == (SendProbe("b", 1), ["b"])
     assert member.take(SignOfLife("b", member.now)) == []  # it may have been under way
     assert member.liveness.awaited == ["b"]
     assert member.take(SignOfLife("c", member.now + 0.1), after=0.2) == []
@@ -596,7 +597,7 @@ def test_any_record_answers_a_probe_that_it_came_after() -> None:
 
 def test_a_suspicion_lasts_as_long_as_nothing_comes() -> None:
     member = Member("b")
-    member.take(AskedToProbe("b"))
+    member.take(ProbeUrged("b"))
     member.pass_time(1.0)
     ranks = [member.claims["b"].rank]
     assert member.liveness.awaited == ["b"]
@@ -611,7 +612,7 @@ def test_a_suspicion_lasts_as_long_as_nothing_comes() -> None:
 
 def test_who_opens_a_link_is_alive_whatever_was_suspected_before() -> None:
     member = Member("b")
-    member.take(AskedToProbe("b"))
+    member.take(ProbeUrged("b"))
     member.pass_time(1.0)
     assert member.claims["b"].rank is Rank.SUSPECT
     member.pass_time(2.0)

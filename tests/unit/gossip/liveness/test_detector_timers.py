@@ -1,6 +1,6 @@
 """The durations of the failure detector, and how they bound each other."""
 
-from clusterkit.core.liveness_timers import Timers
+from clusterkit.config import Timers
 
 
 def test_nobody_is_declared_down_within_three_seconds() -> None:

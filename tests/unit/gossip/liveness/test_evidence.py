@@ -1,8 +1,11 @@
-"""How long a suspicion lasts."""
+"""Suspicions, refused dials, and the members that can confirm them."""
+
+from random import Random
 
 import pytest
 
-from clusterkit.gossip.liveness.evidence import Suspicion
+from clusterkit.gossip.liveness.evidence import Refusals, Suspicion, Witnesses
+from clusterkit.gossip.replication.entry import Claim, Rank
 
 
 def suspicion(enough: int = 3) -> Suspicion:
@@ -33,7 +36,7 @@ def test_begun_anew_it_lasts_as_if_nobody_had_accused() -> None:
     for by in "abcd":
         one.confirm(by)
     one.defer(13.0)
-    one.begin_anew(20.0)
+    one.restart(20.0)
     assert (one.begun, one.deadline, one.accusers, one.is_deferred) == (20.0, 26.0, {}, False)
 
 
@@ -43,3 +46,100 @@ def test_a_verdict_left_to_others_comes_later() -> None:
     assert (one.is_deferred, one.deadline) == (True, 12.8)
     one.confirm("a")
     assert one.deadline == 12.8
+
+
+def noted(*observers: str, boot: int = 7) -> Refusals:
+    refusals = Refusals(window=1.0)
+    for by in observers:
+        refusals.add("x", boot, by, now=5.0)
+    return refusals
+
+
+def test_observers_count_within_the_window() -> None:
+    refusals = noted("a")
+    refusals.add("x", 7, "b", now=5.5)
+    assert [refusals.observers("x", now) for now in (5.5, 6.0, 6.2, 7.0)] == [["a", "b"], ["a", "b"], ["b"], []]
+    assert refusals.observers("y", 5.0) == []
+
+
+def test_a_later_boot_begins_anew_and_an_earlier_one_says_nothing() -> None:
+    refusals = noted("a")
+    refusals.add("x", 8, "b", now=5.0)
+    refusals.add("x", 7, "c", now=5.0)
+    assert refusals.observers("x", 5.0) == ["b"]
+
+
+def test_who_reached_it_is_no_observer_and_tells_nobody() -> None:
+    refusals = noted("a", "b")
+    refusals.schedule("x", at=5.2, now=5.0)
+    refusals.retract("x", "a")
+    refusals.retract("y", "a")
+    assert (refusals.observers("x", 5.0), refusals.deadline, refusals.take_due(9.0)) == (["b"], None, [])
+
+
+def test_it_is_told_once_within_the_window() -> None:
+    refusals = noted("a")
+    refusals.schedule("x", at=5.2, now=5.0)
+    refusals.schedule("x", at=9.9, now=5.1)
+    assert (refusals.deadline, refusals.take_due(5.1), refusals.take_due(5.2), refusals.take_due(5.3)) == (
+        5.2,
+        [],
+        [("x", 7)],
+        [],
+    )
+    refusals.schedule("x", at=6.0, now=6.0)
+    assert refusals.deadline is None
+    refusals.schedule("x", at=6.3, now=6.3)
+    assert refusals.deadline == 6.3
+
+
+def test_a_case_that_is_closed_is_forgotten() -> None:
+    refusals = noted("a")
+    refusals.drop("x")
+    refusals.drop("x")
+    assert (refusals.names, refusals.observers("x", 5.0)) == ([], [])
+
+
+NAMES = [f"n{number}" for number in range(20)]
+
+
+class Claims(dict[str, Claim]):
+    def claim(self, name: str) -> Claim:
+        return self[name]
+
+
+def witnesses(names: list[str], *, down: str = "") -> Witnesses:
+    claims = Claims({name: Claim(7, 0, Rank.DOWN if name == down else Rank.ALIVE, ready=True) for name in names})
+    return Witnesses(names, claims, Random(1))
+
+
+def test_only_those_believed_alive_count_and_not_the_one_it_is_about() -> None:
+    assert list(witnesses(["a", "b", "c"], down="b").alive(but="c")) == ["a"]
+
+
+def test_as_many_are_drawn_as_there_are() -> None:
+    one = witnesses(["a", "b", "c", "d"])
+    assert sorted(one.sample(9, but="d")) == ["a", "b", "c"]
+    drawn = one.sample(2, but="d")
+    assert len(set(drawn)) == 2
+    assert "d" not in drawn
+
+
+def order(target: str) -> list[str]:
+    """Who speaks when, as each of them sees it."""
+    turns = {}
+    for speaker in NAMES:
+        turn, of = witnesses([name for name in NAMES if name != speaker]).turn(speaker, target)
+        assert of == len(NAMES)
+        turns[turn] = speaker
+    return [turns[turn] for turn in range(len(NAMES))]
+
+
+def test_all_agree_on_the_order_and_it_differs_by_target() -> None:
+    assert order("x") != order("y")
+
+
+def test_the_dead_have_no_turn() -> None:
+    first, second, *_ = order("x")
+    rest = [name for name in NAMES if name != second]
+    assert witnesses(rest, down=first).turn(second, "x") == (0, len(NAMES) - 1)

@@ -2,16 +2,16 @@
 
 from dataclasses import replace
 
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, Stamp, resolve
+from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp, resolve
 
 A, B = Actor("a", 7), Actor("b", 8)
-ENTRY = Entry(7, Stamp(5, *A), "10.0.0.1", 7022, b"", Stamp(5, *A), 1)
+ENTRY = Entry(7, WriteStamp(5, *A), "10.0.0.1", 7022, b"", WriteStamp(5, *A), 1)
 
 
 def test_stamps_are_ordered_by_time_then_writer() -> None:
-    assert Stamp(5, "b", 1) < Stamp(6, "a", 1)
-    assert Stamp(5, "a", 2) < Stamp(5, "b", 1)
-    assert Stamp(5, "a", 1) < Stamp(5, "a", 2)
+    assert WriteStamp(5, "b", 1) < WriteStamp(6, "a", 1)
+    assert WriteStamp(5, "a", 2) < WriteStamp(5, "b", 1)
+    assert WriteStamp(5, "a", 1) < WriteStamp(5, "a", 2)
 
 
 def test_claims_are_ordered_by_boot_then_number_then_rank() -> None:
@@ -25,11 +25,11 @@ def test_one_entry_reads_as_it_is() -> None:
 
 
 def test_each_part_is_the_newest_of_its_kind() -> None:
-    moved = replace(ENTRY, announced=Stamp(9, *A), host="10.0.0.2")
-    weighed = replace(ENTRY, weighed=Stamp(6, *B), weight=9)
-    assert resolve({Dot(A, 2): moved, Dot(B, 1): weighed}) == replace(moved, weighed=Stamp(6, *B), weight=9)
+    moved = replace(ENTRY, announced=WriteStamp(9, *A), host="10.0.0.2")
+    weighed = replace(ENTRY, weighed=WriteStamp(6, *B), weight=9)
+    assert resolve({Dot(A, 2): moved, Dot(B, 1): weighed}) == replace(moved, weighed=WriteStamp(6, *B), weight=9)
 
 
 def test_a_higher_boot_has_the_address_whatever_the_stamps_say() -> None:
-    later = replace(ENTRY, boot=9, announced=Stamp(1, "a", 9), host="10.0.0.9")
+    later = replace(ENTRY, boot=9, announced=WriteStamp(1, "a", 9), host="10.0.0.9")
     assert resolve({Dot(A, 1): ENTRY, Dot(Actor("a", 9), 1): later}).host == "10.0.0.9"

@@ -1,6 +1,6 @@
 """Clocks cover by counts and by floors, and a received state alone tells what it knows of a name."""
 
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, Stamp
+from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
 from clusterkit.gossip.replication.frames import Clock, Full, known_in
 
 A = Actor("a", 7)
@@ -19,7 +19,7 @@ def test_nothing_is_known_in_an_empty_state() -> None:
 
 
 def test_what_is_known_is_the_highest_boot_anywhere() -> None:
-    stamp = Stamp(1, *A)
+    stamp = WriteStamp(1, *A)
     entries = {"a": {Dot(A, 1): Entry(7, stamp, "h", 1, b"", stamp, 1)}}
     fences, floors, counts, claims = {"a": 3}, {"a": 10}, {Actor("a", 8): 1}, {"a": Claim(12, 0, Rank.ALIVE, False)}
     assert known_in(Full(Clock({}, {}), {}, fences, {}, {}, {}), "a") == (3, 3)

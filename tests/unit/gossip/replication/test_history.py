@@ -2,13 +2,13 @@
 
 from clusterkit.gossip.replication.entry import Actor, Dot
 from clusterkit.gossip.replication.frames import Clock
-from clusterkit.gossip.replication.history import History, hash64
+from clusterkit.gossip.replication.history import ReplicaHistory, hash64
 
 A, A2, B = Actor("a", 7), Actor("a", 9), Actor("b", 8)
 
 
-def history(*events: tuple[Actor, int, str]) -> History:
-    made = History()
+def history(*events: tuple[Actor, int, str]) -> ReplicaHistory:
+    made = ReplicaHistory()
     for actor, n, name in events:
         made.record(Dot(actor, n), name)
     return made

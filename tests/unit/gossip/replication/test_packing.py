@@ -7,8 +7,8 @@ from typing import Any
 import msgpack
 import pytest
 
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, Stamp
-from clusterkit.gossip.replication.frames import Change, Clock, Delta, Full, Item
+from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
+from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
 from clusterkit.gossip.replication.packing import (
     pack_change,
     pack_claim,
@@ -25,11 +25,11 @@ from clusterkit.gossip.replication.state import RingState
 
 A, A2, B = Actor("a", 7), Actor("a", 9), Actor("b", 8)
 CLAIM = Claim(9, 3, Rank.DOWN, ready=True)
-ENTRY = Entry(9, Stamp(5, *A2), "::1", 7022, b"\x80", Stamp(6, "z", 1), 1_000)
+ENTRY = Entry(9, WriteStamp(5, *A2), "::1", 7022, b"\x80", WriteStamp(6, "z", 1), 1_000)
 CLOCK = Clock({A: 3, A2: 1}, {"b": 8, "c": 2})
 CHANGE = Change(Dot(A2, 2), "c", {Dot(A2, 2): ENTRY, Dot(B, 1): ENTRY}, {A2: 2, B: 1, A: 3}, 5, 6, CLAIM)
 GONE = Change(Dot(A2, 2), "c", {}, {A2: 2}, 9, 0, None)
-ITEMS = (Item("c", {Dot(A2, 2): ENTRY}, {A2: 2}, 5, CLAIM), Item("d", {}, {A: 3}, 1, None))
+ITEMS = (DeltaItem("c", {Dot(A2, 2): ENTRY}, {A2: 2}, 5, CLAIM), DeltaItem("d", {}, {A: 3}, 1, None))
 DELTA = Delta(CLOCK, Clock({A: 3, A2: 2}, {"b": 8, "c": 2}), ITEMS)
 FULL = Full(CLOCK, {"c": {Dot(A2, 1): ENTRY}}, {"d": 4}, {A: {"c": 2, "e": 3}, A2: {"c": 1}}, {A: 1}, {"c": CLAIM})
 
@@ -59,7 +59,7 @@ def test_sizes() -> None:
     for number in range(1, members):
         other = RingState(Actor(f"node{number}", (1 << 60) + number))
         seed.deliver(other.announce("10.0.0.100", 7022, b"", 1.7e9), 1.7e9)
-        seed.hear(f"node{number}", Claim((1 << 60) + number, 0, Rank.ALIVE, ready=True))
+        seed.merge_claim(f"node{number}", Claim((1 << 60) + number, 0, Rank.ALIVE, ready=True))
     assert len(msgpack.packb(pack_change(change))) <= 110
     assert len(msgpack.packb(pack_full(seed.full()))) <= 95 * members
     assert len(msgpack.packb(pack_clock(seed.clock()))) <= 20 * members
@@ -121,6 +121,6 @@ def test_a_state_without_a_claim_where_one_is_listed_is_read_without() -> None:
 
 
 def test_a_message_does_not_carry_what_it_was_made_of() -> None:
-    with pytest.raises(ValueError, match=re.escape("no number from 1 to 65535")) as failed:
+    with pytest.raises(ValueError, match=re.escape("expected a number from 1 to 65535")) as failed:
         unpack_change(changed(pack_change(CHANGE), (*SIBLING, 6), "x" * 10_000))
     assert len(str(failed.value)) < 200

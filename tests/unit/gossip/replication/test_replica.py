@@ -1,14 +1,13 @@
-"""Copies of the ring become equal: by changes in any order, by deltas, by whole states."""
+"""Replicas become equal by changes in any order, by deltas, and by full states; early changes are parked."""
 
 from dataclasses import replace
 
 import pytest
 
 from clusterkit.clocks.hybrid import HybridClock, stamp_at
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, Stamp
-from clusterkit.gossip.replication.frames import Change, Delivery, Delta, Full, Safeguards
-from clusterkit.gossip.replication.parking import PARKED
-from clusterkit.gossip.replication.replica import Replica
+from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
+from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Delta, Full, Safeguards
+from clusterkit.gossip.replication.replica import PARKED, Parking, Replica
 
 NOW = 1_700_000_000.0
 SAFE = Safeguards()
@@ -21,7 +20,7 @@ def replica(safeguards: Safeguards = SAFE) -> Replica:
 
 
 def entry(boot: int = 7, time: int = 5, weight: int = 1, weighed: int = 5) -> Entry:
-    return Entry(boot, Stamp(time, "a", boot), "10.0.0.1", 7022, b"", Stamp(weighed, "a", boot), weight)
+    return Entry(boot, WriteStamp(time, "a", boot), "10.0.0.1", 7022, b"", WriteStamp(weighed, "a", boot), weight)
 
 
 def change(actor: Actor, n: int, name: str, boot: int = 7, after: dict[Actor, int] | None = None) -> Change:
@@ -52,17 +51,21 @@ GONE = change(B, 2, "c", 0, {A: 2})
 
 def test_a_change_is_taken_once() -> None:
     its = replica()
-    assert its.deliver(A1, NOW) is Delivery.NEW
-    assert its.deliver(A1, NOW) is Delivery.KNOWN
+    assert its.deliver(A1, NOW) is ChangeOutcome.NEW
+    assert its.deliver(A1, NOW) is ChangeOutcome.KNOWN
     assert its.take_delivered() == [A1]
     assert its.take_delivered() == []
 
 
 def test_changes_wait_for_what_they_depend_on() -> None:
     its = replica()
-    assert [its.deliver(each, NOW) for each in (GONE, A_2, B1)] == [Delivery.PARKED, Delivery.PARKED, Delivery.NEW]
+    assert [its.deliver(each, NOW) for each in (GONE, A_2, B1)] == [
+        ChangeOutcome.PARKED,
+        ChangeOutcome.PARKED,
+        ChangeOutcome.NEW,
+    ]
     assert len(its.parking) == 2
-    assert its.deliver(A1, NOW) is Delivery.NEW
+    assert its.deliver(A1, NOW) is ChangeOutcome.NEW
     assert its.take_delivered() == [B1, A1, A_2, GONE]
     assert len(its.parking) == 0
     assert list(its.map.names()) == ["a", "b"]
@@ -77,7 +80,7 @@ def test_a_long_row_of_parked_changes_is_taken_at_once() -> None:
 
 def test_without_the_wait_it_comes_at_once() -> None:
     its = replica(Safeguards(causal_wait=False))
-    assert its.deliver(GONE, NOW) is Delivery.NEW
+    assert its.deliver(GONE, NOW) is ChangeOutcome.NEW
 
 
 def test_a_change_replaces_what_its_context_covers_and_no_more() -> None:
@@ -98,11 +101,11 @@ def test_changes_of_closed_boots_are_dropped() -> None:
     its = delivered(A1, B1, GONE, change(A2, 1, "a", 9, {A: 1}))
     assert its.closed("a", 7)
     assert not its.closed("a", 9)
-    assert its.deliver(change(A, 2, "d"), NOW) is Delivery.CLOSED
+    assert its.deliver(change(A, 2, "d"), NOW) is ChangeOutcome.CLOSED
     its.map.raise_fence("a", 9)
     assert its.closed("a", 9)
     open_to_all = delivered(A1, change(A2, 1, "a", 9, {A: 1}), safeguards=Safeguards(closed_boots=False))
-    assert open_to_all.deliver(change(A, 2, "d"), NOW) is Delivery.NEW
+    assert open_to_all.deliver(change(A, 2, "d"), NOW) is ChangeOutcome.NEW
 
 
 def test_what_is_known_of_a_name() -> None:
@@ -123,7 +126,7 @@ def retirement(known: dict[Actor, int]) -> Change:
 
 def test_a_retirement_waits_for_all_that_it_retires() -> None:
     its = replica()
-    assert its.deliver(retirement({A: 2}), NOW) is Delivery.PARKED
+    assert its.deliver(retirement({A: 2}), NOW) is ChangeOutcome.PARKED
     its.deliver(A1, NOW)
     assert len(its.parking) == 1
     its.deliver(A_2, NOW)
@@ -133,7 +136,7 @@ def test_a_retirement_waits_for_all_that_it_retires() -> None:
 
 def test_a_floor_is_taken_from_the_retirement_alone() -> None:
     its, later = delivered(), replace(change(B, 1, "a", 10), floor=9)
-    assert its.deliver(later, NOW) is Delivery.PARKED
+    assert its.deliver(later, NOW) is ChangeOutcome.PARKED
     its.deliver(A1, NOW)
     its.deliver(A_2, NOW)
     assert len(its.parking) == 1
@@ -143,7 +146,7 @@ def test_a_floor_is_taken_from_the_retirement_alone() -> None:
 
 def test_a_floor_makes_ready_what_waited_for_a_retired_boot() -> None:
     its = delivered(A1)
-    assert its.deliver(change(B, 1, "d", after={A: 3}), NOW) is Delivery.PARKED
+    assert its.deliver(change(B, 1, "d", after={A: 3}), NOW) is ChangeOutcome.PARKED
     its.deliver(retirement({A: 1}), NOW)
     assert len(its.parking) == 0
 
@@ -166,7 +169,7 @@ def test_a_delta_has_exactly_what_is_lacking() -> None:
 
 def test_a_delta_brings_the_claims_of_its_names() -> None:
     full, behind = delivered(A1, B1), delivered(B1)
-    full.map.hear("a", ALIVE)
+    full.map.merge_claim("a", ALIVE)
     delta = full.answer(behind.history.clock())
     assert isinstance(delta, Delta)
     behind.apply(delta, NOW)
@@ -215,7 +218,7 @@ def test_another_floor_or_another_digest_is_answered_with_everything() -> None:
 
 def test_a_merge_keeps_what_the_other_does_not_know_and_drops_what_it_replaced() -> None:
     one, two = delivered(A1, A_2, B1, GONE), delivered(A1, A_2, change(Actor("d", 3), 1, "d", 3))
-    one.map.hear("a", ALIVE)
+    one.map.merge_claim("a", ALIVE)
     before = one.full()
     one.merge(two.full(), NOW)
     two.merge(before, NOW)
@@ -239,3 +242,52 @@ def test_the_own_clock_follows_what_is_seen_up_to_a_minute() -> None:
     its.deliver(replace(A1, siblings={Dot(A, 1): entry(time=near, weighed=far)}), NOW)
     assert hlc.last == near
     assert its.skew == pytest.approx(3600)
+
+
+def empty_change(actor: Actor, n: int) -> Change:
+    return Change(Dot(actor, n), "a", {}, {actor: n}, 0, 0, None)
+
+
+def test_they_are_taken_by_whom_they_wait_for_in_order() -> None:
+    parking = Parking()
+    for n in (3, 2):
+        parking.park(empty_change(A, n), A)
+    parking.park(empty_change(B, 2), B)
+    assert parking.take(A) == [empty_change(A, 3), empty_change(A, 2)]
+    assert parking.take(A) == []
+    assert len(parking) == 1
+    assert parking.take_all() == [empty_change(B, 2)]
+    assert len(parking) == 0
+
+
+def test_one_that_is_parked_again_waits_for_another() -> None:
+    parking = Parking()
+    parking.park(empty_change(A, 3), A)
+    parking.park(empty_change(A, 2), A)
+    parking.park(empty_change(A, 3), B)
+    assert parking.take(A) == [empty_change(A, 2)]
+    assert parking.take(B) == [empty_change(A, 3)]
+
+
+def test_the_oldest_goes_when_it_is_full() -> None:
+    parking = Parking()
+    for n in range(PARKED + 2):
+        parking.park(empty_change(A, n), B if n == 0 else A)
+    assert len(parking) == PARKED
+    assert parking.take(B) == []
+    assert parking.take_all()[0] == empty_change(A, 2)
+
+
+def test_large_ones_take_the_place_of_many() -> None:
+    parking = Parking()
+    context = {Actor(f"x{number}", 1): 1 for number in range(30_000)}
+    for n in (2, 3, 4):
+        parking.park(Change(Dot(A, n), "a", {}, context, 0, 0, None), A)
+    assert [each.dot.n for each in parking.take(A)] == [3, 4]
+    more = {Actor(f"x{number}", 1): 1 for number in range(70_000)}
+    parking.park(empty_change(A, 2), A)
+    parking.park(Change(Dot(A, 5), "a", {}, more, 0, 0, None), A)
+    assert len(parking) == 0
+    parking.park(empty_change(A, 2), A)
+    assert parking.take_all() == [empty_change(A, 2)]
+    assert len(parking) == 0

@@ -7,8 +7,8 @@ import pytest
 
 from clusterkit.clocks.hybrid import HybridClock, stamp_at
 from clusterkit.errors import UsageError
-from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Rank, Stamp
-from clusterkit.gossip.replication.frames import Change, Clock, Delivery, Delta, Full, Safeguards, Verdict
+from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Rank, WriteStamp
+from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Clock, Delta, Full, Safeguards, Verdict
 from clusterkit.gossip.replication.state import RingState
 
 NOW = 1_700_000_000.0
@@ -57,7 +57,7 @@ def test_an_empty_ring() -> None:
 def test_what_is_taken_and_told_comes_out_again() -> None:
     a, b = announced("a", 7), announced("b", 8)
     change = a.update("a", 5, NOW)
-    assert b.deliver(change, NOW) is Delivery.PARKED
+    assert b.deliver(change, NOW) is ChangeOutcome.PARKED
     assert b.parked == 1
     assert b.lacks(a.clock())
     delta = a.answer(b.clock())
@@ -66,13 +66,13 @@ def test_what_is_taken_and_told_comes_out_again() -> None:
     assert not b.lacks(a.clock())
     assert b.take_changed() == ["b", "a"]
     last = a.insert("c", "10.0.0.3", 7022, NOW, weight=3, meta=b"\x80")
-    assert b.deliver(last, NOW) is Delivery.NEW
+    assert b.deliver(last, NOW) is ChangeOutcome.NEW
     assert b.take_delivered() == [last]
     entry = b.entry("c")
     assert entry is not None
     assert (entry.boot, entry.weight, entry.meta) == (1, 3, b"\x80")
     assert isinstance(a.answer(a.clock(), differs=True), Full)
-    assert b.hear("c", Claim(1, 0, Rank.DOWN, ready=False))
+    assert b.merge_claim("c", Claim(1, 0, Rank.DOWN, ready=False))
     assert b.claim("c").rank is Rank.DOWN
 
 
@@ -131,19 +131,19 @@ def test_an_insert_comes_above_the_fence() -> None:
 def test_a_removal_fences_every_boot_that_is_known() -> None:
     state = announced("a", 7)
     state.insert("c", "10.0.0.3", 7022, NOW)
-    state.hear("c", Claim(77, 0, Rank.ALIVE, ready=True))
+    state.merge_claim("c", Claim(77, 0, Rank.ALIVE, ready=True))
     assert state.remove("c").fence == state.fence("c") == 77
 
 
 def test_a_member_leaves() -> None:
     state, other = announced("a", 7), announced("b", 8)
     agree(state, other)
-    state.hear("a", Claim(7, 3, Rank.SUSPECT, ready=True))
+    state.merge_claim("a", Claim(7, 3, Rank.SUSPECT, ready=True))
     change = state.leave()
     assert change.claim == Claim(7, 3, Rank.LEFT, ready=True)
     assert (change.fence, dict(change.siblings)) == (7, {})
     assert state.verdict() is Verdict.REMOVED
-    assert other.deliver(change, NOW) is Delivery.NEW
+    assert other.deliver(change, NOW) is ChangeOutcome.NEW
     assert other.names == ["b"]
     assert other.claim("a").rank is Rank.LEFT
 
@@ -151,17 +151,17 @@ def test_a_member_leaves() -> None:
 @pytest.mark.parametrize(
     ("write", "reason"),
     [
-        (lambda state: state.insert("a", "10.0.0.3", 7022, NOW), "'a' is a member already"),
-        (lambda state: state.insert("gone", "10.0.0.3", 7022, NOW), "cannot be a member any more"),
-        (lambda state: state.remove("c"), "'c' is no member"),
-        (lambda state: state.remove("a"), "does not remove itself"),
-        (lambda state: state.update("c", 1, NOW), "'c' is no member"),
+        (lambda state: state.insert("a", "10.0.0.3", 7022, NOW), "'a' is already a member"),
+        (lambda state: state.insert("gone", "10.0.0.3", 7022, NOW), "cannot be inserted again"),
+        (lambda state: state.remove("c"), "'c' is not a member"),
+        (lambda state: state.remove("a"), "cannot remove itself"),
+        (lambda state: state.update("c", 1, NOW), "'c' is not a member"),
     ],
 )
 def test_what_is_forbidden(write: Callable[[RingState], object], reason: str) -> None:
     state = announced("a", 7)
     state.insert("gone", "10.0.0.3", 7022, NOW)
-    state.hear("gone", Claim((1 << 64) - 1, 0, Rank.ALIVE, ready=True))
+    state.merge_claim("gone", Claim((1 << 64) - 1, 0, Rank.ALIVE, ready=True))
     state.remove("gone")
     with pytest.raises(UsageError, match=reason):
         write(state)
@@ -199,9 +199,9 @@ def test_two_members_that_remove_each_other_both_stop() -> None:
     one, two = announced("a", 7), announced("b", 8)
     agree(one, two)
     first, second = one.remove("b"), two.remove("a")
-    assert one.deliver(second, NOW) is Delivery.CLOSED
+    assert one.deliver(second, NOW) is ChangeOutcome.CLOSED
     one.merge(two.full(), NOW)
-    assert two.deliver(first, NOW) is Delivery.CLOSED
+    assert two.deliver(first, NOW) is ChangeOutcome.CLOSED
     two.merge(one.full(), NOW)
     assert one.verdict() is two.verdict() is Verdict.REMOVED
 
@@ -222,11 +222,11 @@ def test_the_own_announcement_is_told_again_as_it_was() -> None:
     agree(state, other)
     state.deliver(other.update("a", 5, NOW), NOW)
     assert state.own_change() == first
-    state.hear("a", Claim(7, 0, Rank.ALIVE, ready=True))
+    state.merge_claim("a", Claim(7, 0, Rank.ALIVE, ready=True))
     again = state.own_change()
     assert again is not None
     assert again.claim == Claim(7, 0, Rank.ALIVE, ready=True)
-    assert RingState(Actor("c", 1)).deliver(again, NOW) is Delivery.NEW
+    assert RingState(Actor("c", 1)).deliver(again, NOW) is ChangeOutcome.NEW
 
 
 def test_the_own_announcement_names_what_it_replaced_of_retired_boots() -> None:
@@ -273,7 +273,7 @@ def test_old_boots_retire_when_all_have_reported() -> None:
     assert change is not None
     assert change.floor == 9
     assert a.clock() == Clock({Actor("a", 9): 2, Actor("b", 8): 1}, {"a": 9})
-    assert b.deliver(change, NOW) is Delivery.NEW
+    assert b.deliver(change, NOW) is ChangeOutcome.NEW
     assert b.ring_digest == a.ring_digest
     assert a.retire() is None
 
@@ -340,18 +340,18 @@ def test_without_the_reports_old_boots_retire_at_once() -> None:
 
 def test_what_this_process_never_wrote_is_not_taken_as_its_own() -> None:
     state = announced("a", 7)
-    assert state.takes(Clock({Actor("a", 7): 1}, {}), 1)
-    assert not state.takes(Clock({Actor("a", 7): 2}, {}), 1)
-    assert state.takes(Clock({Actor("a", 6): 9}, {}), 1)
+    assert state.accepts(Clock({Actor("a", 7): 1}, {}), 1)
+    assert not state.accepts(Clock({Actor("a", 7): 2}, {}), 1)
+    assert state.accepts(Clock({Actor("a", 6): 9}, {}), 1)
 
 
 def test_no_state_is_taken_that_no_frame_could_tell_of() -> None:
     state = announced("a", 7)
     counts = {Actor(f"x{number}", 1): 1 for number in range(65_535)}
-    assert state.takes(Clock(counts, {}), 1)
-    assert not state.takes(Clock({**counts, Actor("y", 1): 1}, {}), 1)
-    assert state.takes(Clock({}, {}), 100_000)
-    assert not state.takes(Clock({}, {}), 140_000)
+    assert state.accepts(Clock(counts, {}), 1)
+    assert not state.accepts(Clock({**counts, Actor("y", 1): 1}, {}), 1)
+    assert state.accepts(Clock({}, {}), 100_000)
+    assert not state.accepts(Clock({}, {}), 140_000)
 
 
 def test_what_is_written_over_the_highest_stamp_can_still_be_read_by_others() -> None:
@@ -359,7 +359,7 @@ def test_what_is_written_over_the_highest_stamp_can_still_be_read_by_others() ->
     top = (1 << 64) - (1 << 32)
     change = a.update("a", 2, NOW)
     [entry] = change.siblings.values()
-    high = replace(entry, weighed=Stamp(top, "a", 7))
+    high = replace(entry, weighed=WriteStamp(top, "a", 7))
     b.merge(a.full(), NOW)
     b.deliver(replace(change, dot=Dot(Actor("a", 7), 3), siblings={Dot(Actor("a", 7), 3): high}), NOW)
     [written] = b.update("a", 3, NOW).siblings.values()

@@ -1,0 +1,22 @@
+"""How long processes waited for a core: tests that hold a time against a node leave that out."""
+
+import os
+from pathlib import Path
+
+from clusterkit.runtime import now
+
+
+def waited_for_a_core(*processes: int) -> float:
+    """Return the seconds in which the main threads of processes could have run, and others had the cores.
+
+    It is 0 once one of them has ended.
+    """
+    try:
+        return sum(int(Path(f"/proc/{pid}/schedstat").read_text().split()[1]) for pid in processes) / 1e9
+    except OSError:
+        return 0.0
+
+
+def fair_time(*processes: int) -> float:
+    """Return the time of a clock that stands still while these processes, or else this one, wait for a core."""
+    return now() - waited_for_a_core(*(processes or (os.getpid(),)))

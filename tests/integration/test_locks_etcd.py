@@ -1,0 +1,117 @@
+"""Locks in an etcd, which the test starts."""
+
+import asyncio
+import shutil
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import httpx
+import pytest
+
+from clusterkit import ClusterError, Config, LockTimeout, Node, NoQuorum
+from clusterkit.locks.etcd import EtcdRegisters
+from clusterkit.locks.registers import Seen
+from clusterkit.testing.ports import hold_port
+from tests.conftest import COOKIE
+
+pytestmark = pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd")
+PATIENCE = 60.0  # seconds
+
+
+@pytest.fixture
+async def etcd(tmp_path: Path) -> AsyncIterator[str]:
+    """Run an etcd on loopback, and return its address."""
+    ports = [hold_port() for _ in range(2)]
+    address, peer = (f"http://127.0.0.1:{port.getsockname()[1]}" for port in ports)
+    options = {
+        "data-dir": tmp_path / "etcd",
+        "listen-client-urls": address,
+        "advertise-client-urls": address,
+        "listen-peer-urls": peer,
+        "initial-advertise-peer-urls": peer,
+        "initial-cluster": f"default={peer}",
+        "log-level": "error",
+    }
+    command = [part for name, value in options.items() for part in (f"--{name}", str(value))]
+    process = await asyncio.create_subprocess_exec("etcd", *command)
+    try:
+        async with httpx.AsyncClient(trust_env=False) as client, asyncio.timeout(PATIENCE):
+            while True:
+                try:
+                    if (await client.get(f"{address}/health")).json()["health"] == "true":
+                        break
+                except httpx.HTTPError:
+                    await asyncio.sleep(0.05)
+        yield address
+    finally:
+        process.kill()
+        await process.wait()
+        for port in ports:
+            port.close()
+
+
+async def test_registers(etcd: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("clusterkit.locks.etcd._PAGE", 3)
+    registers = EtcdRegisters(etcd)
+    try:
+        free = await registers.read("a/x")
+        changed, one = await registers.change("a/x", free, b"one", durable=True)
+        assert (changed, one.value) == (True, b"one")
+        assert one.version > free.version
+        assert await registers.change("a/x", free, b"two", durable=True) == (False, one)
+        assert await registers.read("a/x") == one
+        assert await registers.keys("a/", 9) == ["a/x"]
+        _, gone = await registers.change("a/x", one, None, durable=True)
+        assert await registers.read("a/x") == gone == Seen(gone.version, None)
+        assert gone.version > one.version
+        assert await registers.keys("a/", 9) == []
+        assert (await registers.change("a/x", gone, b"three", durable=True))[0]
+        assert (await registers.change("a/y", one, b"", durable=True))[0] is False
+        for number in range(8):
+            await registers.change(f"b/{number}", await registers.read(f"b/{number}"), b"v", durable=True)
+        assert len(await registers.keys("b/", 1_000)) == 8
+    finally:
+        await registers.aclose()
+
+
+async def test_two_nodes_exclude_each_other(etcd: str) -> None:
+    config = Config(etcd=etcd, lock_lease=600.0, watchdog=None)
+    async with (
+        Node("a@127.0.0.1:0", cookie=COOKIE, config=config) as a,
+        Node("b@127.0.0.1:0", cookie=COOKIE, config=config) as b,
+    ):
+        await a.ring.join("test")
+        await b.ring.join("test", [a.id.address])
+        async with a.lock("report") as first:
+            with pytest.raises(LockTimeout):
+                async with b.lock("report", wait=0):
+                    pass
+            token = first.token
+        async with b.lock("report", wait=PATIENCE) as second:
+            assert second.token > token
+
+
+async def test_an_etcd_that_does_not_answer_is_an_error() -> None:
+    with hold_port() as nobody:
+        address = f"http://127.0.0.1:{nobody.getsockname()[1]}"
+    async with Node("a@127.0.0.1:0", cookie=COOKIE, config=Config(etcd=address)) as node:
+        await node.ring.join("test")
+        with pytest.raises(NoQuorum, match="does not answer"):
+            async with node.lock("report", wait=0):
+                pass
+
+
+async def test_a_register_can_be_freed_after_etcd_has_forgotten_the_lease_of_free_ones(etcd: str) -> None:
+    registers = EtcdRegisters(etcd)
+    try:
+        seen = await registers.read("x")
+        for value in (b"held", None, b"held"):
+            _, seen = await registers.change("x", seen, value, durable=True)
+        async with httpx.AsyncClient(trust_env=False) as client:  # as at its end
+            (await client.post(f"{etcd}/v3/lease/revoke", json={"ID": registers._lease})).raise_for_status()
+        with pytest.raises(ClusterError, match="404"):
+            await registers.change("x", seen, None, durable=False)
+        changed, _ = await registers.change("x", seen, None, durable=False)
+        assert changed
+    finally:
+        await registers.aclose()

@@ -1,0 +1,125 @@
+"""Locks that voters keep: while a majority runs, after restarts, and with a voter that has lost its disk."""
+
+import asyncio
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+import pytest
+
+from clusterkit import Config, LockTimeout, Node, NoQuorum
+from clusterkit.errors import ConfigError
+from tests.conftest import COOKIE
+
+HUNG = 60.0  # seconds
+CONFIG = Config(voters=["a", "b", "c"], lock_lease=600.0, watchdog=None, redial_first=0.02, redial_most=0.1)
+
+
+class Voters:
+    """Three voters in this process, each with a folder."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.nodes: dict[str, Node] = {}
+        self.addresses: dict[str, str] = {}
+
+    async def start(self, *names: str) -> None:
+        for name in names:
+            address = f"{name}@{self.addresses.get(name, '127.0.0.1:0')}"
+            node = Node(address, cookie=COOKIE, config=CONFIG, state_dir=self.folder / name)
+            self.nodes[name] = await node.open()
+            await node.ring.join("test", [at for other, at in self.addresses.items() if other != name], alone=True)
+            self.addresses[name] = node.id.address
+
+    async def stop(self, *names: str) -> None:
+        for name in names:
+            await self.nodes.pop(name).aclose(leave=False)
+
+    async def use(self, name: str) -> int:
+        """Take a lock on a node, which waits until the voters answer; return its token."""
+        async with asyncio.timeout(HUNG), self.nodes[name].lock("report") as lock:
+            return lock.token
+
+
+@pytest.fixture
+async def voters(tmp_path: Path) -> AsyncIterator[Voters]:
+    async with AsyncExitStack() as stack:
+        found = Voters(tmp_path)
+        stack.push_async_callback(lambda: found.stop(*found.nodes))
+        await found.start("a", "b", "c")
+        yield found
+
+
+async def test_it_goes_on_without_one_voter_and_after_a_restart_of_all(voters: Voters) -> None:
+    tokens = [await voters.use("a"), await voters.use("b")]
+    async with voters.nodes["a"].lock("report"):
+        with pytest.raises(LockTimeout):
+            async with voters.nodes["b"].lock("report", wait=0):
+                pass
+    await voters.stop("c")
+    tokens.append(await voters.use("b"))
+    await voters.stop("a", "b")
+    await voters.start("a", "b", "c")
+    tokens.append(await voters.use("c"))
+    assert tokens == sorted(set(tokens))
+
+
+async def test_a_voter_without_its_disk_does_not_vote_until_it_is_let_in(voters: Voters) -> None:
+    tokens = [await voters.use("a")]
+    await voters.stop("c")
+    shutil.rmtree(voters.folder / "c")
+    await voters.start("c")
+    tokens.append(await voters.use("a"))
+    await voters.stop("b")
+    with pytest.raises(NoQuorum, match="fewer than 2 of the voters a, b, c vote: .*no answer from b"):
+        async with voters.nodes["a"].lock("report", wait=0):
+            pass
+    await voters.start("b")
+    async with asyncio.timeout(HUNG):
+        while True:
+            try:
+                assert await voters.nodes["a"].locks.admit("c")
+                break
+            except NoQuorum:  # b has just started
+                await asyncio.sleep(0.05)
+    assert not await voters.nodes["a"].locks.admit("c")
+    await voters.stop("b")
+    tokens.append(await voters.use("c"))
+    assert tokens == sorted(set(tokens))
+
+
+async def test_the_first_start_waits_for_all_voters(tmp_path: Path) -> None:
+    async with AsyncExitStack() as stack:
+        voters = Voters(tmp_path)
+        stack.push_async_callback(lambda: voters.stop(*voters.nodes))
+        await voters.start("a", "b")
+        async with asyncio.timeout(HUNG):
+            reason = ""
+            while "the voters start for the first time: waiting for c" not in reason:
+                with pytest.raises(NoQuorum) as error:
+                    await voters.nodes["a"].lock("report", wait=0).enter()
+                reason = str(error.value)
+        waiting = asyncio.create_task(voters.use("a"))
+        await voters.start("c")
+        assert await waiting
+
+
+async def test_a_voter_needs_a_disk() -> None:
+    with pytest.raises(ConfigError, match=r"a is one of the voters.*state_dir"):
+        await Node("a@127.0.0.1:0", cookie=COOKIE, config=CONFIG).open()
+
+
+async def test_a_member_that_keeps_its_locks_elsewhere_is_refused(
+    voters: Voters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
+    await voters.use("a")
+    async with Node("d@127.0.0.1:0", cookie=COOKIE, config=Config(watchdog=None)) as other:
+        await other.ring.join("test", list(voters.addresses.values()))
+        async with asyncio.timeout(HUNG):
+            while voters.nodes["a"].ring.get("d") is None or other.ring.get("a") is None:
+                await asyncio.sleep(0.05)
+        with pytest.raises(ConfigError, match="give all members the same Config"):
+            async with other.lock("report"):
+                pass

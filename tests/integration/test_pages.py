@@ -1,0 +1,146 @@
+"""Every block of README and docs runs, or is checked by the test that is named here: `tests.support.pages` says how."""
+
+import re
+import shlex
+from pathlib import Path
+
+import click
+import pytest
+
+from clusterkit.cli.ask.failure import Failure
+from clusterkit.cli.ask.settings import Settings
+from clusterkit.cli.main import cli
+from tests.certificates import Authority
+from tests.conftest import COOKIE
+from tests.support.pages import PAGES, ROOT, Block, blocks_of, run
+
+BLOCKS = [block for page in PAGES for block in blocks_of(page)]
+
+# Blocks that another test runs, by words that stand in them.
+ELSEWHERE = {
+    "sys.argv": "integration/test_actor_pages.py",
+    "await node.run_until_signal()": "integration/test_actor_pages.py",
+    "async def test_": "unit/testing/test_examples_of_testing.py",
+    "Namespaces(": "integration/test_namespaces.py",
+}
+# The same for commands.
+COMMANDS = {
+    "pip install '.[cli]'": "integration/test_readme.py",
+    'pip install "': "integration/test_readme.py",
+    "pip install '/path/to/clusterkit[cli]'": "integration/test_readme.py",
+    "pytest -o asyncio_mode=auto test_counter.py": "integration/test_actor_pages.py",
+    "pip wheel": "integration/test_readme.py",
+    ".venv/bin/clusterkit demo --once": "integration/test_demo.py",
+    "-r tests/requirements.txt": "static/test_lock.py",
+    "python3 -m venv .venv && . .venv/bin/activate": "integration/test_readme.py",
+    "python app.py": "integration/test_actor_pages.py",
+    "export CLUSTERKIT_": "integration/test_deployment_files.py",
+    "uvicorn --workers 4 ": "integration/test_web_workers_page.py",
+    "curl http://127.0.0.1:8000/workers": "integration/test_web_workers_page.py",
+}
+INSTALLED = set(re.findall(r"^([\w-]+)==", (ROOT / "tests" / "requirements.txt").read_text(), re.MULTILINE))
+"""The packages that the suite runs with."""
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_the_python_of_a_page_runs(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if page != ROOT / "README.md":  # which needs no setting
+        monkeypatch.setenv("CLUSTERKIT_COOKIE", COOKIE)
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
+    monkeypatch.chdir(tmp_path)
+    files = Authority().files(tmp_path, "foo")
+    for file, name in ((files.certificate, "foo.pem"), (files.key, "foo.key"), (files.authority, "authority.pem")):
+        file.rename(tmp_path / name)
+    run(
+        [
+            block
+            for block in BLOCKS
+            if block.page == page and block.kind == "python" and not any(words in block.text for words in ELSEWHERE)
+        ]
+    )
+
+
+def test_every_block_says_what_it_is() -> None:
+    assert [str(block) for block in BLOCKS if not block.kind] == [], "write a language: docs/contributing.md"
+
+
+def typed() -> list[tuple[str, str]]:
+    """Each command of the console blocks with its place; those of the page on the command line are run by that page."""
+    return [
+        (f"{block.page.relative_to(ROOT)}:{block.line + number}", command)
+        for block in BLOCKS
+        if block.kind == "console" and block.page.name != "command-line.md"
+        for number, line in enumerate(block.text.splitlines())
+        if (command := _command(block, line))
+    ]
+
+
+def _command(block: Block, line: str) -> str:
+    """The command of a line, without its comment; a block without ``$`` has only commands."""
+    if "$ " in block.text and not line.startswith("$ "):
+        return ""
+    return re.sub(r"\s+# .*", "", line.removeprefix("$ "))
+
+
+def test_every_command_is_one_that_works() -> None:
+    assert [f"{place}: {command}" for place, command in typed() if not _works(command)] == []
+
+
+def _works(command: str) -> bool:
+    """Whether it is a program of examples/, a command of clusterkit that can be parsed, or run by a test."""
+    words = shlex.split(command)
+    if words[0] == "clusterkit":
+        return _parses(words[1:])
+    if words[0] == "python" and words[-1].startswith("examples/"):
+        return (ROOT / words[-1]).exists()
+    if words[:2] == ["pip", "install"] and INSTALLED.issuperset(words[2:]):
+        return True
+    return any(words in command for words in COMMANDS)
+
+
+def _parses(words: list[str]) -> bool:
+    """Whether the command line takes these words; nothing is run."""
+    context = cli.make_context("clusterkit", list(words), obj=Settings())
+    command: click.Command | None = cli
+    rest = [*context._protected_args, *context.args]
+    while isinstance(command, click.Group) and rest:
+        name, command, rest = command.resolve_command(context, rest)
+        assert command is not None
+        context = command.make_context(name, rest, parent=context)
+        rest = [*context._protected_args, *context.args]
+    return True
+
+
+def mentioned() -> list[tuple[str, str]]:
+    """Each command of clusterkit in a text or in a block for another machine, with its place."""
+    found = re.compile(r"`(clusterkit [^`]+)`|^(clusterkit .+)$", re.MULTILINE)
+    texts = [
+        (page, 1, re.sub(r"(?ms)^```.*?^```$", lambda block: "\n" * block[0].count("\n"), page.read_text()))
+        for page in PAGES
+    ]
+    texts += [(block.page, block.line, block.text) for block in BLOCKS if block.kind == "sh"]
+    return [
+        (f"{page.relative_to(ROOT)}:{line + text.count(chr(10), 0, each.start())}", each[1] or each[2])
+        for page, line, text in texts
+        for each in found.finditer(text)
+        if each[1] or line > 1
+    ]
+
+
+def test_every_command_that_is_mentioned_exists() -> None:
+    """With its options; what stands for a name or a number, as PORT, need not fit."""
+    unknown = []
+    for place, command in mentioned():
+        try:
+            _parses(shlex.split(re.sub(r" \b[A-Z]+\b.*|\s+#.*", "", command.replace("\\|", "|")))[1:] or ["version"])
+        except (click.NoSuchOption, click.exceptions.NoSuchCommand) as error:
+            unknown.append(f"{place}: {error.message}")
+        except (click.ClickException, click.exceptions.Exit, Failure):
+            pass  # an argument is missing
+    assert unknown == []
+
+
+def test_what_runs_elsewhere_is_there() -> None:
+    for words, test in (ELSEWHERE | COMMANDS).items():
+        assert (ROOT / "tests" / test).exists()
+        assert any(words in block.text for block in BLOCKS), f"no page has {words!r} any more"

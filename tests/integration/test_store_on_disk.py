@@ -1,0 +1,227 @@
+"""Stores of nodes with state directories: what survives a restart, a kill, a full disk and a leave."""
+
+import asyncio
+import signal
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from clusterkit import Config, Node, NoQuorum, StateError, StoreError
+from clusterkit.store.member import StoreMember
+from clusterkit.store.replica_file import FILE, ReplicaFile
+from tests.conftest import COOKIE, QUICK, eventually
+
+PATIENT = replace(QUICK, call_timeout=60.0, drain_timeout=60.0)  # the machine may be busy
+Start = Callable[..., Awaitable[Node]]
+KEYS = [f"key-{number}" for number in range(40)]
+CHILD = """
+import asyncio, sys
+from pathlib import Path
+from clusterkit import Node
+from tests.support.nodes import COOKIE, QUICK
+
+async def main(directory, seed):
+    node = await Node("c@127.0.0.1:0", cookie=COOKIE, config=QUICK, state_dir=Path(directory)).open()
+    await node.ring.join("shop", [seed])
+    carts = node.store("carts")
+    await carts.put("from c", 1)
+    print(node.id.port, flush=True)
+    await asyncio.Event().wait()
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+@pytest.fixture
+async def start(tmp_path: Path) -> AsyncIterator[Start]:
+    """Start a node with a state directory, on its former port, in a ring with the given ones."""
+    ports: dict[str, int] = {}
+    async with AsyncExitStack() as stack:
+
+        async def start(name: str, *seeds: Node, port: int = 0, config: Config = PATIENT) -> Node:
+            address = f"{name}@127.0.0.1:{port or ports.get(name, 0)}"
+            node = Node(address, cookie=COOKIE, config=config, state_dir=tmp_path / name)
+            await stack.enter_async_context(node)
+            ports[name] = node.id.port
+            await node.ring.join("shop", [seed.id.address for seed in seeds])
+            return node
+
+        yield start
+
+
+async def three(start: Start) -> list[Node]:
+    a = await start("a")
+    return [a, await start("b", a), await start("c", a)]
+
+
+def member(node: Node) -> StoreMember:
+    found = node.store._member
+    assert found is not None
+    return found
+
+
+async def spoil(node: Node, statement: str) -> None:
+    """Let all later writes to the disk of a node fail."""
+    journal: Any = member(node)._journal
+    await journal._threads.run(lambda: journal._disk._database._db.execute(statement))  # one thread uses it at a time
+
+
+async def fill(node: Node, value: Any) -> None:
+    await asyncio.gather(*(node.store("carts").put(key, value) for key in KEYS))
+
+
+async def read(node: Node) -> list[Any]:
+    return await asyncio.gather(*(node.store("carts").get(key) for key in KEYS))
+
+
+async def test_all_members_stop_and_start_again_with_all_values(start: Start) -> None:
+    nodes = await three(start)
+    await fill(nodes[0], 1)
+    await nodes[1].store("carts").put("short", 1, ttl=3600.0)
+    await nodes[1].store("carts").delete(KEYS[0])
+    names = [member(node).me for node in nodes]
+    for node in nodes:
+        await node.aclose(leave=False)
+    alone = await start("c", config=replace(QUICK, call_timeout=0.3))
+    with pytest.raises(NoQuorum):  # the others may have later values
+        await alone.store("carts").get(KEYS[1])
+    await alone.aclose(leave=False)
+    nodes = list(await asyncio.gather(*(start(name) for name in "abc")))
+    assert [member(node).me for node in nodes] == names
+    assert await read(nodes[2]) == [None, *[1] * (len(KEYS) - 1)]
+    item = await nodes[0].store("carts").item("short")
+    assert item.ttl is not None
+    assert 3500 < item.ttl <= 3600
+
+
+async def test_a_killed_member_comes_back_and_gets_only_what_it_missed(
+    start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    a = await start("a")
+    b = await start("b", a)
+    with subprocess.Popen(
+        [sys.executable, "-c", CHILD, str(tmp_path / "c"), a.id.address],
+        cwd=Path(__file__).parents[2],
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as child:
+        assert child.stdout is not None
+        port = int(await asyncio.to_thread(child.stdout.readline))
+        await fill(a, 1)
+        child.send_signal(signal.SIGKILL)
+    await a.store("carts").put(KEYS[0], 2)
+    calls: Counter[str] = Counter()
+    answer = StoreMember.answer
+
+    async def count(self: StoreMember, holder: str, method: str, *rest: Any) -> Any:
+        calls[method] += 1
+        return await answer(self, holder, method, *rest)
+
+    monkeypatch.setattr(StoreMember, "answer", count)
+    c = await start("c", a, port=port)
+    copies = member(c).replicas.copies
+    assert any(copy.entries for copy in copies.values())  # before others sent anything
+    await eventually(lambda: {part: copy.tip for part, copy in copies.items()} == tips(a, b, c))
+    assert await read(c) == [2, *[1] * (len(KEYS) - 1)]
+    assert await c.store("carts").get("from c") == 1
+    assert not calls["copy_from"] + calls["values"]
+
+
+def tips(*nodes: Node) -> dict[int, Any]:
+    """The last change of each partition, as the member has it that leads it."""
+    return {part: led.copy.tip for node in nodes for part, led in member(node).leadership.led.items()}
+
+
+async def test_files_that_cannot_be_used_are_refused_when_the_node_starts(start: Start, tmp_path: Path) -> None:
+    nodes = await three(start)
+    await fill(nodes[0], 1)
+    with pytest.raises(StateError, match="is in use by this process"):
+        await start("c")
+    file = tmp_path / "c" / FILE
+    await nodes[2].aclose(leave=False)
+    older = file.read_bytes()
+    c = await start("c", nodes[0])
+    await c.aclose(leave=False)
+    file.write_bytes(older)
+    with pytest.raises(StoreError, match="is an older copy of the file that this node used last"):
+        await start("c")
+    file.write_bytes(older[: len(older) // 2])
+    with pytest.raises(StoreError, match="is damaged") as caught:
+        await start("c")
+    assert caught.value.reason == "damaged"
+    file.unlink()  # as the message says
+    c = await start("c", nodes[0])
+    assert await read(c) == [1] * len(KEYS)
+    await eventually(lambda: sum(len(copy.entries) for copy in member(c).replicas.copies.values()) == len(KEYS))
+
+
+async def test_a_member_with_a_full_disk_stands_aside(start: Start, caplog: pytest.LogCaptureFixture) -> None:
+    nodes = await three(start)
+    await fill(nodes[0], 1)
+    await spoil(nodes[2], "PRAGMA max_page_count = 1")  # sqlite reports the same error for a full disk
+    await fill(nodes[2], "x" * 2_000)  # through the others, once its own disk is full
+    assert await read(nodes[2]) == ["x" * 2_000] * len(KEYS)
+    assert "holds no copies any more, until it is started again: no room for the store" in caplog.text
+    assert not member(nodes[2]).leadership.led
+    assert member(nodes[0]).placement.holders.keys() == {"a", "b"}
+    await nodes[2].aclose(leave=False)
+    c = await start("c", nodes[0])
+    await eventually(lambda: len(member(c).placement.holders) == 3)
+    assert await read(c) == ["x" * 2_000] * len(KEYS)
+
+
+async def test_a_disk_that_hangs_at_the_end_leaves_no_task_behind(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    a = await start("a")
+    await a.store("carts").put(KEYS[0], 1)
+    store, hangs = member(a), asyncio.Event()
+
+    async def hang() -> None:
+        hangs.set()
+        await asyncio.Event().wait()
+
+    with monkeypatch.context() as patched:
+        patched.setattr(store._journal, "aclose", hang)
+        closing = asyncio.create_task(store.aclose())
+        await hangs.wait()
+        closing.cancel()
+        await asyncio.wait({closing})
+    assert not store._tasks
+
+
+async def test_the_error_of_the_disk_is_reported_where_no_other_member_is(start: Start) -> None:
+    a = await start("a")
+    await a.store("carts").put(KEYS[0], 1)
+    await spoil(a, "PRAGMA query_only = ON")
+    carts = a.store.find("carts", None, timeout=0.3)
+    for _ in range(2):
+        with pytest.raises(StoreError, match="cannot use the store"):
+            await carts.put(KEYS[0], 2)
+
+
+async def test_who_leaves_hands_its_copies_over_and_forgets_them(start: Start, tmp_path: Path) -> None:
+    a, b, c = await three(start)
+    await fill(a, 1)
+    await c.aclose()
+    file = ReplicaFile.open(tmp_path / "c", "")
+    assert not [copy for copy in file.load().values() if copy.entries]
+    file.close()
+    await a.store("carts").delete(KEYS[0])
+    c = await start("c", a)
+    assert await read(c) == [None, *[1] * (len(KEYS) - 1)]
+    await b.ring.leave(timeout=60.0)  # and goes on alone, without the carts of the others
+    assert await b.store("carts").get(KEYS[1]) is None
+    await a.aclose()
+    while (status := await c.store.status()).moving or status.unavailable:
+        await asyncio.sleep(0.05)
+    await c.aclose()  # nobody is left to take its copies
+    c = await start("c")
+    assert await read(c) == [None, *[1] * (len(KEYS) - 1)]

@@ -1,0 +1,306 @@
+"""The scenario of the store's rules: members read and write a few keys while some crash, stand still, are cut off or move.
+
+`broken_promises` returns one sentence for each rule that was not kept:
+
+- each key is linearizable, as if there were one copy, and one operation at a time: so no acknowledged write is lost, nothing is
+  invented, and nothing deleted returns;
+- when the faults are over, each partition has a leader and all its copies again.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+from random import Random
+from typing import Any
+
+import pytest
+
+from clusterkit import ClusterError, Config, Conflict, Node
+from clusterkit.actors.host import Host
+from clusterkit.runtime import now, rng
+from clusterkit.store import stores
+from clusterkit.store.copy import Copy, Entry
+from clusterkit.store.journal import Disk, Header
+from clusterkit.store.member import StoreMember
+from clusterkit.store.ring_store import Store
+from clusterkit.testing.history import History, Operation
+from clusterkit.testing.linearizability import Register, linearizable
+from clusterkit.testing.path import Conditions
+from clusterkit.testing.sim_cluster import SimCluster
+
+KEYS = ("ada", "bob", "eve")
+TIMEOUT = 3.0
+CONFIG = Config(call_timeout=TIMEOUT, watchdog=None)
+MISSING = -1
+
+
+class SimDisk:
+    """What a member has on disk, which outlives it."""
+
+    def __init__(self, name: str) -> None:
+        self.id = f"disk-{name}"
+        self.clock = 0.0
+        self.entries: dict[tuple[int, str], Entry] = {}
+        self.headers: dict[int, Header] = {}
+
+    def load(self) -> dict[int, Copy]:
+        """Return the copies as they were written last."""
+        copies: dict[int, Copy] = {}
+        for part, (promised, standing, before, changes) in self.headers.items():
+            copy = copies[part] = Copy()
+            entries = {key: entry for (its, key), entry in self.entries.items() if its == part}
+            copy.replace(entries, standing, before, changes)
+            copy.promised = promised
+        return copies
+
+    def write(self, entries: dict[tuple[int, str], Entry | None], headers: dict[int, Header], clock: float) -> None:
+        """Write, as a whole."""
+        for place, entry in entries.items():
+            if entry is None:
+                self.entries.pop(place, None)
+            else:
+                self.entries[place] = entry
+        for part, header in headers.items():
+            former = self.headers.get(part)
+            if former is not None and former.standing.tip == header.before:
+                kept = header._replace(before=former.before, changes=(*former.changes, *header.changes))
+            else:
+                kept = header
+            self.headers[part] = kept
+        self.clock = clock
+
+    def pack(
+        self, entries: dict[tuple[int, str], Entry | None], headers: dict[int, Header], clock: float
+    ) -> Callable[[], None]:
+        """Return what writes."""
+        return partial(self.write, entries, headers, clock)
+
+    def close(self) -> None:
+        """Leave everything as it is."""
+
+
+@dataclass(slots=True)
+class Evidence:
+    """What befell the members, and what clients saw."""
+
+    history: History = field(default_factory=History)
+    faults: list[str] = field(default_factory=list)
+    is_over: bool = False
+    keys: tuple[str, ...] = KEYS
+    pace: float = 0.4
+    """The longest pause of a client, in seconds."""
+    stuck: list[str] = field(default_factory=list)
+    """What had not recovered a minute after all faults."""
+
+
+async def members_that_fail() -> Evidence:
+    """Let members with disks crash, stand still and be cut off: the same ones hold the copies all the time."""
+    evidence, chance, disks = Evidence(), rng("faults"), dict[str, SimDisk]()
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(stores, "StoreMember", partial(_with_disk, disks))
+        async with _cluster(chance, "abcde"[: chance.choice((3, 3, 4, 5))]) as sim:
+
+            async def befall() -> None:
+                for _ in range(4):
+                    await asyncio.sleep(2 * chance.random())
+                    await _fail(sim, evidence, chance, 6 * chance.random() ** 2)
+
+            await _play(sim, evidence, sim.names, befall)
+    return evidence
+
+
+async def leaders_that_are_cut_off() -> Evidence:
+    """Let clients go on with one key while its leader loses one of its followers, and then both, again and again."""
+    evidence, chance = Evidence(keys=KEYS[:1], pace=0.05), rng("faults")
+    async with SimCluster("abc", config=CONFIG, conditions=Conditions(0.01, 0.01)) as sim:
+
+        async def befall() -> None:
+            for _ in range(3):
+                await asyncio.sleep(0.3 + 0.3 * chance.random())
+                leader = next((node.id.name for node in sim.running if _leads(node)), "a")
+                first, second = chance.sample([name for name in sim.names if name != leader], 2)
+                sim.partition(leader, first, reset=True)
+                await asyncio.sleep(chance.choice((0.2, 2.0)) * chance.random())
+                sim.partition(leader, second, reset=chance.random() < 0.7)
+                await asyncio.sleep(0.5 + 2 * chance.random())
+                sim.heal()
+
+        await _play(sim, evidence, sim.names, befall)
+    return evidence
+
+
+def _leads(node: Node) -> bool:
+    return node.store._member is not None and bool(node.store._member.leadership.led)
+
+
+async def members_that_move() -> Evidence:
+    """Let members without disks join, leave, lose their memory and be cut off: other ones hold the copies again and again."""
+    evidence, chance, names = Evidence(), rng("faults"), "abcdef"
+    async with _cluster(chance, names[: chance.choice((3, 4, 5))]) as sim:
+
+        async def befall() -> None:
+            await asyncio.sleep(1)
+            for _ in range(5):
+                await asyncio.sleep(2 * chance.random())
+                await _move(sim, evidence, chance, [name for name in names if not _runs(sim, name)])
+                await _recover(sim, evidence)  # losing a second copy before loses what only those two had
+
+        await _play(sim, evidence, names, befall)
+    return evidence
+
+
+def _cluster(chance: Random, names: str) -> SimCluster:
+    latency = chance.choice([0.0005, 0.005])
+    return SimCluster(names, config=CONFIG, conditions=Conditions(latency, latency))
+
+
+def _with_disk(disks: dict[str, SimDisk], node: Host, _: Disk | None, *rest: Any) -> StoreMember:
+    return StoreMember(node, disks.setdefault(node.kernel.id.name, SimDisk(node.kernel.id.name)), *rest)
+
+
+async def _play(
+    sim: SimCluster, evidence: Evidence, names: Iterable[str], befall: Callable[[], Awaitable[None]]
+) -> None:
+    numbers = count()
+
+    async def live(name: str) -> None:
+        while not evidence.is_over:
+            if _runs(sim, name):
+                with suppress(ClusterError):  # it crashed, or was closed
+                    await sim.run(name, use(evidence, sim[name], numbers))
+            await asyncio.sleep(0.1)
+
+    async def until_it_is_over() -> None:
+        await befall()
+        await _recover(sim, evidence)
+        await asyncio.sleep(1)
+        evidence.is_over = True
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(until_it_is_over())
+        for name in names:
+            group.create_task(live(name))
+
+
+def _runs(sim: SimCluster, name: str) -> bool:
+    return any(node.id.name == name for node in sim.running)
+
+
+async def _fail(sim: SimCluster, evidence: Evidence, chance: Random, lasting: float) -> None:
+    one, other = chance.sample(sim.names, 2)
+    kind = chance.choice(("crash", "kill", "pause", "cut", "isolate", "skew"))
+    evidence.faults.append(f"{now():.3f} {kind} {one} {other} for {lasting:.3f} s")
+    match kind:
+        case "crash" | "kill":
+            sim.crash(one, reset=kind == "kill")
+        case "pause":
+            sim.pause(one)
+        case "skew":
+            sim.skew(one, chance.choice((-3600.0, 3600.0)))
+        case "cut":
+            sim.partition(one, other)
+        case "isolate":
+            sim.partition([one], [name for name in sim.names if name != one])
+    await asyncio.sleep(lasting)
+    match kind:
+        case "crash" | "kill":
+            await sim.start(one)
+        case "pause":
+            sim.resume(one)
+        case _:
+            sim.heal()
+
+
+async def _move(sim: SimCluster, evidence: Evidence, chance: Random, absent: list[str]) -> None:
+    one, other = chance.sample([node.id.name for node in sim.running], 2)
+    kind = chance.choice(("join", "leave", "lose", "cut"))
+    evidence.faults.append(f"{now():.3f} {kind} {one} {other} {absent[:1]}")
+    if kind == "join" and absent:
+        await sim.start(absent[0])
+    elif kind == "leave" and len(sim.running) > 3:
+        await sim.stop(one)
+    elif kind == "lose":
+        sim.crash(one, reset=chance.random() < 0.5)
+        await asyncio.sleep(2 * chance.random())
+        await sim.start(one)
+    else:
+        sim.partition(one, other)
+        await asyncio.sleep(3 * chance.random())
+        sim.heal()
+
+
+async def _recover(sim: SimCluster, evidence: Evidence) -> None:
+    """Wait until each partition has all the copies that it should have."""
+    deadline = now() + 60
+    while (left := list(_unfinished(sim))) and now() < deadline:
+        await asyncio.sleep(0.1)
+    evidence.stuck = left
+
+
+def _unfinished(sim: SimCluster) -> Iterator[str]:
+    members = [node.store._member for node in sim.running if node.store._member is not None]
+    leds = {part: (member, led) for member in members for part, led in member.leadership.led.items()}
+    for part in {part for member in members for part, copy in member.replicas.copies.items() if copy.reign.number}:
+        if part not in leds:
+            yield f"{part} has no leader"
+            continue
+        member, led = leds[part]
+        wanted = member.placement.wanted(part)
+        if led.copy.sets != (wanted,) or {member.me, *led.followers} != set(wanted):
+            yield f"{part} is held by {led.copy.sets}, followed by {set(led.followers)}, wanted by {wanted}"
+
+
+async def use(evidence: Evidence, node: Node, numbers: Iterator[int]) -> None:
+    """Read and write until all is over."""
+    name, store = node.id.name, node.store("carts")
+    chance = rng(f"client {name}")
+    while not evidence.is_over:
+        await asyncio.sleep(evidence.pace * chance.random())
+        if node.store._is_closed:
+            return
+        await act(evidence.history, name, store, chance, chance.choice(evidence.keys), next(numbers))
+
+
+async def act(history: History, client: str, store: Store, chance: Random, key: str, number: int) -> None:
+    """Do one operation."""
+    kind = chance.choice(("read", "read", "write", "write", "cas", "delete"))
+    match kind:
+        case "read":
+            await history.record(client, f"{key} read", None, store.get(key, MISSING))
+        case "write":
+            await history.record(client, f"{key} write", number, store.put(key, number))
+        case "delete":
+            await history.record(client, f"{key} write", MISSING, store.delete(key))
+        case "cas":
+            item = await history.record(client, f"{key} read", None, store.item(key))
+            if item is not None:
+                before = item.value if item.exists else MISSING
+                await history.record(client, f"{key} cas", (before, number), swap(store, key, number, item.version))
+
+
+async def swap(store: Store, key: str, number: int, version: str) -> bool:
+    """Write over what was read; return whether it was still there."""
+    try:
+        await store.put(key, number, version=version)
+    except Conflict:
+        return False
+    return True
+
+
+def broken_promises(evidence: Evidence) -> list[str]:
+    """Say which promises were broken."""
+    by_key: defaultdict[str, list[Operation]] = defaultdict(list)
+    for each in evidence.history:
+        key, _, name = each.name.partition(" ")
+        result = each.result
+        if name == "read" and hasattr(result, "exists"):
+            result = result.value if result.exists else MISSING
+        by_key[key].append(
+            Operation(each.client, name, each.argument, each.called, each.returned, result, each.outcome, each.error)
+        )
+    wrong = [f"{key} is not linearizable" for key, each in by_key.items() if not linearizable(each, Register(MISSING))]
+    return [*wrong, *evidence.stuck]

@@ -1,0 +1,251 @@
+"""The rules of the ring's store under faults, and that a broken rule is found.
+
+The suite plays a few seeds, five hundred of each scenario with ``-m long -k hundreds`` of this file. A seed that breaks a rule
+is replayed alone by ``pytest tests/simulation/test_ring_store.py -k one_seed --seed 4711``.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+from clusterkit import NoQuorum
+from clusterkit.runtime import now
+from clusterkit.store import election, fast_path, leadership, stream
+from clusterkit.store.copy import Copy
+from clusterkit.store.leadership import Leadership
+from clusterkit.store.member import StoreMember
+from clusterkit.store.operations import Operation, decide
+from clusterkit.store.quorum import newest
+from clusterkit.store.ring_store import Store
+from clusterkit.testing import SimCluster, simulate
+from tests.simulation.actor_faults import all_of
+from tests.simulation.store_rules import (
+    CONFIG,
+    Evidence,
+    broken_promises,
+    leaders_that_are_cut_off,
+    members_that_fail,
+    members_that_move,
+)
+
+Scenario = Callable[[], Coroutine[Any, Any, Evidence]]
+SCENARIOS = [members_that_fail, members_that_move, leaders_that_are_cut_off]
+
+
+@pytest.fixture(autouse=True)
+def few_words(caplog: pytest.LogCaptureFixture) -> None:
+    """Members fail here, as they are told to."""
+    caplog.set_level(logging.CRITICAL, logger="clusterkit")
+
+
+def broken_under(scenario: Scenario, seeds: Iterable[int]) -> dict[int, list[str]]:
+    """The seeds that break a rule, each with what is broken."""
+    return {seed: found for seed in seeds if (found := broken_promises(simulate(scenario, seed=seed)))}
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+@pytest.mark.simulation
+async def test_one_seed_to_replay(scenario: Scenario) -> None:
+    assert broken_promises(await scenario()) == []
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_some_seeds(scenario: Scenario) -> None:
+    assert broken_under(scenario, range(1, 3)) == {}
+
+
+def test_a_follower_that_has_too_much_to_read_is_compared_instead(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stream, "_MAX_UNSENT", 150)  # one change
+    assert broken_under(members_that_fail, [1]) == {}
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_hundreds_of_seeds(scenario: Scenario) -> None:
+    assert broken_under(scenario, range(500)) == {}
+
+
+@pytest.mark.simulation(seed=1)
+async def test_a_member_that_cannot_reach_a_leader_asks_through_another_one() -> None:
+    async with SimCluster("abc", config=CONFIG) as sim:
+        store = sim["a"].store("carts")
+        await sim.run("a", all_of(*(put(store, key, 1) for key in MANY)))
+        sim.partition("a", "b", reset=True)
+        for key in MANY:  # a third of them is led by b
+            began = now()
+            assert await sim.run("a", store.get(key)) == 1
+            await sim.run("a", store.put(key, 2))
+            assert now() - began < 0.5
+
+
+@pytest.mark.simulation(seed=1)
+async def test_a_member_takes_over_nothing_that_another_one_leads() -> None:
+    async with SimCluster("abc", config=CONFIG) as sim:
+        await sim.run("a", all_of(*(put(sim["a"].store("carts"), key, 1) for key in MANY)))
+        leds = {part: (name, led) for name in "abc" for part, led in member_of(sim, name).leadership.led.items()}
+        for name in "abc":
+            answer = await sim.run(name, member_of(sim, name).claim([*leds], insist=True))
+            assert answer == [leader for leader, _ in leds.values()]
+        assert all(member_of(sim, leader).leadership.led[part] is led for part, (leader, led) in leds.items())
+
+
+@pytest.mark.simulation(seed=1)
+async def test_a_partition_whose_leader_gave_its_copy_away_and_stopped_gets_another_one() -> None:
+    async with SimCluster("abcd", config=CONFIG) as sim:
+        await sim.run("a", all_of(*(put(sim["a"].store("carts"), key, 1) for key in MANY)))
+        members = {member_of(sim, name).me: member_of(sim, name) for name in "abcd"}
+        for member in members.values():
+            leadership = member.leadership
+            others = tuple(holder for holder in members if holder != member.me)
+            for led in leadership.led.values():
+                leadership.connect(led, others)
+            await asyncio.sleep(0.1)  # until the others have copies
+            for led in leadership.led.values():
+                leadership.move(led, (others,), led.copy.clock)
+            assert await sim.run(member.me[0], leadership.settle([*leadership.led.values()], now() + 1)) == {}
+            for part in [*leadership.led]:
+                leadership.stop(part)
+        assert [await sim.run("d", sim["d"].store("carts").get(key)) for key in MANY] == [1] * len(MANY)
+
+
+@pytest.mark.simulation(seed=1)
+async def test_members_of_an_earlier_release_have_no_fast_path() -> None:
+    async with SimCluster("abc", config=CONFIG) as sim:
+        await sim.run("a", sim["a"].store("carts").get("ada"))
+        for name in "bc":
+            del sim[name].kernel.inbound.handlers[fast_path.NAME]
+        for name in "abc":
+            await sim.run(name, all_of(*(put(sim[name].store("carts"), key, 1) for key in MANY)))
+        assert all([await sim.run("a", sim["a"].store("carts").get(key)) == 1 for key in MANY])
+
+
+@pytest.mark.simulation(seed=1)
+async def test_keys_without_a_majority_do_not_hold_up_the_others() -> None:
+    async with SimCluster("abcd", config=CONFIG) as sim:
+        store = sim["a"].store("carts")
+        await sim.run("a", all_of(*(put(store, key, 1) for key in MANY)))
+        placement = member_of(sim, "a").placement
+        holders = {key: {holder[0] for holder in placement.wanted(store._place(key)[1])} for key in MANY}
+        sim.crash("c")
+        sim.crash("d")
+        await asyncio.sleep(3)
+        answered: dict[str, None] = {}
+
+        async def read(key: str) -> None:
+            with suppress(NoQuorum):
+                await store.get(key)
+                answered[key] = None
+
+        await sim.run("a", all_of(*(read(key) for key in MANY)))
+        assert answered.keys() == {key for key, its in holders.items() if not {"c", "d"} <= its}
+
+
+@pytest.mark.simulation(seed=1)
+async def test_large_values_that_are_read_at_once_do_not_share_one_answer() -> None:
+    async with SimCluster("abc", config=CONFIG) as sim:
+        store, large = sim["a"].store("carts"), "x" * 400_000
+        found: list[bool] = []
+
+        async def write_and_read(key: str) -> None:
+            await store.put(key, large)
+            found.append(await store.get(key) == large)
+
+        await sim.run("a", all_of(*map(write_and_read, MANY[:6])))
+        assert found == [True] * 6
+
+
+def member_of(sim: SimCluster, name: str) -> StoreMember:
+    member = sim[name].store._member
+    assert member is not None
+    return member
+
+
+def test_who_gave_its_copies_away_does_not_vote_for_old_ones() -> None:
+    """A member is cut off while others take over, and then finds one that held copies before."""
+    assert simulate(copies_that_moved, seed=5) == [2] * len(MANY)
+
+
+MANY = [f"key {number}" for number in range(40)]
+
+
+async def put(store: Store, key: str, value: int) -> None:
+    await store.put(key, value)
+
+
+async def copies_that_moved() -> list[Any]:
+    async with SimCluster("abc", config=CONFIG) as sim:
+
+        async def fill(name: str, value: int) -> None:
+            store = sim[name].store("carts")
+            await sim.run(name, all_of(*(put(store, key, value) for key in MANY)))
+
+        await fill("a", 1)
+        await asyncio.sleep(7)
+        sim.partition("b", "ac")
+        await asyncio.sleep(1)
+        await sim.start("d")
+        sim.partition("b", "acd")
+        await asyncio.sleep(15)  # until d holds copies in the place of b or c
+        await fill("d", 2)
+        sim.crash("a")
+        sim.heal()
+        await asyncio.sleep(12)
+        return [await sim.run("d", sim["d"].store("carts").get(key)) for key in MANY]
+
+
+Plant = Callable[[pytest.MonkeyPatch], None]
+
+
+def an_answer_needs_no_majority(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leadership, "have_majority", lambda *_: True)
+
+
+def a_new_leader_takes_the_oldest_copy(monkeypatch: pytest.MonkeyPatch) -> None:
+    def oldest(standings: Iterable[tuple[str, Any]]) -> Any:
+        each = sorted((each for each in standings if each[1].knows), key=lambda each: each[1].rank)
+        return newest(each[:1])
+
+    monkeypatch.setattr(election, "newest", oldest)
+
+
+def a_leader_answers_reads_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    begin = Leadership.begin
+
+    def read_alone(self: Leadership, operations: Sequence[Operation], deadline: float, answer: Any) -> None:
+        if all(each.kind == "get" and each.part in self.led for each in operations):
+            led = [self.led[each.part] for each in operations]
+            answer([decide(its.copy, each, its.reign, 0, 0.0)[0] for its, each in zip(led, operations, strict=True)])
+        else:
+            begin(self, operations, deadline, answer)
+
+    monkeypatch.setattr(Leadership, "begin", read_alone)
+
+
+def a_write_goes_over_any_version(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        leadership, "decide", lambda copy, operation, *rest: decide(copy, operation._replace(version=None), *rest)
+    )
+
+
+def a_repeated_write_happens_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Copy, "requests", property(lambda _: {}, lambda *_: None), raising=False)
+
+
+@pytest.mark.parametrize(
+    "plant",
+    [
+        an_answer_needs_no_majority,
+        a_new_leader_takes_the_oldest_copy,
+        a_leader_answers_reads_alone,
+        a_repeated_write_happens_again,
+        a_write_goes_over_any_version,
+    ],
+)
+def test_a_planted_fault_is_found(plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
+    plant(monkeypatch)
+    assert any(broken_under(leaders_that_are_cut_off, [seed]) for seed in range(1, 100))

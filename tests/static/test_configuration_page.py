@@ -1,0 +1,26 @@
+"""docs/configuration.md lists every setting as it is today."""
+
+import doctest
+import re
+
+from docs import make_configuration_page
+from docs.make_configuration_page import PAGE, TABLE, table
+from tests.static.test_install_hints import texts
+
+AGAIN = "make the page again: python -m docs.make_configuration_page"
+
+
+def test_the_table_of_settings_is_todays() -> None:
+    assert TABLE.findall(PAGE.read_text()) == [table()], AGAIN
+
+
+def test_the_examples_of_the_script_are_so() -> None:
+    assert doctest.testmod(make_configuration_page).failed == 0
+
+
+def test_every_variable_that_the_package_reads_is_in_it() -> None:
+    code = "\n".join(text for path, text in texts().items() if path.startswith("clusterkit/"))
+    named = set(re.findall(r"\bCLUSTERKIT_[A-Z_]*[A-Z]\b", code))
+    for_the_shell = {"CLUSTERKIT_COMPLETE"}  # of click
+    for_workers = {"CLUSTERKIT_AGENT", "CLUSTERKIT_TASK", "CLUSTERKIT_WORKER"}  # an agent sets them
+    assert named - for_the_shell - for_workers == set(re.findall(r"`(CLUSTERKIT_[A-Z_]+)`", table()))

@@ -1,0 +1,43 @@
+"""The site: its menu is the README's list of pages, which has all of them, and it is built without a broken link."""
+
+import re
+from importlib.util import find_spec
+from pathlib import Path
+
+import pytest
+
+import clusterkit
+from docs.make_site import ROOT, build, files, menu, page, reference
+
+
+def test_the_readme_lists_every_page() -> None:
+    listed = set(re.findall(r'= "([\w/-]+\.md)"', menu()))
+    pages = {page for page in listed if not page.startswith("api/")} - {"index.md"}
+    assert pages == {path.name for path in (ROOT / "docs").glob("*.md")} | {"examples/index.md"}
+
+
+def test_the_reference_has_everything_that_is_exported() -> None:
+    named = set(re.findall(r"^::: clusterkit\.[\w.]+\.(\w+)$", "".join(reference().values()), re.MULTILINE))
+    assert named >= {*clusterkit.__all__, "cache_app", "lifespan", "SimCluster"}
+
+
+def test_links_lead_to_where_the_site_has_the_files() -> None:
+    assert page("[a](../README.md#see-it) [b](../examples/limit_jobs.py) [c](actors.md)", "start.md") == (
+        "[a](index.md#see-it) [b](examples/limit_jobs.py) [c](actors.md)"
+    )
+    assert page("[a](docs/start.md) [b](examples/README.md)", "index.md") == "[a](start.md) [b](examples/index.md)"
+    assert (
+        page("[a](../docs/start.md) [b](pool.py) [c](scores/)", "examples/index.md")
+        == "[a](../start.md) [b](pool.py) c"
+    )
+    assert page(r"| `a \| b` |", "start.md") == "| `a | b` |"
+
+
+def test_the_site_has_no_scripts_that_make_pages() -> None:
+    assert not [place for place, _ in files() if re.fullmatch(r"\w+\.py", place)]
+
+
+@pytest.mark.skipif(not find_spec("zensical"), reason="needs the extra [docs]")
+def test_it_is_built_without_a_broken_link(tmp_path: Path) -> None:
+    build(tmp_path)
+    assert "async with" in (tmp_path / "site" / "api" / "node.html").read_text(encoding="utf-8")

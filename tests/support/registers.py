@@ -1,0 +1,56 @@
+"""The registers of locks, in memory."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from clusterkit.errors import NoQuorum
+from clusterkit.locks.registers import Seen
+
+
+class MemoryRegisters:
+    """What all clients of one test share. Each change is made, unless ``is_silent``: then it has no answer."""
+
+    def __init__(self) -> None:
+        self.state: dict[str, Seen] = {}
+        self.ended: set[str] = set()  # sessions of nodes that are known to be dead
+        self.is_silent = False
+        self.unanswered: set[str] = set()  # keys whose next change is made, and seems to fail
+        self.is_down = False
+        self.before_read: dict[str, Callable[[], Awaitable[object]]] = {}
+        """By a key: what happens once, before it is read."""
+
+    async def read(self, key: str) -> Seen:
+        if self.is_down:
+            raise NoQuorum("nobody answers")
+        if work := self.before_read.pop(key, None):
+            await work()
+        return self.state.get(key, Seen(0, None))
+
+    async def change(self, key: str, seen: Seen, value: bytes | None, *, durable: bool) -> tuple[bool, Seen]:
+        if self.is_silent:
+            await asyncio.Event().wait()
+        if self.is_down:
+            raise NoQuorum("nobody answers")
+        current = self.state.get(key, Seen(0, None))
+        if current.version != seen.version:
+            return False, current
+        self.state[key] = Seen(current.version + 1, value)
+        if key in self.unanswered:
+            self.unanswered.remove(key)
+            raise NoQuorum("the answer was lost", executed="maybe")
+        return True, self.state[key]
+
+    async def keys(self, prefix: str, most: int) -> list[str]:
+        return sorted(key for key in self.state if key.startswith(prefix))[:most]
+
+    def has_ended(self, session: str) -> bool:
+        return session in self.ended
+
+    async def begin(self, session: str) -> None:
+        pass
+
+    async def end(self, session: str) -> None:
+        pass
+
+    async def aclose(self) -> None:
+        pass

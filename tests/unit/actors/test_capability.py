@@ -1,0 +1,46 @@
+"""A capability is made when its node opens, and withdraws while all actors still run."""
+
+import pytest
+
+from clusterkit import GenServer, Node, UsageError, call
+from clusterkit.actors.capability import Provided
+from clusterkit.actors.host import Host
+from clusterkit.testing import isolated
+
+
+class Desk(GenServer):
+    @call
+    async def greet(self) -> str:
+        return "hello"
+
+
+class Desks:
+    """Has an actor on each node, which still answers when the node begins to close."""
+
+    def __init__(self, node: Host) -> None:
+        self.desk = node.spawn(Desk(), "clusterkit.desk").ref
+        self.last_answer = ""
+
+    async def aclose(self) -> None:
+        self.last_answer = await self.desk.call(Desk.greet)
+
+
+async def test_each_node_has_its_own_from_opening_to_closing(monkeypatch: pytest.MonkeyPatch) -> None:
+    provided = Provided(Desks)
+    provided.__set_name__(Node, "desks")
+    monkeypatch.setattr(Node, "desks", provided, raising=False)
+    found = []
+    for actor in (Desk(), Desk()):
+        async with isolated(actor):
+            found.append(vars(actor.node)["desks"])
+            assert await found[-1].desk.call(Desk.greet) == "hello"
+            assert found[-1].last_answer == ""
+    assert found[0] is not found[1]
+    assert [desks.last_answer for desks in found] == ["hello", "hello"]
+
+
+def test_a_node_that_is_not_open_has_none() -> None:
+    node = Node("a@127.0.0.1:7022", cookie="the cookie of all tests")
+    with pytest.raises(UsageError, match="not started"):
+        _ = node.services
+    assert isinstance(Node.services, Provided)

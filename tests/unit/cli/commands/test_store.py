@@ -1,0 +1,58 @@
+"""`clusterkit store`: what it prints, and how a watch goes on after a broken connection."""
+
+from collections.abc import Mapping
+from typing import Any
+
+import click
+import pytest
+
+from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.commands.store import show_item, show_items
+from clusterkit.cli.commands.store_watch import _follow, as_line
+
+HURT = "a\x1b[2J\nb"
+PUT = {"type": "KeyPut", "key": "ada", "value": 1, "version": "1"}
+
+
+def test_keys_and_values_of_users_stay_text() -> None:
+    texts = [
+        show_items({"items": [{"key": HURT, "value": {HURT: HURT}}], "more": False}),
+        show_item({"value": HURT, "siblings": [HURT]}),
+        as_line(PUT | {"key": HURT, "value": HURT}),
+    ]
+    assert not any("\x1b" in click.unstyle(text) for text in texts)
+    assert [text.count("\n") for text in texts] == [3, 2, 0]
+
+
+class Wire:
+    """Gives one answer after the other, and remembers the questions."""
+
+    def __init__(self, *answers: Any) -> None:
+        self.answers = list(answers)
+        self.asked: list[Any] = []
+
+    async def call(self, command: str, *args: Any, **_: Any) -> Any:
+        if command == "ping":
+            return {"name": "a"}
+        self.asked.append(args[-1].get("watch"))
+        answer = self.answers.pop(0)
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+
+async def test_a_watch_begins_again_when_an_answer_may_be_lost(capsys: pytest.CaptureFixture[str]) -> None:
+    lost = Failure(Exit.UNREACHABLE, "unreachable", "the connection was lost", "")
+    over = Failure(Exit.REFUSED, "refused", "no more", "")
+    wire = Wire({"watch": 7, "events": [PUT]}, {"watch": 7, "events": []}, lost, {"watch": 9, "events": [PUT]}, over)
+    shown: list[Mapping[str, Any]] = []
+    with pytest.raises(Failure, match="no more"):
+        await _follow(wire, "carts", {}, shown.append)  # type: ignore[arg-type]
+    assert wire.asked == [None, 7, 7, 0, 9]
+    assert shown == [PUT, PUT]
+    assert "the connection was lost; trying again" in capsys.readouterr().err
+
+
+async def test_the_first_question_may_fail_for_good() -> None:
+    with pytest.raises(Failure):
+        await _follow(Wire(Failure(Exit.UNREACHABLE, "unreachable", "nobody", "")), "x", {}, print)  # type: ignore[arg-type]

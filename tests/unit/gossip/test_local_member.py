@@ -1,0 +1,85 @@
+"""This node as a member: its claims, when its boot is outdated, and who has acknowledged its leave."""
+
+import pytest
+
+from clusterkit.core.identity import NodeId
+from clusterkit.gossip.local_member import LeaveAcks, LocalMember
+from clusterkit.gossip.replication.entry import Actor, Claim, Rank
+from clusterkit.gossip.replication.frames import Full
+from clusterkit.gossip.replication.state import RingState
+
+TOP = (1 << 64) - 1
+
+
+def member(boot: int = 10) -> tuple[LocalMember, RingState]:
+    ring = RingState(Actor("a", boot))
+    return LocalMember(NodeId("a", "10.0.0.1", 7022, boot), ring, lambda: 0.0, b""), ring
+
+
+def ring_with(boot: int, *, removed: bool = False) -> Full:
+    """The state of a seed that knows a run of "a"."""
+    ring = RingState(Actor("a", boot))
+    seed = RingState(Actor("b", 5))
+    seed.deliver(ring.announce("10.0.0.1", 7022, b"", 0.0), 0.0)
+    if removed:
+        seed.remove("a")
+    return seed.full()
+
+
+def test_a_claim_is_stored_in_the_ring_and_its_number_never_overflows() -> None:
+    local, ring = member()
+    assert local.set_ready(True) is None
+    assert local.set_ready(False) == ring.claim("a") == Claim(10, 1, Rank.ALIVE, ready=False)
+    assert local.refute(TOP + 5) == ring.claim("a") == Claim(10, TOP, Rank.ALIVE, ready=False)
+
+
+def test_metadata_is_announced_until_there_is_other() -> None:
+    local, ring = member()
+    local.announce(b"x")
+    local.announce()
+    assert (entry := ring.entry("a")) is not None
+    assert entry.meta == b"x"
+
+
+@pytest.mark.parametrize(
+    ("seed", "later"),
+    [
+        (ring_with(9), None),
+        (ring_with(10), None),
+        (ring_with(11), 11),
+        (ring_with(10, removed=True), 10),
+        (ring_with(9, removed=True), None),
+    ],
+)
+def test_a_run_starts_again_above_a_later_or_removed_one(seed: Full, later: int | None) -> None:
+    assert member()[0].later_boot(seed) == later
+
+
+@pytest.mark.parametrize(
+    ("seed", "later"), [(ring_with(8), None), (ring_with(9), 9), (ring_with(8, removed=True), 8), (ring_with(10), None)]
+)
+def test_a_run_with_a_stale_state_starts_again(seed: Full, later: int | None) -> None:
+    local, _ = member()
+    local.restore(ring_with(8))
+    assert local.later_boot(seed) == later
+
+
+def test_nobody_is_waited_for_before_it_begins() -> None:
+    acks = LeaveAcks()
+    assert not acks.begun
+    assert not acks.received("b")
+
+
+def test_a_node_that_is_alone_waits_for_nobody() -> None:
+    acks = LeaveAcks()
+    assert acks.begin(7, [])
+    assert (acks.begun, acks.number) == (True, 7)
+
+
+def test_the_last_one_that_knows_ends_it_and_it_stays_ended() -> None:
+    acks = LeaveAcks()
+    assert not acks.begin(7, ["b", "c"])
+    assert not acks.received("stranger")
+    assert not acks.received("b")
+    assert acks.received("c")
+    assert acks.received("c")

@@ -1,0 +1,136 @@
+"""Tasks that are resumed at once: in their own context, as the current task, with their cancellation."""
+
+import asyncio
+from contextvars import ContextVar
+
+import pytest
+
+from clusterkit.kernel.mailbox import Arrival
+from clusterkit.kernel.waiter import resume
+
+DEADLINE = 30.0
+whose: ContextVar[str] = ContextVar("whose")
+
+
+def waiter() -> Arrival:
+    return Arrival(asyncio.get_running_loop())
+
+
+def resume_all(*waiters: Arrival) -> None:
+    for each in waiters:
+        each.is_done = True
+    resume(asyncio.get_running_loop(), waiters)
+
+
+async def begin(task: "asyncio.Task[object]") -> None:
+    """Let a task run to its first wait."""
+    await asyncio.sleep(0)
+    assert not task.done()
+
+
+async def test_a_task_goes_on_at_once_as_itself() -> None:
+    one, seen = waiter(), list[object]()
+
+    async def work() -> None:
+        whose.set("its own")
+        async with asyncio.timeout(DEADLINE):
+            await one
+        seen.append((whose.get(), asyncio.current_task()))
+
+    task = asyncio.create_task(work())
+    await begin(task)
+    whose.set("the caller's")
+    resume_all(one)
+    assert seen == [("its own", task)]
+    assert whose.get() == "the caller's"
+    assert asyncio.current_task() is not task
+    await task
+
+
+async def test_one_that_is_woken_goes_on_later_and_once() -> None:
+    one, count = waiter(), 0
+
+    async def work() -> None:
+        nonlocal count
+        while count < 2:
+            await one
+            count += 1
+
+    task = asyncio.create_task(work())
+    await begin(task)
+    one.wake()
+    one.wake()
+    assert count == 0
+    for _ in range(3):
+        await asyncio.sleep(0)
+    assert count == 1
+    one.wake()
+    await task
+
+
+async def test_a_task_that_waits_can_be_cancelled() -> None:
+    one = waiter()
+
+    async def work() -> None:
+        await one
+
+    task = asyncio.create_task(work())
+    await begin(task)
+    task.cancel("enough")
+    one.wake()  # changes nothing
+    with pytest.raises(asyncio.CancelledError, match="enough"):
+        await task
+
+
+async def test_a_cancellation_after_it_was_resumed_comes_at_its_next_step() -> None:
+    one, other = waiter(), waiter()
+    tasks: list[asyncio.Task[None]] = []
+
+    async def first() -> None:
+        await one
+        tasks[1].cancel()
+
+    async def second() -> None:
+        await other
+
+    tasks += [asyncio.create_task(first()), asyncio.create_task(second())]
+    await begin(tasks[1])
+    resume_all(one, other)
+    await asyncio.wait(tasks)
+    assert [task.cancelled() for task in tasks] == [False, True]
+
+
+async def test_a_timeout_ends_the_wait() -> None:
+    one = waiter()
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0.001):
+            await one
+    async with asyncio.timeout(DEADLINE):
+        asyncio.get_running_loop().call_soon(one.wake)
+        await one
+
+
+def test_an_exit_ends_the_loop_and_not_the_others() -> None:
+    seen: list[str] = []
+
+    async def main() -> None:
+        one, other = waiter(), waiter()
+
+        async def leave() -> None:
+            await one
+            raise SystemExit(3)
+
+        async def stay() -> None:
+            await other
+            seen.append("went on")
+
+        tasks = [asyncio.create_task(leave()), asyncio.create_task(stay())]
+        await begin(tasks[1])
+        resume_all(one, other)
+        seen.append("returned")
+        await asyncio.sleep(DEADLINE)
+
+    with pytest.raises(SystemExit) as left:
+        asyncio.run(main())
+    assert left.value.code == 3
+    assert seen == ["went on", "returned"]

@@ -1,0 +1,120 @@
+"""What a node does with the registers of its locks."""
+
+import asyncio
+from math import inf
+
+import pytest
+
+from clusterkit.errors import LockTimeout, NoQuorum
+from clusterkit.locks.client import LockClient
+from clusterkit.locks.record import LockRecord
+from clusterkit.runtime import now
+from tests.support.registers import MemoryRegisters
+
+pytestmark = pytest.mark.simulation
+
+
+def client_of(node: str, registers: MemoryRegisters) -> LockClient:
+    return LockClient(node, registers, lambda *_: None, lease=10.0)
+
+
+async def test_a_job_that_another_node_has_just_done_does_not_begin_again() -> None:
+    registers = MemoryRegisters()
+    a, b, c = (client_of(name, registers) for name in "abc")
+    held = await a.enter("nightly", 1, inf, once=True)
+    assert held is not None
+    registers.ended.add(held.session.id)  # a is killed in the middle of the job
+
+    async def do_the_job() -> None:
+        ticket = await c.enter("nightly", 1, 0.0, once=True)
+        assert ticket is not None
+        assert await c.finish(ticket)
+        await c.leave(ticket)
+
+    registers.before_read[f"session/{held.session.id}"] = do_the_job  # while b finds out that a is dead
+    assert await b.enter("nightly", 1, 0.0, once=True) is None, "the job is done"
+    for each in (a, b, c):
+        await each.aclose()
+
+
+async def test_a_node_that_locks_now_and_then_uses_one_session() -> None:
+    registers = MemoryRegisters()
+    client = client_of("a", registers)
+    tokens = []
+    for _ in range(10):
+        ticket = await client.enter("nightly", 1, inf)
+        assert ticket is not None
+        tokens.append(ticket.token)
+        await client.leave(ticket)
+        await asyncio.sleep(60.0)
+    await client.aclose()
+    assert tokens == sorted(set(tokens))
+    assert len(await registers.keys("session/", 99)) == 1
+
+
+async def test_waiting_for_a_lock_waits_for_its_place_too(caplog: pytest.LogCaptureFixture) -> None:
+    registers = MemoryRegisters()
+    client = client_of("a", registers)
+    registers.is_down = True
+    for wait in (0.0, 10.0):
+        began = now()
+        with pytest.raises(NoQuorum, match="nobody answers"):
+            await client.enter("nightly", 1, began + wait)
+        assert now() == pytest.approx(began + wait)
+    entering = asyncio.create_task(client.enter("nightly", 1, inf))
+    await asyncio.sleep(600.0)
+    registers.is_down = False
+    assert await entering is not None
+    assert caplog.text.count("waits until it can take locks again: nobody answers") == 1
+    await client.aclose()
+
+
+async def test_a_request_whose_answer_was_lost_is_not_repeated_as_a_second_one() -> None:
+    registers = MemoryRegisters()
+    client = client_of("a", registers)
+    registers.unanswered.add("gpu")
+    ticket = await client.enter("gpu", 4, inf)
+    assert ticket is not None
+    (entry,) = LockRecord.unpack(registers.state["gpu"].value).entries
+    assert entry.token == ticket.token
+    await client.aclose()
+
+
+async def test_a_node_does_not_wait_for_its_own_lease_after_its_place_was_silent() -> None:
+    registers = MemoryRegisters()
+    client = client_of("a", registers)
+    held = await client.enter("nightly", 1, inf)
+    assert held is not None
+    registers.is_down = True
+    await asyncio.sleep(60.0)
+    assert held.lost
+    await client.leave(held)
+    entering = asyncio.create_task(client.enter("nightly", 1, inf))
+    await asyncio.sleep(60.0)
+    registers.is_down, back = False, now()
+    assert await entering is not None
+    assert now() - back < 2.0  # on the clock of the simulation
+    await client.aclose()
+
+
+async def test_a_node_that_closes_ends_the_wait_for_the_place_of_its_locks() -> None:
+    registers = MemoryRegisters()
+    client = client_of("a", registers)
+    registers.is_down = True
+    entering = asyncio.create_task(client.enter("nightly", 1, inf))
+    await asyncio.sleep(1.0)
+    await client.aclose()
+    with pytest.raises(NoQuorum):
+        await entering
+
+
+async def test_after_a_timeout_the_next_attempt_does_not_find_the_request_of_the_first() -> None:
+    registers = MemoryRegisters()
+    a, b = client_of("a", registers), client_of("b", registers)
+    held = await a.enter("nightly", 1, inf)
+    assert held is not None
+    with pytest.raises(LockTimeout):
+        await b.enter("nightly", 1, now() + 1.0)
+    assert [each.node for each in LockRecord.unpack(registers.state["nightly"].value).entries] == ["a"]
+    for each in (a, b):
+        await each.aclose()

@@ -1,0 +1,77 @@
+"""A fence lets the latest holder in, and no earlier one."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from clusterkit.errors import StaleToken, StateError, UsageError
+from clusterkit.locks.fence import Fence
+
+
+def enter(fence: Fence, token: int, name: str = "report") -> None:
+    with fence.admit(name, token):
+        pass
+
+
+@pytest.mark.parametrize("on_disk", [False, True])
+def test_an_older_token_is_refused_once_a_newer_one_was_there(on_disk: bool, tmp_path: Path) -> None:
+    fence = Fence(tmp_path / "fence" if on_disk else None)
+    for token in (1, 1, 3):
+        enter(fence, token)
+    with pytest.raises(StaleToken, match="token 2 of lock 'report' is old: its holder with token 3"):
+        enter(fence, 2)
+    enter(fence, 1, "another")
+    fence.close()
+    fence.close()
+
+
+def test_on_disk_it_remembers_after_a_restart(tmp_path: Path) -> None:
+    first = Fence(tmp_path / "fence")
+    enter(first, 5)
+    first.close()
+    second = Fence(tmp_path / "fence")
+    with pytest.raises(StaleToken):
+        enter(second, 4)
+    second.close()
+
+
+def test_a_token_counts_though_the_block_failed(tmp_path: Path) -> None:
+    for fence in (Fence(), Fence(tmp_path / "fence")):
+        with pytest.raises(ZeroDivisionError), fence.admit("report", 5):
+            _ = 1 / 0
+        with pytest.raises(StaleToken):
+            enter(fence, 4)
+        enter(fence, 5)
+        fence.close()
+
+
+def test_other_processes_are_kept_out_while_one_is_inside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("clusterkit.locks.files._PATIENCE", 10)
+    one, other = Fence(tmp_path / "fence"), Fence(tmp_path / "fence")
+    with one.admit("report", 1), pytest.raises(StateError, match="a process has locked"):
+        enter(other, 2)
+    enter(other, 2)
+    one.close()
+    other.close()
+
+
+def test_a_second_one_within_the_block_is_an_error() -> None:
+    fence = Fence()
+    with fence.admit("report", 1), pytest.raises(UsageError, match="must not await"):
+        enter(fence, 2)
+    enter(fence, 2)
+
+
+def test_in_a_forked_child_it_is_closed(tmp_path: Path) -> None:
+    fence = Fence(tmp_path / "fence")
+    if (child := os.fork()) == 0:
+        try:
+            enter(fence, 1)
+        except UsageError:
+            os._exit(7)
+        finally:
+            os._exit(1)
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
+    enter(fence, 1)
+    fence.close()

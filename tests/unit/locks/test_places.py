@@ -1,0 +1,53 @@
+"""Which clusters may keep their locks in a file of one machine."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from clusterkit.config import Config
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import ConfigError
+from clusterkit.gossip.members import Member
+from clusterkit.locks.places import META_KEY, Place
+
+
+def place(*addresses: str, ring: str = "shop", **files: str) -> Place:
+    """The place of node a in a ring of some members, and the files of those that have one."""
+    nodes = [NodeId.parse(address) for address in addresses]
+    members = {
+        node.name: Member(node, meta={META_KEY: files[node.name]} if node.name in files else {}) for node in nodes
+    }
+    host: Any = SimpleNamespace(
+        kernel=SimpleNamespace(id=nodes[0], config=Config()),
+        ring=SimpleNamespace(id=ring, members=list(members.values()), member=members.get),
+    )
+    found = Place(host)
+    found._id = files.get("a")
+    return found
+
+
+def test_all_members_on_this_machine_may() -> None:
+    place("a@127.0.0.1:1", "b@127.0.0.2:1", "c@[::1]:1").check()
+    place("a@127.0.0.1:1", "b@127.0.0.1:2", a="5f", b="5f").check()
+    place("a@127.0.0.1:1", "b@127.0.0.1:2", a="5f").check()
+
+
+def test_a_member_elsewhere_is_refused() -> None:
+    with pytest.raises(ConfigError, match=r"all members on one machine.*b@10\.0\.0\.2:1 can be reached from others"):
+        place("a@127.0.0.1:1", "b@10.0.0.2:1").check()
+
+
+def test_a_node_that_others_can_reach_is_refused_also_while_it_is_alone() -> None:
+    with pytest.raises(ConfigError, match=r"a@10\.0\.0\.1:1 can be reached from others"):
+        place("a@10.0.0.1:1").check()
+
+
+def test_members_with_another_file_are_refused() -> None:
+    with pytest.raises(ConfigError, match="b keeps its locks in another file"):
+        place("a@127.0.0.1:1", "b@127.0.0.1:2", a="5f", b="07").check()
+
+
+def test_a_node_without_a_ring_is_refused() -> None:
+    with pytest.raises(ConfigError, match="not in a ring"):
+        place("a@127.0.0.1:1", ring="").check()

@@ -1,0 +1,96 @@
+"""The record of a lock: who holds it, who waits, and what is refused."""
+
+import pytest
+
+from clusterkit.errors import ConfigError, LockTimeout, StateError
+from clusterkit.locks.record import MOST_ENTRIES, Entry, LockRecord
+
+
+def record(*sessions: str, size: int = 1) -> LockRecord:
+    """A record to which requests were added in order, at second 1."""
+    found = LockRecord()
+    for token, session in enumerate(sessions, 1):
+        found = found.join(Entry(token, session, 1, 1.0), size)
+    return found
+
+
+def nodes(entries: tuple[Entry, ...]) -> list[str]:
+    return [entry.node for entry in entries]
+
+
+def test_the_first_ones_hold_it_and_the_others_wait() -> None:
+    assert (nodes(record("a/1", "b/1", "c/1").holders), nodes(record("a/1", "b/1", "c/1").queue)) == (["a"], ["b", "c"])
+    both = record("a/1", "b/1", "c/1", size=2)
+    assert (nodes(both.holders), nodes(both.queue)) == (["a", "b"], ["c"])
+
+
+def test_leaving_hands_it_to_the_next_one_who_holds_it_since_then() -> None:
+    after = record("a/1", "b/1", "c/1").leave("a/1", 1, 5.0)
+    assert after.entries == (Entry(2, "b/1", 1, 5.0), Entry(3, "c/1", 1, 1.0))
+
+
+def test_whoever_holds_it_already_keeps_its_time() -> None:
+    after = record("a/1", "b/1", "c/1", size=2).leave("a/1", 1, 5.0)
+    assert [entry.since for entry in after.entries] == [1.0, 5.0]
+
+
+def test_leaving_twice_changes_nothing() -> None:
+    once = record("a/1", "b/1").leave("a/1", 1, 5.0)
+    assert once.leave("a/1", 1, 6.0) == once
+
+
+def test_all_requests_of_ended_sessions_are_dropped() -> None:
+    assert nodes(record("a/1", "b/1", "a/1", "c/1").drop({"a/1", "c/1"}, 5.0).entries) == ["b"]
+
+
+def test_a_request_is_found_by_session_and_number() -> None:
+    found = record("a/1", "b/1")
+    assert [found.place("b/1", 1), found.place("b/1", 2), found.place("b/2", 1)] == [1, None, None]
+
+
+def test_it_is_packed_and_unpacked() -> None:
+    for each in (record("a/1", "b/1"), record("a/1", size=3), LockRecord(done=7.0)):
+        assert LockRecord.unpack(each.pack()) == each
+
+
+def test_a_free_lock_is_nothing() -> None:
+    assert record("a/1").leave("a/1", 1, 2.0).pack() is None
+    assert LockRecord.unpack(None) == LockRecord()
+
+
+@pytest.mark.parametrize("value", [b"\x94\x02\x01\x90\xc0", b"\x01", b"", b"\xc1"])
+def test_other_formats_are_refused(value: bytes) -> None:
+    with pytest.raises(StateError, match="upgrade clusterkit"):
+        LockRecord.unpack(value)
+
+
+def test_the_stored_format_is_todays() -> None:
+    stored = b"\x94\x01\x01\x91\x94\x07\xa4a/5f\x02\xcb?\xf0\x00\x00\x00\x00\x00\x00\xc0"
+    assert LockRecord.unpack(stored) == LockRecord(1, (Entry(7, "a/5f", 2, 1.0),))
+    assert LockRecord.unpack(stored).pack() == stored
+
+
+def test_the_size_changes_only_while_nobody_uses_it() -> None:
+    with pytest.raises(ConfigError, match="in use with 2 holders at once, not 3"):
+        record("a/1", size=2).join(Entry(9, "b/1", 1, 0.0), 3)
+    assert record("a/1", size=2).leave("a/1", 1, 0.0).join(Entry(9, "b/1", 1, 0.0), 3).size == 3
+
+
+def test_the_queue_has_a_limit() -> None:
+    full = LockRecord(1, tuple(Entry(number, "a/1", number, 0.0) for number in range(MOST_ENTRIES)))
+    with pytest.raises(LockTimeout, match="1,000 requests"):
+        full.join(Entry(9, "b/1", 1, 0.0), 1)
+
+
+def test_a_job_that_is_done_is_remembered() -> None:
+    done = record("a/1", "b/1").finish(8.0)
+    assert (done.entries, done.done) == ((), 8.0)
+
+
+def test_people_see_holders_and_queue() -> None:
+    assert record("a/1", "b/1").describe() == {
+        "size": 1,
+        "holders": [{"node": "a", "since": 1.0, "token": 1}],
+        "queue": [{"node": "b", "since": 1.0, "token": 2}],
+        "done": None,
+    }

@@ -1,0 +1,91 @@
+"""How long a node trusts its own session: from before it sent the last renewal that was confirmed."""
+
+import asyncio
+from math import inf
+
+import pytest
+
+from clusterkit.locks.lease import HOLD, RENEW
+from clusterkit.locks.registers import Seen
+from clusterkit.locks.session import Session
+from clusterkit.runtime import Tasks, now
+
+LEASE = 10.0
+pytestmark = pytest.mark.simulation
+
+
+class SlowRegister:
+    """One register whose answers take some time; from ``silent_from`` on it does not answer."""
+
+    def __init__(self, delay: float) -> None:
+        self.delay = delay
+        self.silent_from = inf
+        self.seen = Seen(0, None)
+        self.renewed: list[float] = []  # when each change was sent
+
+    async def read(self, key: str) -> Seen:
+        return self.seen
+
+    async def change(self, key: str, seen: Seen, value: bytes | None, *, durable: bool) -> tuple[bool, Seen]:
+        if now() >= self.silent_from:
+            await asyncio.Event().wait()
+        self.renewed.append(now())
+        self.seen = Seen(seen.version + 1, value)
+        await asyncio.sleep(self.delay)
+        return True, self.seen
+
+    async def keys(self, prefix: str, most: int) -> list[str]:
+        return []
+
+    def has_ended(self, session: str) -> bool:
+        return False
+
+    async def begin(self, session: str) -> None:
+        pass
+
+    async def end(self, session: str) -> None:
+        pass
+
+    async def aclose(self) -> None:
+        pass
+
+
+@pytest.mark.parametrize("delay", [0.0, 0.2 * LEASE])
+async def test_the_time_of_an_answer_does_not_count(delay: float) -> None:
+    register, tasks, ended = SlowRegister(delay), Tasks("test"), asyncio.Event()
+    session = Session("a", register, LEASE, lambda _: ended.set())
+    await session.begin(tasks)
+    session.use()
+    await asyncio.sleep(5 * LEASE)
+    assert session.is_valid
+    register.silent_from = now()
+    await ended.wait()
+    assert now() == pytest.approx(register.renewed[-1] + HOLD * LEASE)
+    assert "could not renew its lease of 10 s" in session.lost
+    await tasks.aclose()
+
+
+async def test_a_session_that_another_node_has_ended_is_lost() -> None:
+    register, tasks, ended = SlowRegister(0.0), Tasks("test"), asyncio.Event()
+    session = Session("a", register, LEASE, lambda _: ended.set())
+    await session.begin(tasks)
+
+    async def change(*_: object, **__: object) -> tuple[bool, Seen]:
+        return False, Seen(99, None)
+
+    register.change = change  # type: ignore[method-assign]
+    await ended.wait()
+    assert now() == pytest.approx(RENEW * LEASE)
+    assert "took its locks over" in session.lost
+    await tasks.aclose()
+
+
+async def test_an_unused_session_ends() -> None:
+    register, tasks, ended = SlowRegister(0.0), Tasks("test"), asyncio.Event()
+    session = Session("a", register, LEASE, lambda _: ended.set())
+    await session.begin(tasks)
+    await ended.wait()
+    assert now() < 3 * LEASE
+    await asyncio.sleep(1.0)
+    assert register.seen.value is None
+    await tasks.aclose()

@@ -1,0 +1,43 @@
+"""What people see of workers and hosts."""
+
+from typing import Any
+
+from clusterkit.portal.scheduler.overview import describe_hosts, describe_workers
+from clusterkit.portal.scheduler.records import Host, Worker
+
+REPORTS: dict[str, dict[str, Any]] = {
+    "a-2": {"task": "a", "state": "running", "pid": 7, "cpu": 1.5, "why": "", "restarts": 0},
+    "a-3": {"task": "a", "state": "failed", "why": "exit code 1"},
+    "a-9": {"task": "a", "state": "stopping", "pid": 9},
+}
+HOSTS = {"one": Host("x", frozenset({"a"}), 2, REPORTS, {"cpu": 3.0, "name": "else"}), "host-10": Host("y")}
+WORKERS = {
+    "a-10": Worker("a"),
+    "a-1": Worker("a", "one"),
+    "a-2": Worker("a", "one"),
+    "a-3": Worker("a", "one"),
+    "a-4": Worker("a", "gone"),
+    "a-5": Worker("a", "one", done=True),
+}
+
+
+def test_each_worker_has_one_state() -> None:
+    rows = describe_workers(WORKERS, HOSTS)
+    assert [(row["id"], row["host"], row["state"]) for row in rows] == [
+        ("a-1", "one", "starting"),
+        ("a-2", "one", "running"),
+        ("a-3", "one", "failed"),
+        ("a-4", "gone", "lost"),
+        ("a-5", "one", "done"),
+        ("a-9", "one", "stopping"),
+        ("a-10", "", "homeless"),
+    ]
+    assert rows[1] == {"id": "a-2", "taskName": "a", "host": "one", "state": "running", "pid": 7, "cpu": 1.5}
+    assert rows[2]["why"] == "exit code 1"
+
+
+def test_hosts_have_their_load() -> None:
+    assert describe_hosts(WORKERS, HOSTS) == [
+        {"name": "host-10", "tasks": [], "cores": 1, "workers": 0},
+        {"name": "one", "tasks": ["a"], "cores": 2, "workers": 3, "cpu": 3.0},
+    ]

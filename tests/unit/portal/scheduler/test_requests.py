@@ -1,0 +1,63 @@
+"""Requests for workers: what they may say, and that their ids never meet."""
+
+import pytest
+from hypothesis import assume, given
+from hypothesis import strategies as st
+
+from clusterkit.errors import ConfigError
+from clusterkit.portal.scheduler.requests import MAX_WORKERS, Progress, Request, progress_of, read_request
+
+TASKS = st.text("ab1.-_", min_size=1, max_size=6)
+REQUESTS = st.builds(Request, TASKS, st.integers(1, 12), st.text("ab1 ", max_size=3) | st.text(max_size=20))
+
+
+@pytest.mark.parametrize("count", [222, "222", " 222 ", 222.0])
+def test_a_number_may_come_as_text(count: object) -> None:
+    assert read_request({"taskName": "testTask", "threadCount": count}) == Request("testTask", 222)
+
+
+@pytest.mark.parametrize(
+    ("data", "message"),
+    [
+        ([], "the request must be a JSON object"),
+        ({}, "taskName is missing"),
+        ({"taskName": "a"}, "threadCount is missing"),
+        ({"taskName": 1, "threadCount": 1}, "taskName must be a str"),
+        ({"taskName": "a/b", "threadCount": 1}, "taskName 'a/b' has '/' in it"),
+        ({"taskName": "a", "threadCount": True}, "threadCount is True: it must be a whole number"),
+        ({"taskName": "a", "threadCount": 1.5}, "threadCount is 1.5: it must be a whole number"),
+        ({"taskName": "a", "threadCount": "many"}, "threadCount is 'many': it must be a whole number"),
+        ({"taskName": "a", "threadCount": "\u0661"}, "it must be a whole number"),
+        (
+            {"taskName": "a", "threadCount": "9" * 5_000},
+            f"threadCount is '{'9' * 39}...: it must be a whole number from 1",
+        ),
+        ({"taskName": "a", "threadCount": 0}, "threadCount is 0: it must be from 1 to 1000"),
+        ({"taskName": "a", "threadCount": MAX_WORKERS + 1}, "threadCount is 1001: it must be from 1 to 1000"),
+    ],
+)
+def test_a_mistake_is_named(data: object, message: str) -> None:
+    with pytest.raises(ConfigError) as raised:
+        read_request(data)
+    assert message in str(raised.value)
+
+
+@given(REQUESTS, REQUESTS)
+def test_requests_for_other_sets_have_no_worker_in_common(one: Request, other: Request) -> None:
+    assume((one.task, one.key) != (other.task, other.key))
+    assert not set(one.workers) & set(other.workers)
+
+
+@given(REQUESTS)
+def test_a_request_has_as_many_workers_as_it_says(request: Request) -> None:
+    assert len(set(request.workers)) == request.count
+    assert all(len(each) <= 6 + 1 + 12 + 1 + 4 for each in request.workers)
+
+
+def test_the_record_under_a_key_says_what_is_left_to_do() -> None:
+    request = Request("resize", 3, "monday")
+    assert progress_of(request, None) is Progress.NEW
+    assert progress_of(request, request.pack(done=False)) is Progress.BEGUN
+    assert progress_of(request, request.pack(done=True)) is Progress.DONE
+    assert progress_of(Request("resize", 4, "monday"), request.pack(done=True)) is Progress.OTHER
+    assert progress_of(request, "nonsense") is Progress.OTHER

@@ -1,0 +1,215 @@
+"""The HTTP interface: status codes, requests that are sent again, and what browsers send for other sites."""
+
+import json
+from collections.abc import AsyncIterator, MutableMapping
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+from fastapi.openapi.models import OpenAPI
+
+from clusterkit.portal.keys import StoreKeys
+from clusterkit.portal.scheduler.records import Host
+from clusterkit.portal.scheduler.transfer import CREATE_WORKER, Transfer
+from clusterkit.portal.scheduler.web import transfer_app
+from clusterkit.store.local import LocalStore
+from tests.conftest import eventually
+
+URL = "http://127.0.0.1:8080"
+
+
+@asynccontextmanager
+async def service(*tasks: str) -> AsyncIterator[tuple[httpx.AsyncClient, StoreKeys, Transfer]]:
+    """A Transfer, and one host that has these tasks."""
+    async with LocalStore() as store:
+        keys = StoreKeys(store)
+        if tasks:
+            await keys.set("hosts/one", Host("x", frozenset(tasks), 2).pack())
+        async with Transfer(keys) as transfer:
+            app = httpx.ASGITransport(transfer_app(transfer, names=["ops.example"]))
+            async with httpx.AsyncClient(transport=app, base_url=URL) as client:
+                await eventually(lambda: transfer.is_ready)
+                yield client, keys, transfer
+
+
+async def create(client: httpx.AsyncClient, count: object, key: str = "", task: str = "resize") -> tuple[int, Any]:
+    headers = {"Idempotency-Key": key} if key else {}
+    answer = await client.post("/manage/create", json={"taskName": task, "threadCount": count}, headers=headers)
+    return answer.status_code, answer.json()
+
+
+async def test_the_same_request_makes_no_second_set() -> None:
+    async with service("resize") as (client, keys, transfer):
+        ids = ["resize-1", "resize-2"]
+        assert await create(client, "2") == (201, {"workers": ids, "created": ids})
+        assert await create(client, 2) == (200, {"workers": ids, "created": []})
+        assert await create(client, 3) == (201, {"workers": [*ids, "resize-3"], "created": ["resize-3"]})
+        more = ["resize-monday.1"]
+        assert await create(client, 1, "monday") == (201, {"workers": more, "created": more})
+        await eventually(lambda: len(transfer.workers()) == 4)
+        assert (await client.post("/manage/stop", json={"workers": more})).json() == {"stopped": more}
+        await keys.delete("hosts/one")
+        await eventually(lambda: not transfer.hosts())
+        assert await create(client, 1, "monday") == (200, {"workers": more, "created": []})
+        status, error = await create(client, 2, "monday")
+        assert (status, error["code"]) == (422, "bad-request")
+        assert "the key 'monday' was used for another request" in error["message"]
+
+
+async def test_workers_and_hosts_are_listed_and_stopped() -> None:
+    async with service("resize") as (client, _, transfer):
+        await create(client, 2)
+        await eventually(lambda: len(transfer.workers()) == 2)
+        assert (await client.get("/manage/workers")).json() == {
+            "workers": [
+                {"id": f"resize-{number}", "taskName": "resize", "host": "one", "state": "starting"}
+                for number in (1, 2)
+            ]
+        }
+        assert (await client.get("/manage/hosts")).json() == {
+            "hosts": [{"name": "one", "tasks": ["resize"], "cores": 2, "workers": 2}]
+        }
+        stopped = await client.post("/manage/stop", json={"taskName": "resize"})
+        assert (stopped.status_code, stopped.json()) == (200, {"stopped": ["resize-1", "resize-2"]})
+        await eventually(lambda: not transfer.workers())
+        again = await client.post("/manage/stop", json={"workers": ["resize-1"]})
+        assert (again.status_code, again.json()["code"]) == (404, "unknown-worker")
+        assert again.json()["message"] == "unknown workers: resize-1"
+        again = await client.post("/manage/stop", json={"taskName": "resize"})
+        assert (again.status_code, again.json()["message"]) == (404, "no worker has the task 'resize'")
+
+
+async def test_a_worker_can_be_stopped_again_while_it_stops() -> None:
+    async with service("resize") as (client, keys, transfer):
+        stops = {"resize-1": {"task": "resize", "state": "stopping"}}
+        await keys.set("hosts/one", Host("x", frozenset({"resize"}), 2, stops).pack())
+        await eventually(lambda: [row["state"] for row in transfer.workers()] == ["stopping"])
+        body = json.dumps({"workers": ["resize-1", "resize-77", "\ud800"]})
+        answer = await client.post("/manage/stop", content=body, headers={"Content-Type": "application/json"})
+        assert answer.status_code == 200
+        assert answer.json() == {"stopped": ["resize-1"], "unknown": ["resize-77", "\\ud800"]}
+        answer = await client.post("/manage/stop", json={"workers": ["resize-1"], "taskName": "resize"})
+        assert (answer.status_code, answer.json()["message"]) == (422, "give either workers or taskName, not both")
+
+
+@pytest.mark.parametrize(
+    ("body", "status", "code", "words"),
+    [
+        (b"{", 400, "bad-json", "invalid JSON"),
+        (b"\xff", 400, "bad-json", "invalid JSON"),
+        (b"[]", 422, "bad-request", "the request must be a JSON object"),
+        (b'{"taskName": "resize"}', 422, "bad-request", "threadCount is missing"),
+        (b'{"taskName": "resize", "threadCount": 0}', 422, "bad-request", "from 1 to 1000"),
+        (
+            b'{"taskName": "resize", "threadCount": ' + b"9" * 5_000 + b"}",
+            422,
+            "bad-request",
+            "a whole number from 1 to",
+        ),
+        (b'{"taskName": "mail", "threadCount": 1}', 404, "unknown-task", "the tasks are resize"),
+        (b" " * 70_000, 413, "too-large", "65,536 bytes"),
+    ],
+)
+async def test_errors_have_a_code_and_a_text(body: bytes, status: int, code: str, words: str) -> None:
+    async with service("resize") as (client, _, _):
+        answer = await client.post("/manage/create", content=body, headers={"Content-Type": "application/json"})
+        assert (answer.status_code, answer.json()["code"]) == (status, code)
+        assert words in answer.json()["message"]
+
+
+async def test_other_mistakes() -> None:
+    async with service() as (client, _, _):
+        assert (await create(client, 1))[1]["message"] == "no host has a task 'resize': no agent is connected"
+        for path, status, code in (("/x", 404, "unknown-path"), ("/manage/create", 405, "method")):
+            answer = await client.get(path)
+            assert (answer.status_code, answer.json()["code"]) == (status, code)
+        assert answer.json()["message"] == "GET is not possible here: use POST"
+        assert (await client.post("/manage/stop", json={"workers": []})).status_code == 422
+        form = await client.post("/manage/create", data={"taskName": "resize", "threadCount": "1"})
+        assert (form.status_code, form.json()["code"]) == (415, "media-type")
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        ({}, 201),
+        ({"Origin": URL, "Sec-Fetch-Site": "same-origin"}, 201),
+        ({"Host": "localhost:8080", "Origin": "http://localhost:8080"}, 201),
+        ({"Host": "[::1]:8080"}, 201),
+        ({"Host": "ops.example", "Origin": "https://ops.example"}, 201),
+        ({"Origin": "https://ops.example"}, 201),  # a proxy has replaced the host
+        ({"Origin": "http://127.0.0.1:3000"}, 403),
+        ({"Origin": "null"}, 403),
+        ({"Origin": "http://["}, 403),
+        ({"Sec-Fetch-Site": "cross-site"}, 403),
+        ({"Sec-Fetch-Site": "same-site"}, 403),
+        ({"Host": "rebound.example:8080", "Origin": "http://rebound.example:8080"}, 421),
+        ({"Host": ""}, 421),
+    ],
+)
+async def test_pages_of_other_sites_cannot_start_workers(headers: dict[str, str], status: int) -> None:
+    async with service("resize") as (client, _, _):
+        answer = await client.post("/manage/create", json={"taskName": "resize", "threadCount": 1}, headers=headers)
+        assert answer.status_code == status
+
+
+async def test_the_words_of_the_old_client_create_each_set_once() -> None:
+    async with service("testTask") as (_, keys, first), Transfer(keys) as second:
+        for number in ("2", "3"):
+            await keys.set(CREATE_WORKER, json.dumps({"taskName": "testTask", "threadCount": number}))
+        await keys.set(CREATE_WORKER, "nonsense")
+        await keys.set(CREATE_WORKER, '{"taskName": "unknown", "threadCount": 1}')  # waits for a host that has it
+        await eventually(lambda: len(first.workers()) == len(second.workers()) == 6)
+        await first.stop(row["id"] for row in first.workers())
+        async with Transfer(keys) as third:
+            await eventually(lambda: third.is_ready)
+            await keys.set(CREATE_WORKER, '{"taskName": "testTask", "threadCount": 1}')
+            await eventually(lambda: len(third.workers()) == 1)
+
+
+async def test_the_pages_load_nothing_from_elsewhere() -> None:
+    async with service() as (client, _, _):
+        for path, kind in (("/", "html"), ("/docs", "html"), ("/workers.js", "javascript"), ("/style.css", "css")):
+            answer = await client.get(path)
+            assert kind in answer.headers["content-type"]
+            assert "default-src 'none'" in answer.headers["content-security-policy"]
+            assert "http:" not in answer.text
+            assert "https:" not in answer.text
+        document = OpenAPI.model_validate((await client.get("/openapi.json")).json())
+    assert set(document.paths or {}) == {f"/manage/{name}" for name in ("create", "stop", "workers", "hosts", "events")}
+
+
+async def test_a_stream_has_all_and_then_each_change() -> None:
+    async with service("resize") as (_, _, transfer):
+        front = transfer_app(transfer)
+        sent: list[MutableMapping[str, Any]] = []
+
+        async def send(message: MutableMapping[str, Any]) -> None:
+            sent.append(message)
+            events = [json.loads(each["body"][6:]) for each in sent if each.get("body", b"").startswith(b"data: ")]
+            if len(events) == 1 and not events[-1]["workers"]:
+                await transfer.create("resize", 1)
+            elif events and events[-1]["workers"]:
+                transfer.end_streams()
+
+        async def receive() -> dict[str, Any]:
+            await eventually(lambda: transfer.is_ending)
+            return {"type": "http.disconnect"}
+
+        scope = {
+            "type": "http",
+            "method": "GET",
+            "path": "/manage/events",
+            "query_string": b"",
+            "headers": [(b"host", b"127.0.0.1")],
+        }
+        await front(scope, receive, send)
+        assert sent[0]["status"] == 200
+
+
+def test_the_pages_are_part_of_the_package() -> None:
+    import clusterkit.portal.scheduler  # noqa: PLC0415
+
+    assert (Path(clusterkit.portal.scheduler.__file__).parent / "pages" / "workers.html").is_file()

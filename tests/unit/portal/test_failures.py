@@ -1,0 +1,61 @@
+"""Errors on their way from a Portal to its client."""
+
+import pytest
+
+from clusterkit.errors import (
+    ConfigError,
+    Conflict,
+    MessageTooLarge,
+    NoQuorum,
+    ProtocolError,
+    RemoteError,
+    StoreError,
+    UnsupportedPayload,
+    UsageError,
+)
+from clusterkit.portal.failures import CLOSING, error_of, response_of
+from clusterkit.portal.items import Item
+from clusterkit.store.limits import unpack
+from clusterkit.store.table import Item as StoreItem
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        MessageTooLarge("what is wrong"),
+        ConfigError("what is wrong"),
+        NoQuorum("what is wrong", executed="maybe"),
+        NoQuorum("what is wrong"),
+        StoreError("what is wrong", executed="maybe"),
+        ProtocolError("what is wrong"),
+    ],
+)
+def test_an_error_arrives_as_its_own_class(error: Exception) -> None:
+    response = response_of(error, 7, "ada")
+    assert response.id == 7
+    arrived = error_of(response)
+    assert (type(arrived), str(arrived)) == (type(error), "what is wrong")
+    assert getattr(arrived, "executed", "no") == getattr(error, "executed", "no")
+
+
+def test_a_conflict_has_what_is_there() -> None:
+    there = error_of(response_of(Conflict("changed", StoreItem("up", "7", 2.5)), 7, "ada"))
+    assert isinstance(there, Conflict)
+    assert there.current == Item("ada", "up", "7", 2.5)
+    missing = error_of(response_of(Conflict("gone", StoreItem(None, "", exists=False)), 7, "ada"))
+    assert isinstance(missing, Conflict)
+    assert missing.current is None
+
+
+def test_a_value_of_an_unknown_class_is_not_the_end_of_a_portal() -> None:
+    with pytest.raises(UsageError) as caught:
+        unpack(b"\xc1")
+    assert response_of(caught.value).reason == "invalid"
+
+
+def test_other_errors_have_a_word_and_a_text() -> None:
+    assert response_of(UnsupportedPayload("no")).reason == "invalid"
+    assert response_of(UsageError("the node is closing")).reason == CLOSING
+    arrived = error_of(response_of(ZeroDivisionError("oops")))
+    assert isinstance(arrived, RemoteError)
+    assert (arrived.type_name, arrived.text) == ("internal", "internal error: ZeroDivisionError('oops')")

@@ -1,0 +1,76 @@
+"""The messages of portal.proto: those of the first clients byte for byte, and the generated file."""
+
+import importlib.util
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
+from grpc_tools import protoc
+
+from clusterkit.portal.messages import KINDS, pack, proto, text_field, unpack
+
+ROOT = Path(__file__).parents[3]
+
+FIRST: dict[str, Any] = {
+    "00000000 0000000c 0a036b6579 120576616c7565": proto.SetRequest(key="key", value="value"),
+    "00000001 00000005 0a036b6579": proto.SetResponse(key="key"),
+    "00000002 00000005 0a036b6579": proto.GetRequest(key="key"),
+    "00000003 0000000c 0a036b6579 120576616c7565": proto.GetResponse(key="key", value="value"),
+    "00000003 00000005 0a036b6579": proto.GetResponse(key="key"),
+}
+
+
+@pytest.mark.parametrize("data", FIRST)
+def test_the_first_four_messages_are_as_they_were(data: str) -> None:
+    frame, message = bytes.fromhex(data), FIRST[data]
+    assert pack(message) == frame
+    assert unpack(frame[3], frame[8:]) == message
+
+
+@pytest.mark.parametrize("length", [0, 1, 127, 128, 16_383, 16_384, 1 << 20])
+def test_a_field_is_written_as_protobuf_writes_it(length: int) -> None:
+    assert text_field(2, "x" * length) == proto.GetResponse(value="x" * length).SerializeToString()
+
+
+def test_requests_are_even_and_responses_odd() -> None:
+    assert [number % 2 for number in KINDS] == [kind.__name__.endswith("Response") for kind in KINDS.values()]
+    assert [number for number in KINDS if number < 16] == [0, 1, 2, 3]
+
+
+def test_what_cannot_be_read_is_an_error() -> None:
+    with pytest.raises(ValueError, match="unknown type 99"):
+        unpack(99, b"")
+    with pytest.raises(ValueError, match="type 0 is not a valid SetRequest"):
+        unpack(0, b"\x0a\xff")
+    with pytest.raises(ValueError, match="type 2 is not a valid GetRequest"):
+        unpack(2, b"\x0a\x01\xff")  # not UTF-8
+
+
+def test_the_generated_file_is_of_todays_proto(tmp_path: Path) -> None:
+    described = tmp_path / "described"
+    assert protoc.main(["", f"-I{ROOT}", f"--descriptor_set_out={described}", "clusterkit/portal/portal.proto"]) == 0
+    [written] = FileDescriptorSet.FromString(described.read_bytes()).file
+    generated = FileDescriptorProto()
+    proto.DESCRIPTOR.CopyToProto(generated)
+    for message in (written, generated):
+        forget_json_names(message)
+    assert written == generated, "generate it again: clusterkit/portal/messages.py says how"
+
+
+def forget_json_names(described: Any) -> None:
+    """Only one of the two has them."""
+    for message in getattr(described, "message_type", getattr(described, "nested_type", ())):
+        for field in message.field:
+            field.ClearField("json_name")
+        forget_json_names(message)
+
+
+def test_without_protobuf_the_error_says_how_to_install_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "google.protobuf.message", None)
+    spec = importlib.util.find_spec("clusterkit.portal.messages")
+    assert spec is not None
+    assert spec.loader is not None
+    with pytest.raises(ModuleNotFoundError, match=r"^clusterkit\.portal needs protobuf: pip install protobuf$"):
+        spec.loader.exec_module(importlib.util.module_from_spec(spec))

@@ -1,0 +1,61 @@
+"""What a store accepts, up to the last byte."""
+
+from typing import Any
+
+import pytest
+
+from clusterkit.errors import ConfigError, MessageTooLarge, UnsupportedPayload, UsageError
+from clusterkit.store.limits import (
+    MAX_KEY,
+    MAX_VALUE,
+    check_key,
+    check_prefix,
+    check_ttl,
+    check_version,
+    pack,
+    unpack,
+)
+
+
+@pytest.mark.parametrize("key", ["a", "ä" * (MAX_KEY // 2), "a\0b", " "])
+def test_a_key_is_text_of_up_to_1_kib(key: str) -> None:
+    assert check_key(key) == key
+
+
+@pytest.mark.parametrize("key", ["", "a" * (MAX_KEY + 1), "ä" * MAX_KEY, "\ud800", b"a", 1, None])
+def test_other_keys_are_errors(key: Any) -> None:
+    with pytest.raises(ConfigError, match="key"):
+        check_key(key)
+
+
+def test_a_prefix_is_text() -> None:
+    assert check_prefix("") == ""
+    with pytest.raises(ConfigError, match="a prefix is a str, not int: 1"):
+        check_prefix(1)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("ttl", [0, -1, float("nan"), float("inf"), True, "1"])
+def test_a_ttl_is_a_number_above_0(ttl: Any) -> None:
+    assert (check_ttl(None), check_ttl(1), check_ttl(0.5)) == (None, 1.0, 0.5)
+    with pytest.raises(ConfigError, match="ttl is"):
+        check_ttl(ttl)
+
+
+def test_a_version_is_text() -> None:
+    assert (check_version(None), check_version("1")) == (None, "1")
+    with pytest.raises(ConfigError, match="version is 1: give the version of an item"):
+        check_version(1)  # type: ignore[arg-type]
+
+
+def test_a_value_has_up_to_1_mib_when_packed() -> None:
+    largest = bytes(MAX_VALUE - 5)  # 5 bytes say that it is bytes, and how many
+    assert unpack(pack(largest)) == largest
+    with pytest.raises(MessageTooLarge, match=r"1,048,577 bytes when packed; the maximum is 1,048,576"):
+        pack(largest + b"1")
+    with pytest.raises(UnsupportedPayload):
+        pack(object())
+
+
+def test_a_value_of_an_unknown_class_cannot_be_read() -> None:
+    with pytest.raises(UsageError, match="import its classes first"):
+        unpack(b"\xc7\x06\x01\x92\xa3who\x80")

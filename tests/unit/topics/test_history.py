@@ -1,0 +1,73 @@
+"""The last messages of topics."""
+
+from itertools import pairwise
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from clusterkit.errors import ConfigError
+from clusterkit.topics.history import KeptMessage, TopicHistories, check_history, merge
+
+
+def post(number: int, node: str = "a", size: int = 0) -> KeptMessage:
+    return KeptMessage(node, 1, number, number, bytes(size))
+
+
+def test_only_topics_that_are_kept_are_there() -> None:
+    history = TopicHistories()
+    history.keep("x", 3)
+    assert ("x" in history.topics, "y" in history.topics) == (True, False)
+    assert history.last("y", 3) == []
+
+
+def test_more_can_be_kept_later_and_never_less() -> None:
+    history = TopicHistories()
+    for count in (2, 4, 1):
+        history.keep("x", count)
+        for number in range(5):
+            history.add("x", post(number))
+    assert [each.number for each in history.last("x", 10)] == [1, 2, 3, 4]
+    assert [each.number for each in history.last("x", 2)] == [3, 4]
+    assert history.last("x", 0) == []
+
+
+def test_past_the_bound_the_topic_that_was_quiet_longest_is_forgotten() -> None:
+    history = TopicHistories(max_size=2_000)
+    for topic in "xyz":
+        history.keep(topic, 10)
+    history.add("x", post(1, size=500))
+    history.add("y", post(1, size=100))
+    history.add("x", post(2, size=300))
+    assert ("x" in history.topics, "y" in history.topics, "z" in history.topics) == (True, True, False)
+    history.add("x", post(3, size=600))
+    assert "y" not in history.topics
+    assert len(history.last("x", 10)) == 3
+
+
+@given(st.lists(st.tuples(st.sampled_from("xyz"), st.integers(0, 400)), max_size=60))
+def test_the_size_is_that_of_what_is_kept(added: list[tuple[str, int]]) -> None:
+    history = TopicHistories(max_size=2_000)
+    for number, (topic, size) in enumerate(added):
+        history.keep(topic, 3)
+        history.add(topic, post(number, size=size))
+    kept = sum(200 + sum(200 + len(each.value) for each in posts) for posts in history.topics.values())
+    assert history._size == kept
+    assert kept <= 2_000 or len(history.topics) == 1
+
+
+@given(st.lists(st.tuples(st.sampled_from("ab"), st.integers(1, 9))), st.integers(0, 9), st.integers(1, 20))
+def test_histories_of_several_nodes_become_one(found: list[tuple[str, int]], until: int, count: int) -> None:
+    halves = [[post(number, node) for node, number in found[part::2]] for part in range(2)]
+    merged = merge(halves, count, {("a", 1): until})
+    wanted = {(node, number) for node, number in found if node == "b" or number <= until}
+    assert len(merged) == min(count, len(wanted))
+    assert all(one.stamp <= other.stamp for one, other in pairwise(merged))
+    assert {(each.node, each.number) for each in merged} <= wanted
+
+
+@pytest.mark.parametrize("count", [-1, 10_001, 1.0, True, "3"])
+def test_how_much_is_kept_is_checked(count: int) -> None:
+    with pytest.raises(ConfigError, match="0 to 10,000"):
+        check_history(count)
+    assert check_history(100) == 100

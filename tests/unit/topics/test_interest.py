@@ -1,0 +1,75 @@
+"""The table of subscribers against a plain set of them."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from clusterkit.topics import interest as module
+from clusterkit.topics.interest import Interest, Subscriber
+from clusterkit.topics.names import is_pattern, matches
+
+NODES, TOPICS = ("a", "b", "c"), ("x1", "x2", "y1", "x*", "*1", "*")
+CHANGES = st.lists(
+    st.tuples(
+        st.sampled_from(["add", "add", "remove", "forget"]),
+        st.sampled_from(NODES),
+        st.sampled_from(TOPICS),
+        st.integers(1, 3),
+    ),
+    max_size=40,
+)
+
+
+@given(CHANGES, st.integers(1, 3))
+def test_any_changes_leave_the_table_that_a_set_would_be(changes: list[tuple[str, str, str, int]], routes: int) -> None:
+    interest, there = Interest(), set[tuple[str, str, int]]()
+    before, module._MAX_ROUTES = module._MAX_ROUTES, routes
+    for action, node, topic, number in changes:
+        of_node = {each for each in there if each[:2] == (node, topic)}
+        if action == "add":
+            there.add((node, topic, number))
+            first = interest.add(node, topic, number, f"{node}{number}")
+            assert first is (not of_node - {(node, topic, number)})
+        elif action == "remove":
+            there.discard((node, topic, number))
+            assert interest.remove(node, topic, number) is (of_node == {(node, topic, number)})
+        else:
+            there = {each for each in there if each[0] != node}
+            interest.forget(node)
+        for wanted in ("x1", "x2", "y1", "z"):
+            found = [each for each in there if each[1] == wanted or (is_pattern(each[1]) and matches(each[1], wanted))]
+            assert set(interest.nodes(wanted)) == {node for node, _, _ in found}
+            assert len(interest.nodes(wanted)) == len(set(interest.nodes(wanted)))
+            expected = sorted((node, f"{node}{number}") for node, _, number in found)
+            assert sorted((each.node, each.name) for each in interest.subscribers(wanted)) == expected
+        assert sorted(interest.of(node)) == sorted(
+            (topic, number, f"{node}{number}") for each, topic, number in there if each == node
+        )
+        assert len(interest) == len({topic for _, topic, _ in there})
+    module._MAX_ROUTES = before
+
+
+def test_a_pattern_lists_those_who_gave_it() -> None:
+    interest = Interest()
+    interest.add("a", "x*", 1, "ada")
+    interest.add("b", "x1", 1, None)
+    assert list(interest.subscribers("x*")) == [Subscriber("ada", "a")]
+
+
+def test_what_nobody_subscribes_to_any_more_takes_no_memory() -> None:
+    interest = Interest()
+    for number in range(100):
+        interest.add("a", f"topic {number}", number, None)
+        interest.nodes(f"other {number}")
+    interest.forget("a")
+    assert not any((interest._topics, interest._patterns, interest._wanted, interest._routes))
+
+
+def test_names_lists_what_has_subscribers_and_what_matches_a_topic() -> None:
+    interest = Interest()
+    for topic in ("room:1", "hall", "room:*"):
+        interest.add("a", topic, 1, "ada")
+    assert list(interest.names()) == ["room:1", "hall", "room:*"]
+    assert list(interest.names("room:1")) == ["room:1", "room:*"]
+    assert list(interest.names("room:2")) == list(interest.names("room:*")) == ["room:*"]
+    assert interest.nodes_of("room:*") == {"a": {1: "ada"}}
+    assert interest.nodes_of("cellar") == {}

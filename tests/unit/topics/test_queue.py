@@ -1,0 +1,78 @@
+"""The queue of a subscriber against a plain list of what came."""
+
+from collections import Counter
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from clusterkit.core.event_queue import Lagged
+from clusterkit.errors import ConfigError
+from clusterkit.topics.queue import MessageQueue, OnFull
+
+ACTIONS = st.lists(st.sampled_from(["put", "put", "put", "gap", "take"]), max_size=60)
+
+
+@given(ACTIONS, st.integers(1, 4), st.sampled_from(["oldest", "newest"]))
+def test_each_message_is_taken_or_counted_at_its_place(actions: list[str], limit: int, on_full: OnFull) -> None:
+    counters: Counter[str] = Counter()
+    queue: MessageQueue[int] = MessageQueue(limit, on_full, counters)
+    sent = gaps = lost_on_the_way = seen = 0
+
+    def take() -> bool:
+        nonlocal seen, gaps
+        item = queue.take()
+        if isinstance(item, Lagged):
+            assert item.missed > 0
+            gaps += item.missed
+            seen += item.missed
+        elif item is not None:
+            seen += 1
+            assert item == seen  # the number of a message is its place, missing ones counted
+        return item is not None
+
+    for action in actions:
+        if action == "take":
+            take()
+            continue
+        sent += 1
+        if action == "gap":
+            lost_on_the_way += 1
+            queue.put_gap(1)
+        else:
+            is_full = len(queue) == limit
+            assert queue.offer(sent) == (not is_full or on_full == "oldest")
+        assert len(queue) <= limit
+        assert len(queue._items) <= 2 * limit + 1
+    while take():
+        pass
+    assert seen == sent
+    assert counters["lagged"] == gaps - lost_on_the_way
+    assert len(queue) == 0
+
+
+def test_a_gap_of_unknown_size_is_one_too() -> None:
+    queue: MessageQueue[int] = MessageQueue(2, "oldest")
+    queue.put_gap(0)
+    queue.put_gap(0)
+    assert [queue.take(), queue.take()] == [Lagged(0), None]
+
+
+def test_a_full_queue_that_disconnects_keeps_what_it_has() -> None:
+    queue: MessageQueue[int] = MessageQueue(1, "disconnect")
+    queue.put(1)
+    assert not queue.overflowed
+    assert not queue.offer(2)
+    assert queue.overflowed
+    assert queue.take() == 1
+
+
+@pytest.mark.parametrize("limit", [0, -1, 1.5, True, None, "9"])
+def test_a_limit_is_a_positive_int(limit: int) -> None:
+    with pytest.raises(ConfigError, match="positive int"):
+        MessageQueue(limit, "oldest")
+
+
+def test_on_full_is_one_of_three() -> None:
+    with pytest.raises(ConfigError, match="oldest, newest, disconnect"):
+        MessageQueue(1, "block")  # type: ignore[arg-type]

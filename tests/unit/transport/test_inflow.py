@@ -1,0 +1,112 @@
+"""Bytes that a connection passes on as they arrive: all of them, once, in order, until it ends."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+
+import pytest
+
+from clusterkit.transport.base import PouringStream, Stream
+from clusterkit.transport.tcp import TcpNetwork, TcpStream
+from tests.conftest import eventually
+
+DEADLINE = 20.0
+
+
+@asynccontextmanager
+async def connected() -> AsyncIterator[tuple[TcpStream, Stream]]:
+    """Both ends of a connection whose other end is proven."""
+    accepted: asyncio.Queue[Stream] = asyncio.Queue()
+    listener = await TcpNetwork().listen("127.0.0.1", 0, accepted.put_nowait)
+    near = await TcpStream.dial("127.0.0.1", listener.port)
+    async with asyncio.timeout(DEADLINE):
+        far = await accepted.get()
+        await far.established()
+        yield near, far
+        near.abort()
+        far.abort()
+        await listener.aclose()
+
+
+async def test_bytes_from_before_and_after_come_once_and_in_order() -> None:
+    async with connected() as (near, far):
+        near.write(b"ab")
+        assert await far.read(1) == b"a"
+        await far.proven()
+        assert isinstance(far, PouringStream)
+        seen = bytearray()
+        pouring = asyncio.create_task(far.pour(seen.extend))
+        await eventually(lambda: seen == b"b")
+        near.write(b"c" * 1_000_000)
+        near.write(b"d")
+        await near.aclose()
+        await pouring
+        assert seen == b"b" + b"c" * 1_000_000 + b"d"
+
+
+async def test_bytes_and_their_end_that_came_before_are_all_that_there_is() -> None:
+    async with connected() as (near, far):
+        await far.proven()
+        near.write(b"all")
+        await near.aclose()
+        assert isinstance(far, PouringStream)
+        seen = bytearray()
+        await asyncio.sleep(0.05)  # either way is right: the end may come before or after the first read
+        await far.pour(seen.extend)
+        assert seen == b"all"
+
+
+async def test_an_error_of_the_function_ends_it_and_is_raised() -> None:
+    async with connected() as (near, far):
+        await far.proven()
+        assert isinstance(far, PouringStream)
+        seen: list[bytes] = []
+
+        def take(data: bytes) -> None:
+            seen.append(data)
+            if len(seen) == 2:
+                raise ValueError("no more")
+
+        def has(number: int) -> bool:
+            return len(seen) == number
+
+        pouring = asyncio.create_task(far.pour(take))
+        for number in (1, 2):
+            near.write(b"x")
+            await eventually(partial(has, number))
+        near.write(b"y")
+        with pytest.raises(ValueError, match="no more"):
+            await pouring
+        assert seen == [b"x", b"x"]
+
+
+async def test_a_lost_connection_is_an_error() -> None:
+    async with connected() as (near, far):
+        await far.proven()
+        assert isinstance(far, PouringStream)
+        seen = bytearray()
+        pouring = asyncio.create_task(far.pour(seen.extend))
+        near.write(b"x")
+        await eventually(lambda: seen == b"x")
+        far.write(bytes(1 << 20))  # unread bytes make the system send a reset
+        await asyncio.sleep(0)
+        near.abort()
+        with pytest.raises(ConnectionError):
+            await pouring
+
+
+async def test_a_cancelled_one_takes_nothing_more() -> None:
+    async with connected() as (near, far):
+        await far.proven()
+        assert isinstance(far, PouringStream)
+        seen = bytearray()
+        pouring = asyncio.create_task(far.pour(seen.extend))
+        near.write(b"x")
+        await eventually(lambda: seen == b"x")
+        pouring.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await pouring
+        near.write(b"y")
+        assert await far.read(1) == b"y"
+        assert seen == b"x"
