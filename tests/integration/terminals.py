@@ -106,7 +106,8 @@ class Terminal:
 
     async def completes(self, typed: str, rest: str) -> None:
         """Wait until the rest of a word is on the line: a menu below may show the whole word before."""
-        whole = rf"(?:> |\x08)[^\n]*{re.escape(typed + rest)}"  # the prompt may write the line again
+        # The prompt may write the whole line again. A notice such as "* alpha joined" is not that line.
+        whole = rf"(?:> |\x08)[^\n*]*{re.escape(typed + rest)}"
         await self._finds(f"(?<!{re.escape(typed)}){re.escape(rest)}|{whole}", PATIENCE)
 
     async def _finds(self, pattern: str, timeout: float) -> str:

@@ -379,7 +379,7 @@ def test_a_bad_address_is_named(text: str) -> None:
 
 def test_the_command_line_names_a_missing_package(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
-    with pytest.raises(Failure, match="prometheus_client") as failed:
+    with pytest.raises(Failure, match="--metrics needs prometheus-client") as failed:
         read_metrics("127.0.0.1:0")
     assert failed.value.hint == "pip install prometheus-client"
 
