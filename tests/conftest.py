@@ -68,7 +68,11 @@ def pytest_collection(session: pytest.Session) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Let the garbage collector work again."""
+    """Let the garbage collector work again, but not on the collected tests.
+
+    A look through all of them stops the loop for seconds on a busy machine: other nodes would take this one for down.
+    """
+    gc.freeze()
     gc.enable()
 
 
