@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from clusterkit.errors import CrossedDials as CrossedDials
     from clusterkit.errors import DialledSelf as DialledSelf
     from clusterkit.errors import EmptyRing as EmptyRing
+    from clusterkit.errors import GivenUp as GivenUp
     from clusterkit.errors import InvalidChecksum as InvalidChecksum
     from clusterkit.errors import JoinError as JoinError
     from clusterkit.errors import JoinTimeout as JoinTimeout
@@ -77,6 +78,7 @@ if TYPE_CHECKING:
     from clusterkit.errors import NoSuchServer as NoSuchServer
     from clusterkit.errors import NotConverged as NotConverged
     from clusterkit.errors import NotInRing as NotInRing
+    from clusterkit.errors import NotSaved as NotSaved
     from clusterkit.errors import OfferTimeout as OfferTimeout
     from clusterkit.errors import OldIncarnation as OldIncarnation
     from clusterkit.errors import PeerFull as PeerFull
@@ -87,8 +89,10 @@ if TYPE_CHECKING:
     from clusterkit.errors import ServerDown as ServerDown
     from clusterkit.errors import StaleToken as StaleToken
     from clusterkit.errors import StateError as StateError
+    from clusterkit.errors import StateUnreadable as StateUnreadable
     from clusterkit.errors import StoreError as StoreError
     from clusterkit.errors import SubscriberTooSlow as SubscriberTooSlow
+    from clusterkit.errors import TooManyActors as TooManyActors
     from clusterkit.errors import UnknownKey as UnknownKey
     from clusterkit.errors import UnknownNode as UnknownNode
     from clusterkit.errors import UnsupportedPayload as UnsupportedPayload
@@ -126,6 +130,7 @@ if TYPE_CHECKING:
     from clusterkit.kernel.monitors import Monitor as Monitor
     from clusterkit.kernel.telemetry import Telemetry as Telemetry
     from clusterkit.kernel.turns import deadline as deadline
+    from clusterkit.keyed.actors import Actors as Actors
     from clusterkit.locks.fence import Fence as Fence
     from clusterkit.locks.lock import Lock as Lock
     from clusterkit.node import GenServer as GenServer
@@ -161,6 +166,7 @@ __all__ = [
     "TLS",
     "ActorInfo",
     "ActorStopped",
+    "Actors",
     "AddressError",
     "AlreadyInRing",
     "AuthFailed",
@@ -191,6 +197,7 @@ __all__ = [
     "Found",
     "From",
     "GenServer",
+    "GivenUp",
     "GossipRing",
     "HashRing",
     "HybridClock",
@@ -235,6 +242,7 @@ __all__ = [
     "NodeId",
     "NotConverged",
     "NotInRing",
+    "NotSaved",
     "Offer",
     "OfferTimeout",
     "OldIncarnation",
@@ -261,6 +269,7 @@ __all__ = [
     "StaleToken",
     "State",
     "StateError",
+    "StateUnreadable",
     "Stop",
     "Store",
     "StoreConflict",
@@ -276,6 +285,7 @@ __all__ = [
     "TimerFired",
     "Timers",
     "TokenScheme",
+    "TooManyActors",
     "Topic",
     "TopicMessage",
     "UnknownKey",
@@ -337,17 +347,6 @@ _HOMES = {
         "State",
     ),
     "clusterkit.errors": (
-        "Conflict",
-        "StoreError",
-        "LoadFailed",
-        "LockLost",
-        "LockTimeout",
-        "StaleToken",
-        "NoOffer",
-        "NoQuorum",
-        "OfferTimeout",
-        "SubscriberTooSlow",
-        "UnknownKey",
         "AddressError",
         "AlreadyInRing",
         "AuthFailed",
@@ -356,23 +355,32 @@ _HOMES = {
         "CallTimeout",
         "ClusterError",
         "ConfigError",
+        "Conflict",
         "CrossedDials",
         "DialledSelf",
         "EmptyRing",
+        "GivenUp",
         "InvalidChecksum",
         "JoinError",
         "JoinTimeout",
         "LinkFull",
         "ListenError",
+        "LoadFailed",
+        "LockLost",
+        "LockTimeout",
         "MailboxFull",
         "MessageTooLarge",
         "NameConflict",
         "NameInUse",
+        "NoOffer",
+        "NoQuorum",
         "NoSuchMethod",
         "NoSuchServer",
         "NodeDown",
         "NotConverged",
         "NotInRing",
+        "NotSaved",
+        "OfferTimeout",
         "OldIncarnation",
         "PeerFull",
         "PeerLeaving",
@@ -380,7 +388,13 @@ _HOMES = {
         "ProtocolError",
         "RemoteError",
         "ServerDown",
+        "StaleToken",
         "StateError",
+        "StateUnreadable",
+        "StoreError",
+        "SubscriberTooSlow",
+        "TooManyActors",
+        "UnknownKey",
         "UnknownNode",
         "UnsupportedPayload",
         "UsageError",
@@ -420,6 +434,7 @@ _HOMES = {
         "Registration",
         "Services",
     ),
+    "clusterkit.keyed.actors": ("Actors",),
     "clusterkit.store.changes": ("KeyDeleted", "KeyPut", "Resynced", "Synced"),
     "clusterkit.store.local": ("LocalStore",),
     "clusterkit.store.ring_store": ("Store",),

@@ -41,6 +41,10 @@ Errors that programs catch have plain names, and a second base class where users
     │  ├─ ServerDown                      the actor stopped before it replied
     │  ├─ MailboxFull                     the actor's mailbox is full
     │  ├─ CallCycle                       the actor is itself waiting for this call; has .chain
+    │  ├─ NotSaved                        an actor by key could not save a change; has .reason
+    │  ├─ StateUnreadable                 you: the saved state of an actor by key does not fit its class
+    │  ├─ GivenUp                         you: an actor by key keeps crashing
+    │  ├─ TooManyActors                   the owner of a key has no room for its actor
     │  ├─ LinkFull                        the outbox to the node is full
     │  ├─ MessageTooLarge (ValueError)    the message is over the receiver's limit
     │  └─ UnsupportedPayload (TypeError)  a value of a type that cannot be sent; has .path
@@ -332,6 +336,32 @@ class CallCycle(CallError):
     ) -> None:
         super().__init__(message, node=node, target=target, executed=executed)
         self.chain = chain
+
+
+class NotSaved(CallError):
+    """The handler of an actor by key has run, and its state could not be saved. The next call starts the actor anew.
+
+    ``reason`` is "superseded" if another member had changed the state, or "invalid" if the state is too large or has a
+    value that cannot be packed: then the change is not saved. With "unconfirmed" no majority has answered, and it may be.
+    """
+
+    reason = "unconfirmed"  # for an error of another node, which is rebuilt without __init__
+
+    def __init__(self, message: str, *, reason: str = "unconfirmed") -> None:
+        super().__init__(message, executed="maybe")
+        self.reason = reason
+
+
+class StateUnreadable(CallError):
+    """The saved state of an actor by key does not fit its class. It stays as it is: write a ``migrate`` method."""
+
+
+class GivenUp(CallError):
+    """An actor by key has crashed several times, and may not start for a while. Nothing was executed."""
+
+
+class TooManyActors(CallError):
+    """The owner of a key has reached ``max_actors`` or ``max_memory``, and none is idle. Nothing was executed."""
 
 
 class LinkFull(CallError):

@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, get_origin, overload
 
 from clusterkit.actors import gen_server
+from clusterkit.actors.addressing import named_ref, peer_id
 from clusterkit.actors.capability import Capability, Provided, Shortcut
 from clusterkit.actors.inspection import ActorInfo, ClassInfo
 from clusterkit.actors.multicall import Replies, check_handler, to_many
@@ -18,11 +19,10 @@ from clusterkit.actors.stopping import signal_of_main
 from clusterkit.actors.table import ActorTable
 from clusterkit.command.server import Commands
 from clusterkit.config import Config
-from clusterkit.core.identity import NodeId, check_dialable, check_name, parse_host_port
+from clusterkit.core.identity import NodeId, check_dialable, parse_host_port
 from clusterkit.errors import ConfigError, ServerDown, UsageError
 from clusterkit.gossip.discovery import Seeds, read_environment
 from clusterkit.gossip.group import FORGET_AFTER, Group
-from clusterkit.gossip.members import Member
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.address import Address
@@ -31,6 +31,7 @@ from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.telemetry import Telemetry
 from clusterkit.kernel.watchdog import Watchdog
+from clusterkit.keyed.classes import ActorClasses
 from clusterkit.locks.locks import Locks
 from clusterkit.moved import former_arguments
 from clusterkit.registry.services import Services
@@ -142,6 +143,7 @@ class Node:
         self._actors = ActorTable(self, self._tasks)
         self._watchdog: Watchdog | None = None
         self._opening = False
+        self.closing_deadline = 0.0
         self._closing: asyncio.Future[None] | None = None  # while the node closes; done when it has closed
 
     def __repr__(self) -> str:
@@ -165,6 +167,9 @@ class Node:
 
     lock, semaphore = Shortcut(locks, Locks.lock), Shortcut(locks, Locks.semaphore)
     elected, once = Shortcut(locks, Locks.elected), Shortcut(locks, Locks.once)
+
+    actors = Provided(ActorClasses)
+    """One actor for each key: ``node.actors(Cart)`` is an `Actors`."""
 
     _commands = Provided(Commands)
 
@@ -266,7 +271,7 @@ class Node:
     async def _shut(self, reason: Reason, budget: float, *, drain: bool = False) -> None:
         assert self._kernel is not None
         assert self._ring is not None
-        deadline = now() + budget
+        deadline = self.closing_deadline = now() + budget
         closing = self._closing = self._kernel.loop.create_future()
         try:
             for capability in reversed(self._capabilities):
@@ -397,9 +402,10 @@ class Node:
         *,
         parent: Process | None = None,
         on_end: Callable[[Process, object], bool] | None = None,
+        make: Callable[..., Process] = Process,
     ) -> Process:
         """Start an actor and return its process at once. For capabilities and supervisors; programs use `start`."""
-        process = self._actors.spawn(actor, name, parent, on_end)
+        process = self._actors.spawn(actor, name, parent, on_end, make)
         if name is not None:
             self.services.actor_starts(name, process.started)
         return process
@@ -452,22 +458,7 @@ class Node:
         ``on`` is the name, address or `NodeId` of a node. Nothing is sent, and the actor need not exist: its name is
         looked up for each message. Raises `ConfigError` for invalid arguments.
         """
-        kernel = self.kernel
-        cls = get_origin(cls) or cls
-        if not isinstance(cls, type) or not issubclass(cls, GenServer):
-            raise ConfigError(f"node.ref takes a class of actors, for example GenServer, not {cls!r}")
-        if not isinstance(name, str):
-            raise ConfigError(f"actor name must be a str, not {type(name).__name__}: {name!r}")
-        return Ref(kernel, cls, Address(None if on is None else self._member(on), name))
-
-    def _member(self, which: NodeId | str) -> NodeId | None:
-        """Return the identity of a node, or None for this one."""
-        if isinstance(which, str):
-            which = NodeId.parse(which) if "@" in which else NodeId(check_name(which), "?", 0)
-        if not isinstance(which, NodeId):
-            hint = ": give its .node" if isinstance(which, Member) else ""
-            raise ConfigError(f"a node is named by a str or a NodeId, not {which!r}{hint}")
-        return None if which.name == self.id.name else which
+        return named_ref(self.kernel, cls, name, on)
 
     @overload
     def whereis(self, name: str, /) -> Ref[GenServer] | None: ...
@@ -489,7 +480,7 @@ class Node:
     async def ping(self, peer: NodeId | str, *, timeout: float = 5.0) -> float:
         """Return the round-trip time to another node in seconds. Raises `NodeDown` or `CallTimeout`."""
         start = now()
-        await self.kernel.call(Address(self._member(peer), COMMAND_SERVER), "ping", (), {}, timeout)
+        await self.kernel.call(Address(peer_id(self.kernel, peer), COMMAND_SERVER), "ping", (), {}, timeout)
         return now() - start
 
     @overload
@@ -546,5 +537,5 @@ class Node:
         if isinstance(nodes, str | NodeId):
             raise UsageError(f"nodes must be a list, for example [{str(nodes)!r}]")
         for node in nodes:
-            member = self._member(node) or self.id
+            member = peer_id(self.kernel, node) or self.id
             yield self.ring.get(member.name) or member, partial(self.ref, GenServer, name, on=node)

@@ -4,7 +4,7 @@ import asyncio
 import inspect
 import logging
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
 
 from clusterkit.actors.ending import ENDS_ALL
 from clusterkit.actors.gen_server import NOREPLY, NoReply, Stop, _NotHandled
@@ -30,6 +30,16 @@ _LATER: Outcome = ("noreply", None)
 _UNWANTED: Outcome = ("cancelled", None)
 
 
+class Replier(Protocol):
+    """Where the replies of an actor go: the kernel, or something that holds them back."""
+
+    def reply(self, request: Request, value: Any) -> None:
+        """Answer a call."""
+
+    def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
+        """End a call with an error."""
+
+
 class Dispatcher:
     """Runs the handlers of one actor. ``open`` are the calls that they left without a reply."""
 
@@ -40,6 +50,7 @@ class Dispatcher:
         self._process = process
         self._actor = process.actor
         self._kernel = process.kernel
+        self._replies: Replier = process.kernel
         table = type(self._actor).__handlers__
         self._methods = {
             name: (handler, getattr(self._actor, handler.attribute), handler.signature)
@@ -93,7 +104,7 @@ class Dispatcher:
                 value = await value if handler.is_async else await _value_of(value)
             if value is NOREPLY:
                 raise NoReply
-            self._kernel.reply(request, value)
+            self._replies.reply(request, value)
         except Exception as error:  # noqa: BLE001 - the caller's to handle
             return self._ended_in(error, request, method, args, kwargs)
         except asyncio.CancelledError:
@@ -197,13 +208,13 @@ class Dispatcher:
         self.open[request] = None
 
     def _refused(self, request: Request, code: Code, text: str, *, maybe: bool = False) -> Outcome:
-        self._kernel.fail(request, code, text, maybe=maybe)
+        self._replies.fail(request, code, text, maybe=maybe)
         return "error", str(code)
 
     def _raised(self, request: Request, error: BaseException) -> Outcome:
         if not (request.expects_reply or self.is_given_up):
             raise error  # the call was answered before, so this error stops the actor, as in a cast
-        self._kernel.fail(request, Code.RAISED, error, maybe=True)
+        self._replies.fail(request, Code.RAISED, error, maybe=True)
         if issubclass(type(error), type(self._actor).crash_on):
             raise error
         return "error", type(error).__name__
@@ -216,15 +227,15 @@ class Dispatcher:
         """Answer a call. If the value cannot be packed, the caller gets that error too."""
         self.open.pop(request, None)
         try:
-            self._kernel.reply(request, value)
+            self._replies.reply(request, value)
         except ClusterError as error:
-            self._kernel.fail(request, Code.RAISED, error, maybe=True)
+            self._replies.fail(request, Code.RAISED, error, maybe=True)
             raise
 
     def fail(self, request: Request, error: BaseException) -> None:
         """Answer a call with an error."""
         self.open.pop(request, None)
-        self._kernel.fail(request, Code.RAISED, error, maybe=True)
+        self._replies.fail(request, Code.RAISED, error, maybe=True)
 
     # -- casts, infos and signals
 

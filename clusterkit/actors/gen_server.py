@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 from asyncio import _get_running_loop
 from collections.abc import Coroutine
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, TypeVar, cast
 
-from clusterkit.actors.handlers import Handler, Target, table_of, targets_of
+from clusterkit.actors.handlers import Handler, Target, check_timeout, table_of, targets_of
 from clusterkit.actors.ref import UNKNOWN, Ref
 from clusterkit.actors.timers import Timer
 from clusterkit.errors import UsageError
@@ -85,6 +86,9 @@ class GenServer:
 
     trap_exit: bool = False
     """Whether the end of a linked actor is passed to ``handle_info`` as an `Exit`, instead of stopping this actor."""
+
+    key: Any
+    """The key of an actor of ``node.actors``, a str. It is set after ``__init__``."""
 
     __handlers__: ClassVar[dict[str, Handler]] = UNKNOWN
     __concurrent__: ClassVar[frozenset[str]] = frozenset()
@@ -185,6 +189,33 @@ class GenServer:
     def cancel_timer(self, timer: Timer) -> bool:
         """Cancel a timer, even if its `TimerFired` is queued. Returns False if it was handled or cancelled before."""
         return timer.cancel()
+
+    # -- actors by key
+
+    def remind_at(self, when: datetime | timedelta | float, tag: str) -> None:
+        """Pass ``TimerFired(tag)`` to ``handle_info`` at a time, and start the actor for it if necessary.
+
+        ``when`` is a datetime with a time zone, a timedelta from now, or Unix time. The alarm is saved with the state,
+        and replaces one with the same tag. Raises `ConfigError` for invalid arguments, and `UsageError` in an actor
+        that is not one of ``node.actors``.
+        """
+        _by_key(self).remind(tag, when, None)
+
+    def remind_every(self, period: timedelta | float, tag: str) -> None:
+        """Set an alarm as `remind_at` does, which repeats every ``period`` seconds; missed times are skipped.
+
+        Setting it again with the same period changes nothing, so `init` may do it.
+        """
+        seconds = check_timeout(period.total_seconds() if isinstance(period, timedelta) else period, "period", 0.001)
+        _by_key(self).remind(tag, timedelta(seconds=seconds), seconds)
+
+    def cancel_reminder(self, tag: str) -> bool:
+        """Remove an alarm. Returns False if there is none with this tag."""
+        return _by_key(self).state.alarms.pop(tag, None) is not None
+
+    def delete_state(self) -> None:
+        """End this actor by key after the current handler, and delete its saved state and alarms."""
+        _by_key(self).delete_state()
 
     # -- monitors and links
 
@@ -287,8 +318,16 @@ def on_its_loop(actor: GenServer) -> Any:
     return process
 
 
+def _by_key(actor: GenServer) -> Any:
+    process = on_its_loop(actor)
+    if not hasattr(process, "key"):
+        raise UsageError(f"only actors of node.actors({type(actor).__name__}) have saved state and alarms")
+    return process
+
+
 class _NotHandled(ControlFlow):
     """Raised by the default callbacks: there is no handler for this message."""
 
 
-_RESERVED = frozenset(name for name in dir(GenServer) if not name.startswith("__"))
+_BY_KEY = {"remind_at", "remind_every", "cancel_reminder", "delete_state"}  # programs may export these names
+_RESERVED = frozenset(name for name in dir(GenServer) if not name.startswith("__")) - _BY_KEY

@@ -20,6 +20,9 @@ A = TypeVar("A", bound=GenServer)
 class Host(Protocol):
     """An open node."""
 
+    closing_deadline: float
+    """While the node closes: when it has to be closed, in loop time."""
+
     @property
     def kernel(self) -> Kernel:
         """Messages and links of the node, its identity, settings, events and telemetry."""
@@ -35,11 +38,13 @@ class Host(Protocol):
         *,
         parent: Process | None = None,
         on_end: Callable[[Process, object], bool] | None = None,
+        make: Callable[..., Process] = Process,
     ) -> Process:
         """Start an actor and return at once: its ``init`` runs soon, and ``started`` is done when that has.
 
         ``name`` may begin with "clusterkit.". An actor with a ``parent`` ends with it. ``on_end(process, reason)`` runs
-        when the actor has ended; if it returns True, monitors are notified only after `Process.release`.
+        when the actor has ended; if it returns True, monitors are notified only after `Process.release`. ``make`` is
+        a subclass of `Process` that runs the actor.
         """
 
     async def stop(self, ref: Ref[Any] | str, reason: object = "normal") -> None:

@@ -14,7 +14,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Coroutine
 from functools import cached_property
-from typing import Any
+from typing import Any, ClassVar
 
 from clusterkit.actors.background import BackgroundTasks
 from clusterkit.actors.control import Control
@@ -45,6 +45,8 @@ logger = logging.getLogger("clusterkit.actors")
 class Process:
     """The run of one actor, from its start to its end."""
 
+    dispatcher: ClassVar[type[Dispatcher]] = Dispatcher
+
     def __init__(
         self,
         actor: GenServer,
@@ -69,7 +71,7 @@ class Process:
         self.control = Control(self.mailbox, kernel.id, kernel.loop)
         try:
             _claim(actor, self)
-            self.handlers = Dispatcher(self)
+            self.handlers = self.dispatcher(self)
         except BaseException:
             kernel.unregister(self.mailbox)
             if actor._clusterkit_process is self:

@@ -86,10 +86,11 @@ class ActorTable:
         name: str | None,
         parent: Process | None,
         on_end: Callable[[Process, object], bool] | None,
+        make: Callable[..., Process],
     ) -> Process:
         """Start an actor, as `Host.spawn` says."""
         node = self._node
-        process = Process(
+        process = make(
             actor, node.kernel, node, name, tasks=self._tasks, ended=self._ended, parent=parent, on_end=on_end
         )
         self.processes[process.mailbox.serial] = process

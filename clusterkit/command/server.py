@@ -35,6 +35,7 @@ from clusterkit.command.arguments import (
 )
 from clusterkit.command.event_log import Asker, Page
 from clusterkit.command.events import READ_FOR, EventReporter
+from clusterkit.command.keyed import describe_class
 from clusterkit.command.locks import describe_locks
 from clusterkit.command.metrics import Metrics, Sample
 from clusterkit.command.questions import Others
@@ -308,6 +309,11 @@ class CommandServer(GenServer):
     async def actors(self, most: int = 1_000) -> list[Answer]:
         """List the actors of this node; of more than ``most`` the busiest."""
         return describe_actors(self._host, checked_count(most, "most", 1_000))
+
+    @call
+    async def actors_by_key(self, name: str, limit: int = 10) -> Answer:
+        """List the busiest keys of a class on each member that holds it."""
+        self._answer_with(describe_class(self._host, checked_text(name, "name"), checked_count(limit, "limit", 1_000)))
 
     @call
     async def links(self) -> list[Answer]:

@@ -37,6 +37,11 @@ def copies_of(part: int) -> int:
     return part // PARTITIONS
 
 
+def ring_key_of(part: int) -> str:
+    """Return the key by which the hash ring places a partition."""
+    return f"{META_KEY}/{part % PARTITIONS}"
+
+
 def parts_of(copies: int) -> range:
     """Return all partitions that stores with so many copies share."""
     return range(copies * PARTITIONS, (copies + 1) * PARTITIONS)
@@ -98,7 +103,7 @@ class Placement:
         if (wanted := self._wanted.get(part)) is None:
             holders, copies = self.holders, copies_of(part)
             others = len(self._ring) - len(holders)
-            found = self._ring.range(f"{META_KEY}/{part % PARTITIONS}", copies + others)
+            found = self._ring.range(ring_key_of(part), copies + others)
             wanted = tuple(holders[node.name] for node in found if node.name in holders)[:copies]
             self._wanted[part] = wanted
         return wanted
@@ -111,7 +116,7 @@ class Placement:
         holders = self.holders
         if len(holders) == len(self._ring):
             return self.wanted(part)
-        found = self._ring.range(f"{META_KEY}/{part % PARTITIONS}", len(self._ring))
+        found = self._ring.range(ring_key_of(part), len(self._ring))
         named = (holders.get(node.name, "" if self._has_said(node.name) else node.name + UNKNOWN) for node in found)
         return tuple(filter(None, named))[: copies_of(part)]
 

@@ -14,7 +14,7 @@ from clusterkit.store.limits import check_key, check_prefix, check_ttl, check_ve
 from clusterkit.store.merging import Merge, merged
 from clusterkit.store.operations import CONFLICT, OK, Operation, Outcome, outcome_of
 from clusterkit.store.pages import Scope, Update
-from clusterkit.store.placement import PARTITIONS, partition_of
+from clusterkit.store.placement import PARTITIONS, partition_of, ring_key_of
 from clusterkit.store.readers import Readers
 from clusterkit.store.records import unpack_entry
 from clusterkit.store.ring_watch import RingWatch
@@ -87,6 +87,10 @@ class Store:
         """Return a key as the copies have it, and its partition."""
         whole = self._prefix + check_key(key)
         return whole, self._first_part + crc32(whole.encode()) % PARTITIONS
+
+    def ring_key(self, key: str) -> str:
+        """Return the place of a key on the hash ring: ``node.ring.range(place)`` are the members that should hold it."""
+        return ring_key_of(self._place(key)[1])
 
     def _operation(self, kind: str, key: str, *rest: Any) -> Operation:
         whole, part = self._place(key)

@@ -260,3 +260,9 @@ class Unheard(Supervisor):
 
     def children(self) -> Sequence[Child[GenServer]]:
         return [Child(Account)]  # type: ignore[arg-type]  # pyright: ignore  # a child that lacks an argument
+
+
+async def by_key(node: Node) -> None:
+    accounts = node.actors(Account, factory=lambda: Account(0))
+    assert_type(await accounts.with_(timeout=1)["ada"].withdraw(3), int)
+    await accounts["ada"].withdraw("3")  # type: ignore[arg-type]  # pyright: ignore  # wrong argument to an actor by key

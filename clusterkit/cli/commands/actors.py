@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -11,6 +12,7 @@ from clusterkit.cli.ask.output import plain
 from clusterkit.cli.ask.session import answer, read_stdin
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, span, table
+from clusterkit.cli.commands.keyed import ask_class, show_class
 from clusterkit.cli.commands.ring import Node, addressed
 from clusterkit.core.text import one_line
 from clusterkit.errors import RemoteError
@@ -33,9 +35,19 @@ _FAILURES: Mapping[str, tuple[Exit, str]] = {
 
 
 @click.command()
+@click.argument("name", metavar="[CLASS]", required=False)
+@click.option(
+    "--limit", type=click.IntRange(1, 1_000), default=10, metavar="N", help="With CLASS: keys for each member (10)."
+)
 @click.pass_obj
-def actors(settings: Settings) -> None:
-    """List the actors of a node: what each is doing, and how many messages wait for it."""
+def actors(settings: Settings, name: str | None, limit: int) -> None:
+    """List the actors of a node: what each is doing, and how many messages wait for it.
+
+    With a CLASS of actors by key, list its keys on all members, the busiest first.
+    """
+    if name is not None:
+        answer(settings, partial(ask_class, name, limit), show_class)
+        return
 
     async def question(session: "Session") -> list[Node]:
         return [dict(each) for each in await session.call("actors")]

@@ -1,0 +1,33 @@
+"""From what a program says, a class, a name and a node, to a reference."""
+
+from typing import TypeVar, get_origin
+
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.ref import Ref
+from clusterkit.core.identity import NodeId, check_name
+from clusterkit.errors import ConfigError
+from clusterkit.gossip.members import Member
+from clusterkit.kernel.address import Address
+from clusterkit.kernel.kernel import Kernel
+
+A = TypeVar("A", bound=GenServer)
+
+
+def named_ref(kernel: Kernel, cls: type[A], name: str, on: NodeId | str | None) -> Ref[A]:
+    """Refer to an actor by its name. Raises `ConfigError`."""
+    cls = get_origin(cls) or cls
+    if not isinstance(cls, type) or not issubclass(cls, GenServer):
+        raise ConfigError(f"node.ref takes a class of actors, for example GenServer, not {cls!r}")
+    if not isinstance(name, str):
+        raise ConfigError(f"actor name must be a str, not {type(name).__name__}: {name!r}")
+    return Ref(kernel, cls, Address(None if on is None else peer_id(kernel, on), name))
+
+
+def peer_id(kernel: Kernel, which: NodeId | str) -> NodeId | None:
+    """Return the identity of a node, or None for this one. Raises `ConfigError`."""
+    if isinstance(which, str):
+        which = NodeId.parse(which) if "@" in which else NodeId(check_name(which), "?", 0)
+    if not isinstance(which, NodeId):
+        hint = ": give its .node" if isinstance(which, Member) else ""
+        raise ConfigError(f"a node is named by a str or a NodeId, not {which!r}{hint}")
+    return None if which.name == kernel.id.name else which

@@ -1,0 +1,66 @@
+"""``clusterkit actors Cart``: the actors by key of one class, on all members."""
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.tables import span, table
+
+if TYPE_CHECKING:
+    from clusterkit.cli.ask.question import Session
+
+_HOT_RATE = 10.0  # messages per second
+_HOT_FACTOR = 10.0  # times the average of the other keys
+
+Report = Mapping[str, Any]
+
+
+async def ask_class(name: str, limit: int, session: "Session") -> list[Report]:
+    """Return the report of each member that holds a class; raises `Failure` if there is none."""
+    found = await session.call("actors_by_key", name, limit)
+    if not found["members"]:
+        hint = f"members hold {', '.join(found['classes'])}" if found["classes"] else "no member has called node.actors"
+        raise Failure(Exit.REFUSED, "not-found", f"no member holds actors of {name!r}", hint)
+    return list(found["members"])
+
+
+def show_class(members: Sequence[Report]) -> str:
+    """Format the busiest keys of each member, the keys that were given up, and the sums.
+
+    >>> ada = {"key": "ada", "rate": 250.0, "handled": 9000, "waiting": 3, "bytes": 40, "alarms": 1}
+    >>> one = {"member": "a", "actors": 20, "rate": 260.0, "bytes": 800, "keys": [ada], "given_up": []}
+    >>> print(show_class([one, {"member": "b", "error": "NodeDown"}]))
+    MEMBER  KEY  MESSAGES  PER SECOND  WAITING  BYTES  ALARMS  NOTE
+    a       ada      9000       250.0        3     40       1  hot
+    <BLANKLINE>
+    MEMBER  ACTORS  PER SECOND  BYTES  NOTE
+    a           20       260.0    800  19 not shown
+    b            -           -      -  no answer: NodeDown
+    """
+    reports = [each for each in members if "error" not in each]
+    actors, rate = sum(each["actors"] for each in reports), sum(each["rate"] for each in reports)
+    rows: list[tuple[object, ...]] = []
+    for report in reports:
+        rows += [(report["member"], *_key_row(each, actors, rate)) for each in report["keys"]]
+        rows += [(report["member"], each["key"], *"-----", _given_up(each)) for each in report["given_up"]]
+    keys = table(("MEMBER", "KEY", "MESSAGES", "PER SECOND", "WAITING", "BYTES", "ALARMS", "NOTE"), rows)
+    sums = table(("MEMBER", "ACTORS", "PER SECOND", "BYTES", "NOTE"), [_member_row(each) for each in members])
+    return f"{keys}\n\n{sums}" if rows else sums
+
+
+def _key_row(key: Report, actors: int, total_rate: float) -> tuple[object, ...]:
+    others = (total_rate - key["rate"]) / max(1, actors - 1)
+    note = "hot" if key["rate"] >= max(_HOT_RATE, _HOT_FACTOR * others) else ""
+    return key["key"], key["handled"], f"{key['rate']:.1f}", key["waiting"], key["bytes"], key["alarms"], note
+
+
+def _given_up(key: Report) -> str:
+    return f"given up for {span(key['seconds'])} after {key['crashes']} crashes: {key['reason']}"
+
+
+def _member_row(report: Report) -> tuple[object, ...]:
+    if "error" in report:
+        return report["member"], *"---", f"no answer: {report['error']}"
+    hidden = report["actors"] - len(report["keys"])
+    note = f"{hidden} not shown" if hidden else ""
+    return report["member"], report["actors"], f"{report['rate']:.1f}", report["bytes"], note

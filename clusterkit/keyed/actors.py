@@ -1,0 +1,80 @@
+"""`Actors`: the actors of one class by key, as callers see them."""
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Generic, TypeVar
+
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.handlers import check_timeout
+from clusterkit.core.identity import NodeId
+from clusterkit.keyed.casts import CastOutbox
+from clusterkit.keyed.holder import shown_key
+from clusterkit.keyed.owners import ActorOwners
+from clusterkit.keyed.sender import KeySender
+from clusterkit.store.limits import check_key
+from clusterkit.wire.signatures import Signature
+
+A = TypeVar("A", bound=GenServer)
+Send = Callable[..., Coroutine[Any, Any, Any]]
+
+
+class KeyProxy:
+    """Stands for the actor of one key. `proxy_class` derives a class with the exported methods from it."""
+
+    __slots__ = ("_key", "_timeout")
+
+    def __init__(self, key: str, timeout: float | None) -> None:
+        self._key = key
+        self._timeout = timeout
+
+    def __repr__(self) -> str:
+        return f"<proxy of {shown_key(type(self).__name__.removesuffix(' proxy'), self._key)}>"
+
+    @staticmethod
+    def _method(send: Send, event: str, timeout: float, signature: Signature) -> Send:
+        def method(self: "KeyProxy", /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+            return send(self._key, event, args, kwargs, self._timeout or timeout, signature)
+
+        return method
+
+
+def proxy_class(cls: type[GenServer], sender: KeySender, casts: CastOutbox, timeout: float) -> type[KeyProxy]:
+    """Make the class of the proxies for ``cls``. Real methods cost a fifth of what ``__getattr__`` does."""
+    methods: dict[str, Any] = {"__slots__": ()}
+    for event, handler in cls.__handlers__.items():
+        send = casts.cast if handler.kind == "cast" else sender.call
+        methods[handler.attribute] = KeyProxy._method(send, event, handler.timeout or timeout, handler.signature)  # noqa: SLF001 - of this module
+    return type(f"{sender.name} proxy", (KeyProxy,), methods)
+
+
+class Actors(Generic[A]):
+    """One actor of class ``A`` for each key, in the whole ring: ``await node.actors(Cart)["ada"].add("pear")``.
+
+    A call returns when its handler has ended and a majority of the key's copies has the state, unless ``save`` says
+    otherwise. A cast returns when this node has queued it; if it fails later, it is a `DeadLetter` of this node.
+    Messages of one node to one key are handled in order, and at most once.
+
+    Calls raise as `Ref.call` does, and also `NotSaved`, `NoQuorum`, `StateUnreadable`, `GivenUp` and `TooManyActors`.
+    """
+
+    __iter__ = None  # every key has an actor: Python would try 0, 1, 2, ...
+
+    def __init__(self, proxy: Callable[..., Any], owners: ActorOwners, timeout: float | None = None) -> None:
+        self._proxy = proxy
+        self._owners = owners
+        self._timeout = timeout
+
+    def __getitem__(self, key: str) -> A:
+        """Return an object with the exported methods of a key's actor. Nothing is sent or started.
+
+        A key is a text of 1 byte to 1 KiB. Raises `ConfigError` for anything else.
+        """
+        actor: A = self._proxy(check_key(key), self._timeout)
+        return actor
+
+    def with_(self, *, timeout: float) -> "Actors[A]":
+        """Return the same actors with another timeout, in seconds. Raises `ConfigError` for an invalid one."""
+        return Actors(self._proxy, self._owners, check_timeout(timeout))
+
+    def owner(self, key: str) -> NodeId | None:
+        """Return the member on which the actor of a key runs, or would start; None if no member holds the class."""
+        return self._owners.find(key)

@@ -1,0 +1,90 @@
+"""Casts to actors by key. Each is a call that this node makes in the background.
+
+So the sender keeps a cast until it is handled and saved: the cast follows its actor to another member, keeps its place
+among the calls, and is a dead letter here if it fails.
+"""
+
+import asyncio
+from collections import Counter
+from functools import partial
+from typing import Any
+
+from clusterkit.core.foreign_errors import text_of
+from clusterkit.errors import MailboxFull
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.kernel.turns import inherited
+from clusterkit.keyed.copies import copied
+from clusterkit.keyed.holder import shown_key
+from clusterkit.keyed.sender import KeySender
+from clusterkit.runtime import Tasks, now, until
+from clusterkit.wire.messages import Code
+from clusterkit.wire.signatures import Signature
+
+_MAX_PER_KEY, _MAX_CASTS = 100, 10_000  # under way; ten senders fit into a mailbox of the usual size
+_LIFETIME = 3_600.0  # seconds in which a cast must be handled
+
+
+class CastOutbox:
+    """The casts of this node to one class that are not handled yet."""
+
+    def __init__(self, kernel: Kernel, sender: KeySender, tasks: Tasks) -> None:
+        self._kernel = kernel
+        self._sender = sender
+        self._tasks = tasks
+        self._open: Counter[str] = Counter()
+        self._progress = asyncio.Event()
+
+    async def cast(
+        self,
+        key: str,
+        handler: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        timeout: float,
+        signature: Signature,
+    ) -> None:
+        """Queue a cast. Raises `MailboxFull` if there is no room for ``timeout`` seconds."""
+        sender, target = self._sender, f"{shown_key(self._sender.name, key)}.{handler}"
+        args, kwargs = copied(args, kwargs, signature)
+        deadline = inherited(now() + timeout)[0]
+        await sender.owner(key, deadline)
+        while self._open[key] >= _MAX_PER_KEY or len(self._tasks) >= _MAX_CASTS:
+            if not await self._wait_for_progress(deadline):
+                raise MailboxFull(
+                    f"earlier casts of this node are not handled yet: no room for {target}", target=target
+                )
+        if sender.is_closing:  # nothing runs in the background any more
+            await sender.call(key, handler, args, kwargs, timeout, signature)
+            return
+        call = sender.call(key, handler, args, kwargs, _LIFETIME, signature, sender.reserve(key))
+        self._open[key] += 1
+        self._tasks.spawn(call, target).add_done_callback(partial(self._ended, key, target))
+
+    async def _wait_for_progress(self, deadline: float) -> bool:
+        self._progress.clear()
+        try:
+            return await until(deadline, self._progress.wait())
+        except TimeoutError:
+            return False
+
+    def _ended(self, key: str, target: str, task: asyncio.Task[Any]) -> None:
+        self._open[key] -= 1
+        if not self._open[key]:
+            del self._open[key]
+        self._progress.set()
+        kernel = self._kernel
+        if task.cancelled():
+            kernel.dead(kernel.id, target, "the sender closed before the cast was handled", "maybe", "session_ended")
+        elif (error := task.exception()) is not None:
+            code = Code.MAILBOX_FULL if isinstance(error, MailboxFull) else Code.SERVER_DOWN
+            kernel.dead(kernel.id, target, text_of(error), getattr(error, "executed", "maybe"), code)
+
+    async def drain(self, deadline: float) -> None:
+        """Wait until all casts are handled, or the deadline."""
+        while self._open and now() < deadline:
+            await self._wait_for_progress(deadline)
+
+    async def aclose(self) -> None:
+        """Give up the casts that are not handled."""
+        self._sender.is_closing = True
+        await self._tasks.aclose()

@@ -1,0 +1,183 @@
+"""``node.actors(Cart)``: the classes of actors by key that a node holds or calls. It connects their parts."""
+
+import asyncio
+import inspect
+import typing
+from collections.abc import Callable
+from typing import Any, NamedTuple, Protocol, TypeVar
+
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.host import Host
+from clusterkit.errors import ConfigError, UsageError
+from clusterkit.keyed.activation import takes_alarms
+from clusterkit.keyed.actors import Actors, proxy_class
+from clusterkit.keyed.casts import CastOutbox
+from clusterkit.keyed.holder import ClassHolder
+from clusterkit.keyed.options import ActorOptions, Save
+from clusterkit.keyed.owners import ActorOwners
+from clusterkit.keyed.schema import Schema
+from clusterkit.keyed.sender import KeySender
+from clusterkit.keyed.state import Persistence
+from clusterkit.keyed.storage import MAX_CLASS_NAME, SnapshotStore
+from clusterkit.runtime import Tasks, now
+from clusterkit.store.stores import Stores
+
+A = TypeVar("A", bound=GenServer)
+_NOT_STATE = frozenset((*dir(GenServer), "key"))
+
+
+class StoreHost(Host, Protocol):
+    """A node whose stores are open."""
+
+    store: Stores
+
+
+class ClassParts(NamedTuple):
+    """What a node has for one class."""
+
+    cls: type[GenServer]
+    options: ActorOptions
+    actors: Actors[Any]
+    owners: ActorOwners
+    casts: CastOutbox
+    holder: ClassHolder | None
+
+
+class ActorClasses:
+    """Actors by key: call it with a class to get its `Actors`.
+
+    A node that has left its ring, or was removed from it, runs none until it is back: alone it would find no saved
+    state, and begin each key anew.
+    """
+
+    def __init__(self, node: Host) -> None:
+        self._node = typing.cast("StoreHost", node)
+        self._tasks = Tasks(f"actors/{node.kernel.id.name}")
+        self._classes: dict[str, ClassParts] = {}
+        self._needs_members = 0  # how many members its next ring must have before this node holds keys again
+        self._is_in_ring = self._is_leaving = self._is_closing = False
+        node.ring.presence.follow(self._look)
+        node.ring.presence.before_leave(self._leave)
+
+    def __call__(
+        self,
+        cls: type[A],
+        *,
+        name: str | None = None,
+        hold: bool | None = None,
+        save: Save | None = None,
+        idle_timeout: float | None = None,
+        max_actors: int | None = None,
+        max_memory: int | None = None,
+        factory: Callable[[], A] | None = None,
+    ) -> Actors[A]:
+        """Return the actors of a class by key, and let this member run its share of them.
+
+        - ``name``: under which members know the class and its state is saved; by default the name of the class.
+        - ``hold=False``: this member only calls them.
+        - ``save``: a changed state is saved "before" the reply leaves (the default), half a second "after" it, or
+          "never".
+        - ``idle_timeout``: the seconds without a message after which an actor ends (120).
+        - ``max_actors`` (100,000) and ``max_memory`` (bytes, no limit): above these, idle actors end earlier.
+        - ``factory``: makes an actor, for a class that takes arguments.
+
+        The first call on a node sets the options; later ones return the same actors. Raises `ConfigError` for invalid
+        or other options, and for a class whose fields cannot be saved.
+        """
+        if not isinstance(cls, type) or not issubclass(cls, GenServer):
+            raise ConfigError(f"node.actors takes a class that is derived from GenServer, not {cls!r:.80}")
+        limits = {"idle_timeout": idle_timeout, "max_actors": max_actors, "max_memory": max_memory}
+        options: dict[str, Any] = {"hold": hold, "save": save, "factory": factory, **limits}
+        given = {option: value for option, value in options.items() if value is not None}
+        if name is None:
+            name = next((known for known, parts in self._classes.items() if parts.cls is cls), cls.__name__)
+        if (parts := self._classes.get(_check_name(name))) is None:
+            parts = self._classes[name] = self._add(cls, name, ActorOptions(**given))
+        if parts.cls is not cls:
+            raise ConfigError(f"another class has the name {name!r} on this node: give this one a name=...")
+        if changed := [option for option, value in given.items() if value != getattr(parts.options, option)]:
+            raise ConfigError(
+                f"node.actors({name}) was called with another {changed[0]} before: the first call sets it"
+            )
+        return parts.actors
+
+    def _add(self, cls: type[GenServer], name: str, options: ActorOptions) -> ClassParts:
+        node, kernel = self._node, self._node.kernel
+        if self._is_closing:
+            raise UsageError(f"node {kernel.id.name} is closing or closed: it takes no new class of actors")
+        kernel.check_loop()
+        store = SnapshotStore(node.store, name, kernel.config.call_timeout)
+        persistence = self._persistence(cls, options, store) if options.hold else None
+        owners, holder = ActorOwners(node, name, store.ring_key), None
+        if persistence is not None:
+            has_alarms = takes_alarms(cls) and options.save != "never"
+            holder = ClassHolder(node, name, options, owners, persistence, has_alarms=has_alarms)
+            owners.announce(holds=not self._needs_members)
+            node.spawn(holder, owners.server)
+        sender = KeySender(node, name, owners)
+        casts = CastOutbox(kernel, sender, Tasks(f"casts/{kernel.id.name}", self._tasks, logged=False))
+        actors = Actors[Any](proxy_class(cls, sender, casts, kernel.config.call_timeout), owners)
+        return ClassParts(cls, options, actors, owners, casts, holder)
+
+    def _persistence(self, cls: type[GenServer], options: ActorOptions, store: SnapshotStore) -> Persistence:
+        _check_class(cls, options.factory or cls)
+        schema = Schema(cls, options.factory or cls, _NOT_STATE)
+        defaults = b"" if options.save == "never" else schema.pack_defaults()
+        return Persistence(schema, defaults, store, Tasks(f"actors/{self._node.kernel.id.name}", self._tasks))
+
+    # -- leaving and coming back
+
+    def _look(self, _: str) -> None:
+        ring = self._node.ring
+        was_in_ring, self._is_in_ring = self._is_in_ring, bool(ring.id)
+        if was_in_ring and not ring.id:
+            has_left, self._is_leaving = self._is_leaving, False
+            self._hold_with(1 if has_left else 2)  # a removed member is a ring of one while it dials the others
+        elif ring.id and 0 < self._needs_members <= len(ring):
+            self._hold_with(0)
+
+    def _hold_with(self, members: int) -> None:
+        self._needs_members = members
+        for parts in self._classes.values():
+            if parts.holder is not None and not self._is_closing:
+                parts.owners.announce(holds=not members)
+
+    async def _leave(self, deadline: float) -> None:
+        self._is_leaving = True
+        await asyncio.gather(*(each.holder.hand_over(deadline) for each in self._classes.values() if each.holder))
+
+    async def aclose(self) -> None:
+        """Deliver the casts of this node, and let its actors save and move, in half of the time that it has to close."""
+        self._is_closing = True
+        if not self._classes:
+            return
+        began, budget = now(), (self._node.closing_deadline - now()) / 2
+        for parts in self._classes.values():
+            await parts.casts.drain(began + budget / 2)
+        await self._leave(began + budget)
+        for parts in self._classes.values():
+            if parts.owners.holders:  # for the casts of the handlers that have just finished
+                await parts.casts.drain(began + budget)
+            await parts.casts.aclose()
+            if parts.holder is not None:
+                await parts.holder.aclose()
+
+
+def _check_name(name: str) -> str:
+    if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= MAX_CLASS_NAME:
+        raise ConfigError(
+            f"invalid name of a class of actors {name!r:.80}: give a name= of 1 to {MAX_CLASS_NAME} bytes"
+        )
+    return name
+
+
+def _check_class(cls: type[GenServer], factory: Callable[[], Any]) -> None:
+    try:
+        inspect.signature(factory).bind()
+    except TypeError as error:
+        text = f"{cls.__name__} cannot be made without arguments ({error})"
+        raise ConfigError(f"{text}: give factory=lambda: {cls.__name__}(...); the key is self.key") from None
+    if inspect.isroutine(key := getattr(cls, "key", None)) or isinstance(key, property):
+        raise ConfigError(f"{cls.__name__}.key is set to the key of each actor: give the method another name")
+    if inspect.iscoroutinefunction(getattr(cls, "migrate", None)):
+        raise ConfigError(f"{cls.__name__}.migrate must be a plain `def`")

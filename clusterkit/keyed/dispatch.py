@@ -1,0 +1,143 @@
+"""Runs the handlers of an actor by key, and holds each reply back until the state that it stands on is saved.
+
+The next handler does not wait for that. Its reply is held too, even if it has changed nothing, so no caller ever sees a
+state that can still be lost. A cast comes as a call (`clusterkit.keyed.casts`), and is answered in the same way.
+"""
+
+from collections.abc import Callable, Coroutine
+from copy import copy
+from functools import partial
+from typing import Any, Protocol
+
+from clusterkit.actors.dispatch import Dispatcher, Outcome
+from clusterkit.actors.gen_server import Stop
+from clusterkit.actors.life import Life
+from clusterkit.actors.signals import reason_text
+from clusterkit.errors import ClusterError, NotSaved
+from clusterkit.kernel.request import CALL, SIGNAL, Request
+from clusterkit.keyed.copies import as_received
+from clusterkit.keyed.state import ActorState
+from clusterkit.wire.messages import Code
+from clusterkit.wire.signatures import UNTYPED
+
+ALARM = "clusterkit.alarm"
+"""The handler that the signal of a due alarm names."""
+
+
+class KeyedLife(Life, Protocol):
+    """A `clusterkit.keyed.activation.Activation`, for its dispatcher."""
+
+    state: ActorState
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether the holders are the same as when the state was last compared with the store."""
+
+    async def verify(self) -> bool:
+        """Compare the state with the store, and return whether the actor may go on."""
+
+    def commit(self) -> bool:
+        """Save what has changed, and return whether a reply may leave at once."""
+
+    async def handle_alarm(self) -> None:
+        """Handle the alarm that has been due for the longest time."""
+
+
+class ReplyGate:
+    """Sends the replies of one actor when its state is saved."""
+
+    def __init__(self, process: KeyedLife) -> None:
+        self._process = process
+
+    def reply(self, request: Request, value: Any) -> None:
+        """Answer a call. Raises `UnsupportedPayload` and `MessageTooLarge`."""
+        process = self._process
+        may_leave = process.commit()
+        if request.link is None or not may_leave:  # the value may be a part of the state, and change with it
+            handler = type(process.actor).__handlers__.get(request.handler)
+            value = as_received(value, "reply", (handler.signature if handler else UNTYPED).result)
+        if may_leave:
+            process.kernel.reply(request, value)
+        else:
+            self._hold(request, partial(process.kernel.reply, request, value))
+
+    def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
+        """Answer a call with an error. What a handler has changed before a crash is not saved."""
+        process = self._process
+        send = partial(process.kernel.fail, request, code, error, maybe=maybe)
+        if issubclass(type(error), type(process.actor).crash_on) or process.commit():
+            send()
+        else:
+            self._hold(request, send)
+
+    def _hold(self, request: Request, send: Callable[[], None]) -> None:
+        if request.expects_reply:
+            request.expects_reply = False  # nothing else answers it meanwhile
+            self._process.state.when_saved(partial(self._release, request, send))
+
+    def _release(self, request: Request, send: Callable[[], None], failure: NotSaved | None) -> None:
+        request.expects_reply = True
+        try:
+            if failure is not None:
+                raise copy(failure)  # each caller adds its own traceback
+            send()
+        except ClusterError as error:
+            self._process.kernel.fail(request, Code.RAISED, error, maybe=True)
+
+
+class KeyedDispatcher(Dispatcher):
+    """Gives one request to its handler, if the actor's state is still that of the store."""
+
+    _process: KeyedLife
+
+    def __init__(self, process: KeyedLife) -> None:
+        super().__init__(process)
+        self._replies = ReplyGate(process)
+        self._handlers = type(process.actor).__handlers__
+
+    def call(self, request: Request) -> Coroutine[Any, Any, Outcome]:  # not `async`: that spares a coroutine
+        """Answer a call, or handle a cast that came as one."""
+        if not self._process.is_verified:
+            return self._verify_and_call(request)
+        if (handler := self._handlers.get(request.handler)) is not None and handler.kind == "cast":
+            return self._cast(request)
+        return Dispatcher.call(self, request)
+
+    async def _verify_and_call(self, request: Request) -> Outcome:
+        return await self.call(request) if await self._admit(request) else ("cancelled", None)
+
+    async def _cast(self, request: Request) -> Outcome:
+        if self._nobody_waits(request):
+            return "cancelled", None
+        request.result = UNTYPED.result
+        try:
+            await Dispatcher.other(self, request)
+        except Stop:
+            self.reply(request, None)
+            raise
+        except Exception as error:  # a crash: its sender reports the cause
+            self._process.kernel.fail(request, Code.SERVER_DOWN, f"it crashed: {reason_text(error)}", maybe=True)
+            raise
+        self.reply(request, None)
+        return "ok", None
+
+    async def other(self, request: Request) -> None:
+        """Handle an alarm, a signal, or a message to this run of the actor."""
+        if self._process.is_verified or await self._admit(request):
+            is_alarm = request.kind == SIGNAL and request.handler == ALARM
+            await (self._process.handle_alarm() if is_alarm else Dispatcher.other(self, request))
+            self._process.commit()
+
+    async def _admit(self, request: Request) -> bool:
+        """Return whether a request may be handled; else refuse it."""
+        kernel, shown = self._process.kernel, self._process.mailbox.shown
+        text = f"{shown} stopped before it took {request.handler!r}"
+        try:
+            if await self._process.verify():
+                return True
+            kernel.fail(request, Code.SERVER_DOWN, text, maybe=False)  # its sender finds the next run
+        except ClusterError as error:
+            kernel.fail(request, Code.RAISED, error, maybe=False)
+        if request.kind not in (CALL, SIGNAL):
+            kernel.dead(kernel.id, f"{shown}.{request.handler}", text, "no", Code.SERVER_DOWN)
+        return False

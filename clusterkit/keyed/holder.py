@@ -1,0 +1,235 @@
+"""The actors of one class on one member: started for their first message, and ended when they are idle or move.
+
+Messages do not pass through here. A sender asks once where a key runs, and then calls that run as any other actor.
+"""
+
+import asyncio
+import logging
+from contextlib import suppress
+from functools import partial
+from heapq import nsmallest
+from itertools import count
+from typing import Any, Literal
+
+from clusterkit.actors.gen_server import GenServer, running
+from clusterkit.actors.handlers import call
+from clusterkit.actors.host import Host
+from clusterkit.actors.process import Process
+from clusterkit.actors.signals import NORMAL, reason_text
+from clusterkit.core.foreign_errors import printable
+from clusterkit.core.text import one_line
+from clusterkit.errors import GivenUp, NoQuorum, StateUnreadable
+from clusterkit.kernel.mailbox import Mailbox
+from clusterkit.keyed.activation import Activation, ClassContext
+from clusterkit.keyed.alarms import AlarmClock
+from clusterkit.keyed.crashes import CrashHistory
+from clusterkit.keyed.handover import KeyHandover
+from clusterkit.keyed.options import ActorOptions
+from clusterkit.keyed.owners import ActorOwners
+from clusterkit.keyed.state import Persistence
+from clusterkit.keyed.usage import Usage
+from clusterkit.runtime import now
+
+logger = logging.getLogger("clusterkit.actors")
+
+Location = tuple[Literal["here", "elsewhere", "ending", "full"], str]
+"""Where a key runs: "here" comes with the name of its run, "elsewhere" with that of its owner."""
+
+_SWEEP = 5.0  # seconds between two searches for idle actors, at most
+_YOUNG = 1.0  # seconds that a new actor is kept for its first message
+_SPARE = 0.05  # of a limit is freed at once, because the search for the oldest actors reads all of them
+
+
+def shown_key(name: str, key: str) -> str:
+    """Return the name of an actor for people.
+
+    >>> shown_key("Cart", "ada")
+    "Cart['ada']"
+    """
+    return f"{name}[{key[:64]!r}]"
+
+
+class ClassHolder(GenServer):
+    """Runs the keys that this member owns, and answers the questions of senders and other holders."""
+
+    mailbox = Mailbox(65_536)
+
+    def __init__(
+        self,
+        node: Host,
+        name: str,
+        options: ActorOptions,
+        owners: ActorOwners,
+        persistence: Persistence,
+        *,
+        has_alarms: bool,
+    ) -> None:
+        self._host = node
+        self._name = name
+        self._options = options
+        self._owners = owners
+        self._has_alarms = has_alarms
+        self._alarm_clock = AlarmClock(persistence.store, owners, self._wake)
+        self._handover = KeyHandover(node, owners, persistence.tasks, self._alarm_clock.reload)
+        self._context = ClassContext(options.save, persistence, self._handover, self._alarm_clock)
+        self._running: dict[str, Activation] = {}
+        self._moving: set[str] = set()  # keys that run here and have another owner
+        self._evicted: set[str] = set()  # keys that end to make room
+        self._runs = count(1)
+        self._crashes = CrashHistory()
+        self._start_errors: dict[str, tuple[float, Exception]] = {}  # by key, with their times
+        self._usage = Usage(self._running)
+        owners.on_change.append(self._holders_changed)
+
+    async def init(self) -> None:
+        """Begin to look for idle actors and for alarms."""
+        self.every(max(0.01, min(self._options.idle_timeout / 4, _SWEEP)), "sweep")
+        if self._has_alarms:
+            self.create_task(self._alarm_clock.run())
+
+    # -- questions of other nodes
+
+    @call
+    async def locate(self, key: str, waited: float, absences: int) -> Location:
+        """Return where a key runs, and start it if this member owns it.
+
+        Raises `GivenUp`, and the error of a start that has failed in the seconds which the sender has ``waited``.
+        """
+        self._handover.note_absences(self.caller.peer.name, absences)
+        if (failed := self._start_errors.get(key)) is not None and now() - failed[0] <= waited:
+            raise failed[1].with_traceback(None)
+        if not self._owners.is_mine(key):
+            owner = self._owners.find(key)
+            return "elsewhere", owner.name if owner else ""
+        if (activation := self._activate(key)) is None:
+            return "full", ""
+        return ("ending", "") if activation.mailbox.closing else ("here", activation.mailbox.shown)
+
+    @call
+    async def has_released(self, key: str) -> bool:
+        """Return whether this member neither runs a key nor would start it."""
+        return key not in self._running and not self._owners.is_mine(key)
+
+    @call
+    async def is_settled(self, digest: int, absences: int) -> bool:
+        """Return whether this member sees the same holders as the caller, and runs only its own keys."""
+        self._handover.note_absences(self.caller.peer.name, absences)
+        return digest == self._owners.digest and not self._moving
+
+    @call
+    async def report(self, limit: int) -> dict[str, Any]:
+        """Describe the busiest actors of this member, and the keys that it has given up."""
+        given_up = [
+            {"key": key, "crashes": crash.times, "reason": crash.reason, "seconds": crash.at + crash.pause - now()}
+            for key, crash in self._crashes.given_up(now()).items()
+        ]
+        return {**self._usage.report(limit, now()), "given_up": given_up[:limit]}
+
+    # -- starting
+
+    def _activate(self, key: str) -> Activation | None:
+        """Return the actor of a key, and start it if necessary; None if there is no room for it."""
+        if (activation := self._running.get(key)) is not None:
+            return activation
+        shown = shown_key(self._name, key)
+        if (crash := self._crashes.blocking(key, now())) is not None:
+            if crash.is_unreadable:
+                raise StateUnreadable(crash.reason)
+            left = crash.at + crash.pause - now()
+            raise GivenUp(
+                f"{shown} has crashed {crash.times} times ({crash.reason}): it may start again in {left:.1f} s"
+            )
+        if not self._make_room(1):
+            return None
+        actor = self._context.persistence.schema.new()
+        actor.key = key
+        make = partial(Activation, self._context, key, shown)
+        run = self._host.spawn(
+            actor, f"{shown}#{next(self._runs)}", parent=running(self), on_end=self._ended, make=make
+        )
+        assert isinstance(run, Activation)
+        self._running[key] = run
+        return run
+
+    def _wake(self, key: str) -> None:
+        with suppress(GivenUp, StateUnreadable):  # reported when it happened; the clock rings again
+            if (activation := self._activate(key)) is not None:
+                activation.wake()
+
+    def _make_room(self, wanted: int) -> bool:
+        """End the actors that have been idle for the longest time until ``wanted`` more fit; return whether they do."""
+        limit = self._options.max_actors
+        if self._options.max_memory is not None:
+            limit = min(limit, max(1, self._options.max_memory // self._usage.average_memory()))
+        if (excess := len(self._running) - len(self._evicted) + wanted - limit) <= 0:
+            return True
+        young = now() - _YOUNG
+        idle = (each for each in self._running.values() if each.is_idle and (each.handled or each.born < young))
+        oldest = nsmallest(excess + int(limit * _SPARE), idle, key=lambda each: each.since)
+        for activation in oldest:
+            self._evicted.add(activation.key)
+            activation.retire(NORMAL)
+        return len(oldest) >= excess
+
+    # -- ending
+
+    def handle_info(self, _: object) -> None:
+        """End idle actors, and forget old failures."""
+        time = now()
+        for activation in self._running.values():
+            if time - activation.since >= self._options.idle_timeout and activation.is_idle:
+                activation.retire(NORMAL)
+        self._usage.sample(time)
+        self._make_room(0)
+        self._crashes.forget_old(time)
+        self._start_errors = {key: each for key, each in self._start_errors.items() if time < each[0] + _SWEEP}
+
+    def _holders_changed(self) -> None:
+        self._handover.begin_epoch()
+        self._alarm_clock.reload()
+        for key, activation in self._running.items():
+            if not self._owners.is_mine(key):
+                self._moving.add(key)
+                activation.retire()
+
+    def _ended(self, process: Process, reason: object) -> bool:
+        assert isinstance(process, Activation)
+        del self._running[process.key]
+        self._moving.discard(process.key)
+        self._evicted.discard(process.key)
+        fault = self._fault(process, reason)
+        process.release(restarted=fault is not None and self._count_crash(process.key, fault))
+        return True
+
+    def _fault(self, activation: Activation, reason: object) -> BaseException | None:
+        """Return the error of a run that has ended, if the actor is to blame for it."""
+        if (error := activation.start_error) is not None:
+            self._start_errors[activation.key] = now(), error
+            if isinstance(error, NoQuorum):
+                return None
+            shown = activation.mailbox.shown
+            logger.error("%s cannot start: %s", shown, one_line(reason_text(error)), exc_info=printable(error))
+            return error
+        if (failure := activation.state.failure) is not None and failure.reason == "invalid":
+            return failure
+        return reason if isinstance(reason, BaseException) else None
+
+    def _count_crash(self, key: str, error: BaseException) -> bool:
+        """Count a crash, and return whether the key may start again at once."""
+        is_unreadable = isinstance(error, StateUnreadable)
+        reason = str(error) if is_unreadable else reason_text(error)
+        return not self._crashes.add(key, reason, now(), is_unreadable=is_unreadable).pause
+
+    async def hand_over(self, deadline: float) -> None:
+        """Hold no keys any more, and wait until their actors have saved and ended."""
+        self._owners.announce(holds=False)
+        if tasks := [each.task for each in self._running.values() if each.task is not None]:
+            await asyncio.wait(tasks, timeout=max(0.0, deadline - now()))
+
+    async def aclose(self) -> None:
+        """Cancel the actors that still run, and all that works for them."""
+        self._owners.on_change.remove(self._holders_changed)
+        for activation in self._running.values():
+            activation.kill()
+        self._alarm_clock.close()
+        await self._context.persistence.tasks.aclose()

@@ -1,0 +1,173 @@
+"""Sends a message to the actor of a key, wherever that runs.
+
+The sender asks the owner for the name of the key's current run, and remembers it. From then on a message is an ordinary
+call. It is sent again only if it has provably not been handled, so no handler runs twice for it.
+"""
+
+import asyncio
+from itertools import count, islice
+from math import inf
+from typing import Any
+
+from clusterkit.actors.host import Host
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import CallError, CallTimeout, MailboxFull, NodeDown, NoSuchServer, ServerDown, TooManyActors
+from clusterkit.kernel.address import Address
+from clusterkit.kernel.turns import inherited
+from clusterkit.keyed.copies import copied
+from clusterkit.keyed.holder import Location, shown_key
+from clusterkit.keyed.owners import ActorOwners
+from clusterkit.keyed.pauses import pauses
+from clusterkit.keyed.route import Route
+from clusterkit.runtime import clock
+from clusterkit.wire.signatures import Signature
+
+_GONE = (NoSuchServer, ServerDown, NodeDown)  # the run has ended, or its member
+_MAX_ROUTES = 200_000
+_MAX_QUEUE = 10_000  # messages that wait for one key
+
+
+class KeySender:
+    """The routes from this node to the actors of one class."""
+
+    def __init__(self, node: Host, name: str, owners: ActorOwners) -> None:
+        self.name = name
+        self.is_closing = False
+        self._kernel = node.kernel
+        self._ring = node.ring
+        self._owners = owners
+        self._routes: dict[str, Route] = {}
+        self._tickets = count(1)
+        self._now = clock()
+        owners.on_change.append(self._close_routes)
+
+    async def call(
+        self,
+        key: str,
+        handler: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        timeout: float,
+        signature: Signature,
+        ticket: int = 0,
+    ) -> Any:
+        """Call the actor of a key, and return its answer. A ``ticket`` is a place in the queue, from `reserve`."""
+        route = self._routes.get(key) or self._new_route(key)
+        began, address, refused_since = self._now(), route.address, inf
+        deadline = began + timeout
+        if ticket or address is None or route.queue:
+            ticket, address = ticket or self.reserve(key), None
+        else:
+            ticket = next(self._tickets)
+        while True:
+            if address is None:
+                address = await self._take_turn(key, route, ticket, inherited(deadline)[0], refused_since)
+                timeout = deadline - self._now()
+            route.in_flight += 1
+            try:
+                if address.node is None:  # the actor may keep the arguments in its state
+                    args, kwargs = copied(args, kwargs, signature)
+                return await self._kernel.call(address, handler, args, kwargs, timeout, signature)
+            except _GONE as error:
+                if error.executed != "no":
+                    raise
+                route.close()
+                route.enqueue(ticket)
+                address, refused_since = None, began
+            finally:
+                route.in_flight -= 1
+                if route.queue:
+                    route.advance()
+
+    def reserve(self, key: str) -> int:
+        """Return the last place in the queue of a key, which `call` must take. Raises `MailboxFull`."""
+        self._kernel.home.check()
+        route = self._routes.get(key) or self._new_route(key)
+        if len(route.queue) >= _MAX_QUEUE:
+            shown = shown_key(self.name, key)
+            raise MailboxFull(f"{_MAX_QUEUE:,} messages of this node wait for {shown} already", target=shown)
+        route.enqueue(ticket := next(self._tickets))
+        return ticket
+
+    def _new_route(self, key: str) -> Route:
+        if len(self._routes) >= _MAX_ROUTES:
+            for oldest in list(islice(self._routes, _MAX_ROUTES // 10)):
+                if self._routes[oldest].is_unused:
+                    del self._routes[oldest]
+        route = self._routes[key] = Route()
+        return route
+
+    def _close_routes(self) -> None:
+        """Forget the runs of members that are gone: if one comes back, its actors have old states."""
+        holders = self._owners.holders
+        for route in self._routes.values():
+            if route.address is not None and (node := route.address.node) is not None and node.name not in holders:
+                route.close()
+
+    # -- finding the run
+
+    async def _take_turn(self, key: str, route: Route, ticket: int, deadline: float, since: float) -> Address:
+        """Wait until a queued message may be sent, and return where to.
+
+        If the actor has failed to start ``since`` that time, this raises its error instead of starting it again.
+        """
+        try:
+            try:
+                await route.wait(ticket, deadline)
+            except TimeoutError:
+                raise self._not_found(key, "ending") from None
+            if route.address is None:
+                route.address = await self._locate(key, deadline, since)
+            return route.address
+        except CallError as error:
+            error.executed = "no"
+            raise
+        finally:
+            route.dequeue(ticket)
+
+    async def _locate(self, key: str, deadline: float, since: float) -> Address:
+        delays = pauses()
+        while True:
+            member = await self.owner(key, deadline)
+            where, name = await self._ask(member, key, deadline, since)
+            if where == "elsewhere" and name and (named := self._ring.get(name)) is not None:
+                member = named  # once: two members that differ name each other
+                where, name = await self._ask(member, key, deadline, since)
+            if where == "here":
+                return self._owners.address(member, name)
+            if self._now() + 2 * (pause := next(delays)) >= deadline:
+                raise self._not_found(key, where)
+            await asyncio.sleep(pause)
+
+    async def owner(self, key: str, deadline: float) -> NodeId:
+        """Return the owner of a key, as soon as any member holds the class. Raises `NoSuchServer`."""
+        delays = pauses()
+        while (owner := self._owners.find(key)) is None:
+            if self.is_closing or self._now() + (pause := next(delays)) >= deadline:
+                await asyncio.sleep(0)  # a caller that retries in a loop must not starve the event loop
+                raise self._not_found(key, "elsewhere")
+            await asyncio.sleep(pause)
+        return owner
+
+    async def _ask(self, member: NodeId, key: str, deadline: float, since: float) -> Location:
+        question = key, self._now() - since, self._owners.absences[member.name]
+        try:
+            location: Location = await self._kernel.call(
+                self._owners.address(member), "locate", question, {}, deadline - self._now()
+            )
+        except (*_GONE, CallTimeout) as error:
+            if not error.target.startswith(self._owners.server):
+                raise  # the actor's `init` raised it
+            return "elsewhere", ""
+        return location
+
+    def _not_found(self, key: str, where: str) -> CallError:
+        shown, owner = shown_key(self.name, key), self._owners.find(key)
+        if owner is None:
+            text = f"no live member holds actors of {self.name}: call node.actors({self.name}) on a member of this ring"
+            return NoSuchServer(text, target=shown)
+        if where == "full":
+            text = f"{owner.name} has no room for {shown}, and all its actors are busy: raise max_actors or max_memory"
+            return TooManyActors(text, node=owner, target=shown)
+        why = "an earlier message has not finished" if where == "ending" else "that member does not take it"
+        return CallTimeout(f"{shown} did not start on {owner.name} in time: {why}", node=owner, target=shown)

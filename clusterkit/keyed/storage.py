@@ -1,0 +1,67 @@
+"""The snapshots of one class in the ring's store, and the index of the keys that have alarms.
+
+Rule: a key whose snapshot has an alarm is in the index. It is added before that snapshot is written, and removed after
+one without alarms is. The removal is for the version that was there before that write, so it cannot undo what a later
+run of the actor has added.
+"""
+
+from collections.abc import AsyncIterator
+from contextlib import suppress
+
+from clusterkit.errors import Conflict, NoQuorum
+from clusterkit.keyed.snapshot import Snapshot, pack_snapshot, unpack_snapshot
+from clusterkit.store.placement import USUAL_COPIES
+from clusterkit.store.stores import MAX_NAME, Stores
+
+_STATES, _ALARMS = "clusterkit.actors.", "clusterkit.alarms."
+MAX_CLASS_NAME = MAX_NAME - len(_STATES)
+_SHARE = 0.8  # of a call's timeout: the caller learns that there is no majority before it gives up
+
+
+class SnapshotStore:
+    """Reads and writes snapshots. All methods raise `NoQuorum`."""
+
+    def __init__(self, stores: Stores, name: str, call_timeout: float) -> None:
+        self._stores = stores
+        self._states = stores.find(_STATES + name, USUAL_COPIES, _SHARE * call_timeout)
+        self._index = stores.find(_ALARMS + name, USUAL_COPIES, _SHARE * call_timeout)
+        self.ring_key = self._states.ring_key
+
+    @property
+    def is_used(self) -> bool:
+        """Whether there can be snapshots: some member has used the store."""
+        return self._stores.is_used
+
+    async def version(self, key: str) -> str:
+        """Return the version of a key's snapshot."""
+        return (await self._states.item(key)).version
+
+    async def read(self, key: str) -> tuple[Snapshot | None, str]:
+        """Return the snapshot of a key, if it has one, and its version. Raises `ValueError`.
+
+        Two rings that have merged may each bring a snapshot: the one with the longer history counts.
+        """
+        item = await self._states.item(key)
+        if not item.exists:
+            return None, item.version
+        return max(map(unpack_snapshot, (item.value, *item.siblings)), key=lambda each: each.saves), item.version
+
+    async def write(self, key: str, snapshot: Snapshot, version: str, *, had_alarms: bool) -> str:
+        """Replace one version of a snapshot, and return the new version. Raises `Conflict`."""
+        if snapshot.alarms and not had_alarms:
+            await self._index.put(key, None)
+        entry = await self._index.item(key) if had_alarms and not snapshot.alarms else None
+        version = await self._states.put(key, pack_snapshot(snapshot), version=version)
+        if entry is not None:
+            with suppress(Conflict, NoQuorum):  # an entry too many costs only a read
+                await self._index.delete(key, version=entry.version)
+        return version
+
+    async def delete(self, key: str, version: str) -> None:
+        """Delete one version of a snapshot that has no alarms. Raises `Conflict`."""
+        await self._states.delete(key, version=version)
+
+    async def keys_with_alarms(self) -> AsyncIterator[str]:
+        """Iterate over the index."""
+        async for key, _ in self._index.items():  # noqa: PERF102 - a store is no dict
+            yield key

@@ -1,0 +1,24 @@
+"""Invalid options are named."""
+
+from typing import Any
+
+import pytest
+
+from clusterkit import ConfigError
+from clusterkit.keyed.options import ActorOptions
+
+INVALID: dict[str, list[Any]] = {
+    "hold": ["no"],
+    "save": ["always", False],
+    "idle_timeout": [0, float("nan"), "1m"],
+    "max_actors": [-1, 1.5, True],
+    "max_memory": ["1GB"],
+    "factory": [object()],
+}
+
+
+@pytest.mark.parametrize("name", INVALID)
+def test_an_invalid_option_is_named(name: str) -> None:
+    for value in INVALID[name]:
+        with pytest.raises(ConfigError, match=f"^{name} is .* it must be"):
+            ActorOptions(**{name: value})

@@ -1,0 +1,111 @@
+"""Fields of actors, and states that outlive the class which saved them."""
+
+from collections import defaultdict
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from typing import Any, ClassVar
+
+import pytest
+
+from clusterkit import ConfigError
+from clusterkit.keyed.schema import Schema
+
+
+@dataclass
+class Line:
+    price: Decimal
+    day: date
+
+
+def schema_of(attributes: dict[str, Any] | None = None, **annotations: Any) -> Schema:
+    cls = type("Cart", (), {"__annotations__": annotations, **(attributes or {})})
+    return Schema(cls, cls, {"key"})
+
+
+def restored(writer: Schema, reader: Schema, **values: Any) -> tuple[Any, dict[str, bytes]]:
+    old, new = writer.new(), reader.new()
+    vars(old).update(values)
+    return new, reader.restore(new, writer.pack(old, {}), writer.types)
+
+
+def test_which_attributes_are_fields_and_what_they_begin_with() -> None:
+    attributes: dict[str, Any] = {
+        "__init__": lambda self: vars(self).update(visits=1, _client=object()),
+        "tags": ["new"],
+    }
+    others = {"key": str, "_cache": dict, "limit": ClassVar[int]}
+    schema = schema_of(attributes, tags=list[str], day=date | None, lines=defaultdict[str, list[int]], n=int, **others)
+    assert list(schema.types) == ["tags", "day", "lines", "n", "visits"]
+    schema.new().tags.append("shared")
+    cart = schema.new()
+    assert (cart.tags, cart.day, cart.lines["any"], cart.n, cart.visits) == (["new"], None, [], 0, 1)
+
+
+@pytest.mark.parametrize(("hint", "text"), [(date, "needs a default"), ("Nowhere", "import"), (object, "cannot be")])
+def test_a_field_that_cannot_work_is_named(hint: Any, text: str) -> None:
+    with pytest.raises(ConfigError, match=f"{text}.*begin its name with _") as caught:
+        schema_of(thing=hint).pack_defaults()
+    assert "thing" in str(caught.value)
+
+
+def test_values_come_back_as_annotated_and_as_they_were_saved() -> None:
+    schema = schema_of(lines=dict[int, Line], seen=set[str], pair=tuple[int, int], count=int)
+    values = {"lines": {7: Line(Decimal("1.10"), date(2030, 1, 1))}, "seen": {"a"}, "pair": (1, 2), "count": None}
+    assert vars(restored(schema, schema, **values)[0]) == values
+
+
+def test_a_change_deep_inside_is_seen_also_between_equal_values() -> None:
+    schema = schema_of({"items": {"a": [1]}}, items=Any)
+    cart, last = schema.new(), schema.pack_defaults()
+    assert schema.pack(cart, {}, last) == last
+    cart.items["a"][0] = True
+    assert schema.pack(cart, {}, last) != last
+
+
+def test_a_new_field_has_its_default_and_a_wider_type_needs_no_migration() -> None:
+    later = schema_of({"coupon": "none", "migrate": lambda *_: 1 / 0}, count=float | None, coupon=str)
+    assert vars(restored(schema_of(count=int), later, count=3)[0]) == {"count": 3, "coupon": "none"}
+
+
+@pytest.mark.parametrize("attributes", [{}, {"migrate": lambda _, old: old}])
+def test_older_code_keeps_the_fields_of_newer_code(attributes: dict[str, Any]) -> None:
+    older, newer = schema_of(attributes, count=int), schema_of(count=int, total=Decimal)
+    cart, unknown = restored(newer, older, total=Decimal(5))
+    cart.count = 2
+    newer.restore(again := newer.new(), older.pack(cart, unknown), older.types)
+    assert vars(again) == {"count": 2, "total": Decimal(5)}
+
+
+def test_migrate_gets_what_fits_with_its_type_and_the_rest_plain() -> None:
+    def migrate(_: object, old: dict[str, Any]) -> dict[str, Any]:
+        assert old == {"total": Decimal(5), "tax": "0.5", "seen": ["a"]}
+        return {"total": old["total"] + Decimal(old["tax"]), "seen": len(old["seen"])}
+
+    older, newer = (
+        schema_of(total=Decimal, tax=Decimal, seen=set[str]),
+        schema_of({"migrate": migrate}, total=Decimal, seen=int),
+    )
+    cart, unknown = restored(older, newer, total=Decimal(5), tax=Decimal("0.5"), seen={"a"})
+    assert (vars(cart), unknown) == ({"total": Decimal("5.5"), "seen": 1}, {})
+
+
+@pytest.mark.parametrize(
+    ("migrate", "text"),
+    [
+        (None, "count: .*migrate"),
+        (lambda *_: None, "must return the fields"),
+        (lambda *_: {"cuont": 3}, "'cuont', and the class has no such field"),
+        (lambda _, old: old, "count: the saved value does not have the type"),
+    ],
+)
+def test_a_state_that_is_not_converted_is_refused(migrate: Any, text: str) -> None:
+    with pytest.raises(ValueError, match=text):
+        restored(schema_of(count=str), schema_of({"migrate": migrate}, count=int), count="three")
+
+
+def test_an_attribute_that_is_no_field_is_named_once() -> None:
+    schema = schema_of(count=int)
+    cart = schema.new()
+    cart.key = cart.total = cart._cache = 1
+    assert [schema.new_strays(cart) for _ in range(2)] == [["total"], []]
