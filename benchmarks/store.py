@@ -51,7 +51,8 @@ async def process(*command: str, **options: Any) -> AsyncIterator[asyncio.subpro
     try:
         yield running
     finally:
-        running.kill()
+        if running.returncode is None:
+            running.kill()
         await running.wait()
 
 
