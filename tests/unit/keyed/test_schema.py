@@ -25,13 +25,13 @@ def schema_of(attributes: dict[str, Any] | None = None, **annotations: Any) -> S
 
 def restored(writer: Schema, reader: Schema, **values: Any) -> tuple[Any, dict[str, bytes]]:
     old, new = writer.new(), reader.new()
-    vars(old).update(values)
+    old.__dict__.update(values)
     return new, reader.restore(new, writer.pack(old, {}), writer.types)
 
 
 def test_which_attributes_are_fields_and_what_they_begin_with() -> None:
     attributes: dict[str, Any] = {
-        "__init__": lambda self: vars(self).update(visits=1, _client=object()),
+        "__init__": lambda self: self.__dict__.update(visits=1, _client=object()),
         "tags": ["new"],
     }
     others = {"key": str, "_cache": dict, "limit": ClassVar[int]}
