@@ -4,7 +4,7 @@
 
 Everything runs on this machine. clusterkit runs twice: with its file of one machine, for which two nodes ask, and with three
 voters, each a process with its own file. etcd runs once with one member and once with three; its lock service is called over gRPC
-with one lease. Redis is one server without a disk, and its waiting callers try again every 5 ms. Rounds alternate; the figures are
+with a lease for each caller. Redis is one server without a disk, and its waiting callers try again every 5 ms. Rounds alternate; the figures are
 medians of all rounds, in milliseconds.
 """
 
@@ -73,14 +73,15 @@ async def etcd(folder: Path, members: int) -> AsyncIterator[Locked]:
         etcd_client(folder, members) as (client, port),
         grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel,
     ):
-        lease = await client.lease(60)
+        leases = [await client.lease(3_600) for _ in range(WAITING + 1)]  # callers with one lease are one holder
         ask = {
             name: channel.unary_unary(f"/v3lockpb.Lock/{name}", request_serializer=bytes, response_deserializer=bytes)
             for name in ("Lock", "Unlock")
         }
 
         @asynccontextmanager
-        async def locked(name: str, _: int) -> AsyncIterator[None]:
+        async def locked(name: str, caller: int) -> AsyncIterator[None]:
+            lease = leases[caller]
             key = _field(await ask["Lock"](b"\x0a" + _sized(name.encode()) + b"\x10" + _varint(lease.id)), 2)
             yield
             await ask["Unlock"](b"\x0a" + _sized(key))
@@ -163,6 +164,21 @@ async def handed_over(locked: Locked, seconds: float) -> list[float]:
     return taken
 
 
+async def check_exclusion(name: str, locked: Locked) -> None:
+    """Stop unless a second caller waits for the first one: else no hand-over would be measured."""
+    inside: set[int] = set()
+
+    async def use(caller: int) -> None:
+        async with locked("checked", caller):
+            if inside:
+                sys.exit(f"{name}: two callers hold one lock")
+            inside.add(caller)
+            await asyncio.sleep(0.1)
+            inside.remove(caller)
+
+    await asyncio.gather(use(0), use(1))
+
+
 async def main(folder: Path, rounds: int, seconds: float) -> None:
     """Measure all in turn, and print the medians."""
     async with AsyncExitStack() as stack:
@@ -176,7 +192,8 @@ async def main(folder: Path, rounds: int, seconds: float) -> None:
             "redis, SET NX": await stack.enter_async_context(redis()),
         }
         results: dict[str, tuple[list[float], list[float]]] = {name: ([], []) for name in contestants}
-        for locked in contestants.values():
+        for name, locked in contestants.items():
+            await check_exclusion(name, locked)
             await alone(locked, 0.3)
         for _ in range(rounds):
             for name, locked in contestants.items():
