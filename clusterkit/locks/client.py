@@ -25,9 +25,9 @@ from typing import TypeVar
 
 from clusterkit.errors import LockTimeout, NoQuorum
 from clusterkit.locks.lease import Observer
-from clusterkit.locks.record import Entry, LockRecord, node_of
-from clusterkit.locks.registers import Registers, Seen
-from clusterkit.locks.session import FAILURES, Session, lease_of, register_of
+from clusterkit.locks.record import LockRecord, LockRequest, node_of
+from clusterkit.locks.registers import Registers, Versioned
+from clusterkit.locks.session import FAILURES, LockSession, lease_of, register_of
 from clusterkit.runtime import Tasks, now, until, wall_time
 
 T = TypeVar("T")
@@ -43,7 +43,7 @@ logger = logging.getLogger("clusterkit.locks")
 class Ticket:
     """One request for a lock, which holds it from when `LockClient.enter` returns it."""
 
-    def __init__(self, key: str, number: int, session: Session) -> None:
+    def __init__(self, key: str, number: int, session: LockSession) -> None:
         self.key = key
         self.number = number
         self.session = session
@@ -53,7 +53,7 @@ class Ticket:
         """Why the lock was lost; empty while it is held."""
         self.on_loss: Callable[[], object] | None = None
         """Called when the lock is lost."""
-        self.seen = Seen(0, None)  # the latest that is known of the register
+        self.seen = Versioned(0, None)  # the latest that is known of the register
         self.news = asyncio.Event()
         self.is_recorded = False  # it may be in the record
         self.is_waiting = True
@@ -63,7 +63,7 @@ class Ticket:
         """Whether no other node can have taken the lock over yet."""
         return not self.lost and self.session.is_valid
 
-    def look(self, seen: Seen) -> None:
+    def look(self, seen: Versioned) -> None:
         """Take in what the register had at some time."""
         if seen.version > self.seen.version:
             self.seen = seen
@@ -94,7 +94,7 @@ class LockClient:
         self,
         node: str,
         registers: Registers,
-        notify: Callable[[str, str, Seen], object],
+        notify: Callable[[str, str, Versioned], object],
         *,
         lease: float,
         timeout: float = 5.0,
@@ -108,9 +108,9 @@ class LockClient:
         self._numbers = count(1)
         self._tickets: dict[str, dict[int, Ticket]] = {}  # by key and number
         self._watched: dict[str, asyncio.Task[None]] = {}
-        self._free: OrderedDict[str, Seen] = OrderedDict()  # locks that nobody used when they were last seen
+        self._free: OrderedDict[str, Versioned] = OrderedDict()  # locks that nobody used when they were last seen
         self._observer = Observer()
-        self._session: Session | None = None
+        self._session: LockSession | None = None
         self._beginning = asyncio.Lock()
         self._warn_at: float | None = None  # None while the place of the locks answers
         self._is_closed = False
@@ -202,7 +202,7 @@ class LockClient:
                     raise _timeout(record, ticket)
                 continue  # others have changed it too: the job may be done by now
             ticket.token = ticket.seen.version + 1
-            entry = Entry(ticket.token, ticket.session.id, ticket.number, wall_time())
+            entry = LockRequest(ticket.token, ticket.session.id, ticket.number, wall_time())
             joined = record.join(entry, size)
             ticket.is_recorded = True
             changed, seen = await self._change(ticket.key, ticket.seen, joined, durable=False)
@@ -302,21 +302,21 @@ class LockClient:
         if ticket.session.lost and not ticket.session.uses:
             self._tasks.spawn(self._release(ticket.session), "release")
 
-    async def _release(self, session: Session) -> None:
+    async def _release(self, session: LockSession) -> None:
         """Let others know that a session has ended, also when they answer again later: else they wait for its lease."""
         while True:
             if await session.release():
                 return
             await asyncio.sleep(min(self._lease * _LOOK, _LOOK_MOST))
 
-    def _keep_free(self, key: str, seen: Seen) -> None:
+    def _keep_free(self, key: str, seen: Versioned) -> None:
         """Remember the version of a free lock: taking it again needs no look at it."""
         if seen.value is None:
             self._free[key] = seen
             if len(self._free) > _MOST_FREE:
                 self._free.popitem(last=False)
 
-    def _report(self, key: str, seen: Seen, entries: tuple[Entry, ...]) -> None:
+    def _report(self, key: str, seen: Versioned, entries: tuple[LockRequest, ...]) -> None:
         """Notify the nodes of some requests."""
         for node in dict.fromkeys(node_of(each.session) for each in entries):
             if node == self._node:
@@ -324,7 +324,7 @@ class LockClient:
             else:
                 self._notify(node, key, seen)
 
-    def look(self, key: str, seen: Seen) -> None:
+    def look(self, key: str, seen: Versioned) -> None:
         """Take in what a register had at some time, from this node or another one."""
         for ticket in self._tickets.get(key, {}).values():
             ticket.look(seen)
@@ -333,10 +333,10 @@ class LockClient:
 
     # -- registers and the session
 
-    async def _read(self, key: str) -> Seen:
+    async def _read(self, key: str) -> Versioned:
         return await self._within(self.registers.read(key))
 
-    async def _change(self, key: str, seen: Seen, record: LockRecord, *, durable: bool) -> tuple[bool, Seen]:
+    async def _change(self, key: str, seen: Versioned, record: LockRecord, *, durable: bool) -> tuple[bool, Versioned]:
         return await self._within(self.registers.change(key, seen, record.pack(), durable=durable))
 
     async def _within(self, operation: Awaitable[T]) -> T:
@@ -347,11 +347,11 @@ class LockClient:
         except TimeoutError:
             raise NoQuorum(f"where the locks are kept, nothing answered within {self._timeout:g} s") from None
 
-    async def _begin_session(self) -> Session:
+    async def _begin_session(self) -> LockSession:
         async with self._beginning:
             if self._session is None or not self._session.is_valid:
                 former = self._session.id if self._session is not None and self._session.is_reusable else ""
-                session = Session(self._node, self.registers, self._lease, self._session_ended, former)
+                session = LockSession(self._node, self.registers, self._lease, self._session_ended, former)
                 try:
                     await session.begin(self._tasks)
                 except NoQuorum:
@@ -361,7 +361,7 @@ class LockClient:
                 self._session = session
             return self._session
 
-    def _session_ended(self, session: Session) -> None:
+    def _session_ended(self, session: LockSession) -> None:
         for ticket in self._all():
             if ticket.session is session:
                 ticket.lose(session.lost)
@@ -401,7 +401,7 @@ class LockClient:
         await self.registers.aclose()
 
 
-def _new_holders(before: LockRecord, after: LockRecord) -> tuple[Entry, ...]:
+def _new_holders(before: LockRecord, after: LockRecord) -> tuple[LockRequest, ...]:
     had = {(each.session, each.number) for each in before.holders}
     return tuple(each for each in after.holders if (each.session, each.number) not in had)
 

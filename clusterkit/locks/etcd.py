@@ -16,7 +16,7 @@ from typing import Any
 import httpx
 
 from clusterkit.errors import ClusterError, NoQuorum
-from clusterkit.locks.registers import Seen
+from clusterkit.locks.registers import Versioned
 from clusterkit.runtime import now
 
 _PREFIX = "/clusterkit/"
@@ -31,7 +31,7 @@ class EtcdRegisters:
     def __init__(self, address: str) -> None:
         self._address = address
         self._http = httpx.AsyncClient(base_url=address, timeout=httpx.Timeout(None), trust_env=False)
-        self._missing: OrderedDict[str, Seen] = OrderedDict()  # what was returned for them
+        self._missing: OrderedDict[str, Versioned] = OrderedDict()  # what was returned for them
         self._lease = ""
         self._lease_until = 0.0
         self._granting = asyncio.Lock()
@@ -46,21 +46,21 @@ class EtcdRegisters:
             raise ClusterError(f"etcd at {self._address} refuses {method}: {answer.status_code} {answer.text:.200}")
         return answer.json()
 
-    async def read(self, key: str) -> Seen:
+    async def read(self, key: str) -> Versioned:
         """Return what a register has."""
         return self._seen(key, await self._post("kv/range", {"key": _pack(key)}))
 
-    def _seen(self, key: str, answer: Any) -> Seen:
+    def _seen(self, key: str, answer: Any) -> Versioned:
         """Read an answer to a range. A missing key has the revision of etcd, which is above all that it ever had."""
         if found := answer.get("kvs"):
-            return Seen(int(found[0]["mod_revision"]), b64decode(found[0].get("value", "")) or None)
-        seen = Seen(int(answer["header"]["revision"]), None)
+            return Versioned(int(found[0]["mod_revision"]), b64decode(found[0].get("value", "")) or None)
+        seen = Versioned(int(answer["header"]["revision"]), None)
         self._missing[key] = seen
         if len(self._missing) > _MOST_MISSING:
             self._missing.popitem(last=False)
         return seen
 
-    async def change(self, key: str, seen: Seen, value: bytes | None, *, durable: bool) -> tuple[bool, Seen]:  # noqa: ARG002 - etcd writes everything to disk
+    async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:  # noqa: ARG002 - etcd writes everything to disk
         """Replace a value if its version is still the one that was seen."""
         version = 0 if self._missing.pop(key, None) == seen else seen.version
         put = {"key": _pack(key), "value": b64encode(value or b"").decode()}
@@ -75,7 +75,7 @@ class EtcdRegisters:
             },
         )
         if answer.get("succeeded"):
-            return True, Seen(int(answer["header"]["revision"]), value)
+            return True, Versioned(int(answer["header"]["revision"]), value)
         found = answer["responses"][0]["response_range"]
         return False, self._seen(key, {"header": answer["header"], **found, "kvs": found.get("kvs")})
 

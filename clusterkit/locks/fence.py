@@ -13,11 +13,11 @@ from pathlib import Path
 
 from clusterkit.errors import StaleToken, UsageError
 from clusterkit.forks import give_up_in_children
-from clusterkit.locks.files import Kind, explained, open_file, transaction
+from clusterkit.locks.files import SharedFileKind, explained, open_file, transaction
 from clusterkit.locks.lock import Lock
 from clusterkit.storage.sqlite import never_close
 
-KIND = Kind(
+KIND = SharedFileKind(
     "a Fence",
     0x636B6665,  # "ckfe"
     1,

@@ -17,7 +17,7 @@ _PATIENCE = 4_000  # milliseconds to wait for other processes that write
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class SharedFileKind:
     """A kind of file: the application and format in its header, the tables, and the first row of one of them."""
 
     name: str
@@ -27,7 +27,7 @@ class Kind:
     first: tuple[str, tuple[Any, ...]] = ("SELECT 1", ())
 
 
-def open_file(path: Path, kind: Kind) -> sqlite3.Connection:
+def open_file(path: Path, kind: SharedFileKind) -> sqlite3.Connection:
     """Open a file, or create it complete. All that is committed is on disk. Raises `StateError`."""
     if not path.exists():
         _create(path, kind)
@@ -48,7 +48,7 @@ def open_file(path: Path, kind: Kind) -> sqlite3.Connection:
     return db
 
 
-def _create(path: Path, kind: Kind) -> None:
+def _create(path: Path, kind: SharedFileKind) -> None:
     descriptor, name = tempfile.mkstemp(".new", f"{path.name}.", path.parent)  # mode 0600
     os.close(descriptor)
     try:

@@ -22,9 +22,9 @@ from clusterkit.errors import ClusterError, ConfigError, UsageError
 from clusterkit.kernel.address import Address
 from clusterkit.locks.client import LockClient
 from clusterkit.locks.lock import Lock
-from clusterkit.locks.places import Place
+from clusterkit.locks.places import LockPlace
 from clusterkit.locks.record import LockRecord
-from clusterkit.locks.registers import Seen
+from clusterkit.locks.registers import Versioned
 from clusterkit.runtime import Tasks
 
 Job: TypeAlias = Callable[[], Awaitable[object]] | Callable[[Lock], Awaitable[object]]
@@ -46,7 +46,7 @@ class LockServer(GenServer):
     @cast
     async def look(self, key: str, version: int, value: bytes | None) -> None:
         """Take in what the register of a lock had when another node changed it."""
-        self._locks.look(key, Seen(version, value))
+        self._locks.look(key, Versioned(version, value))
 
     @call
     async def free(self, key: str) -> int:
@@ -64,7 +64,7 @@ class Locks:
     def __init__(self, node: Host) -> None:
         self._node = node
         self._kernel = node.kernel
-        self._place = Place(node)
+        self._place = LockPlace(node)
         self._tasks = Tasks(f"locks/{self._kernel.id.name}")
         self._client: LockClient | None = None
         self._server: Process | None = None
@@ -151,7 +151,7 @@ class Locks:
 
     # -- between nodes
 
-    def _notify(self, node: str, key: str, seen: Seen) -> None:
+    def _notify(self, node: str, key: str, seen: Versioned) -> None:
         if (member := self._node.ring.get(node)) is not None:
             self._tasks.spawn(self._send(Address(member, SERVER), (key, *seen)), "notice")
 
@@ -159,7 +159,7 @@ class Locks:
         with suppress(ClusterError):  # the other node looks for itself
             await self._kernel.cast(address, "look", arguments, {}, _TELL)
 
-    def look(self, key: str, seen: Seen) -> None:
+    def look(self, key: str, seen: Versioned) -> None:
         """Take in what a register had when another node changed it."""
         if self._client is not None:
             self._client.look(key, seen)

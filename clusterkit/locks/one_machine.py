@@ -28,8 +28,8 @@ from typing import Self, TypeVar
 
 from clusterkit.errors import StateError
 from clusterkit.forks import give_up_in_children, keep_from_children, no_fork
-from clusterkit.locks.files import Kind, explained, open_file, transaction
-from clusterkit.locks.registers import Seen
+from clusterkit.locks.files import SharedFileKind, explained, open_file, transaction
+from clusterkit.locks.registers import Versioned
 from clusterkit.runtime import Threads, entropy
 from clusterkit.storage.local_group import LockedFile, own_folder
 from clusterkit.storage.sqlite import never_close
@@ -41,7 +41,7 @@ _SKIPPED = 1_000_000  # versions
 _NEW = ".new"
 _BOOT = "boot"  # the key of a register
 _FIRST = "INSERT INTO place VALUES (?, 0)"
-KIND = Kind(
+KIND = SharedFileKind(
     "locks",
     0x636B6C6B,  # "cklk"
     1,
@@ -86,11 +86,11 @@ class OneMachine:
 
     # -- registers
 
-    async def read(self, key: str) -> Seen:
+    async def read(self, key: str) -> Versioned:
         """Return what a register has."""
         return await self._run(partial(self._read, key))
 
-    async def change(self, key: str, seen: Seen, value: bytes | None, *, durable: bool) -> tuple[bool, Seen]:
+    async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:
         """Replace a value if its version is still the one that was seen."""
         return await self._run(partial(self._change, key, seen, value, durable))
 
@@ -98,11 +98,11 @@ class OneMachine:
         """List the registers that have a value."""
         return await self._run(partial(self._keys, prefix, most))
 
-    def _read(self, key: str) -> Seen:
+    def _read(self, key: str) -> Versioned:
         row = self._db.execute("SELECT version, value FROM register WHERE key = ?", (key,)).fetchone()
-        return Seen(*(row or self._db.execute("SELECT lowest, NULL FROM place").fetchone()))
+        return Versioned(*(row or self._db.execute("SELECT lowest, NULL FROM place").fetchone()))
 
-    def _change(self, key: str, seen: Seen, value: bytes | None, durable: bool) -> tuple[bool, Seen]:
+    def _change(self, key: str, seen: Versioned, value: bytes | None, durable: bool) -> tuple[bool, Versioned]:
         durable |= self._boot is None
         if durable is not self._is_durable:
             self._db.execute(f"PRAGMA synchronous = {'FULL' if durable else 'NORMAL'}")
@@ -111,7 +111,7 @@ class OneMachine:
             current = self._read(key)
             if current.version != seen.version:
                 return False, current
-            new = Seen(current.version + 1, value)
+            new = Versioned(current.version + 1, value)
             self._db.execute("INSERT OR REPLACE INTO register VALUES (?, ?, ?)", (key, *new))
         self._changes += 1
         if self._changes % _MOST_FREE == 0:

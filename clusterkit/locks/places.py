@@ -8,10 +8,10 @@ from clusterkit.actors.host import Host
 from clusterkit.errors import ConfigError, NodeDown
 from clusterkit.kernel.address import Address
 from clusterkit.locks.one_machine import OneMachine
-from clusterkit.locks.registers import Registers, Seen
+from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.locks.voter import SERVER as VOTER
 from clusterkit.locks.voter import Voter, answer_of
-from clusterkit.locks.voters import Answer, VoterRegisters
+from clusterkit.locks.voters import Vote, VoterRegisters
 from clusterkit.locks.voting import Ballot
 from clusterkit.runtime import Threads
 
@@ -21,7 +21,7 @@ _MEND = """. On several machines, name three or five members, each with a state_
     Config(etcd="http://10.0.0.9:2379")"""
 
 
-class Place:
+class LockPlace:
     """The place of one node's registers: what `Config` names, else a file of the user's if all members are on this machine.
 
     The check looks at this node's own address first. So a node that others could reach never takes locks in its file, also
@@ -88,8 +88,8 @@ class Place:
             raise NodeDown(f"voter {voter} is not a member of the ring", reason="unknown")
         return await kernel.call(Address(node, VOTER), handler, arguments, {}, kernel.config.call_timeout)
 
-    async def _vote(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Seen) -> Answer:
-        return Answer(*answer_of(await self._ask_voter(voter, "vote", kind, key, ballot, *seen)))
+    async def _vote(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> Vote:
+        return Vote(*answer_of(await self._ask_voter(voter, "vote", kind, key, ballot, *seen)))
 
     async def _keys(self, voter: str, prefix: str, most: int) -> list[str]:
         found: list[str] = await self._ask_voter(voter, "keys", prefix, most)

@@ -22,7 +22,7 @@ MOST_ENTRIES = 1_000
 _FORMAT = 1
 
 
-class Entry(NamedTuple):
+class LockRequest(NamedTuple):
     """One who holds a lock or waits for it: the ``number``-th request of a session.
 
     ``since`` is Unix time in seconds, for people: when it began to wait, or to hold the lock.
@@ -52,7 +52,7 @@ def node_of(session: str) -> str:
 class LockRecord:
     """The state of one lock. ``done`` is Unix time in seconds: when the job of this name was done.
 
-    >>> record = LockRecord().join(Entry(1, "a/5f", 1, 0.0), 1).join(Entry(2, "b/07", 1, 0.0), 1)
+    >>> record = LockRecord().join(LockRequest(1, "a/5f", 1, 0.0), 1).join(LockRequest(2, "b/07", 1, 0.0), 1)
     >>> [entry.node for entry in record.holders], [entry.node for entry in record.queue]
     (['a'], ['b'])
     >>> [entry.node for entry in record.leave("a/5f", 1, 3.0).holders]
@@ -60,7 +60,7 @@ class LockRecord:
     """
 
     size: int = 1
-    entries: tuple[Entry, ...] = ()
+    entries: tuple[LockRequest, ...] = ()
     done: float | None = None
 
     @classmethod
@@ -71,7 +71,7 @@ class LockRecord:
         try:
             kind, size, entries, done = msgpack.unpackb(value)
             if kind == _FORMAT:
-                return cls(size, tuple(Entry(*entry) for entry in entries), done)
+                return cls(size, tuple(LockRequest(*entry) for entry in entries), done)
         except (ValueError, TypeError, msgpack.UnpackException):
             kind = "unknown"
         raise StateError(f"a lock has format {kind}, and this clusterkit reads format {_FORMAT}: upgrade clusterkit")
@@ -84,12 +84,12 @@ class LockRecord:
         return packed
 
     @property
-    def holders(self) -> tuple[Entry, ...]:
+    def holders(self) -> tuple[LockRequest, ...]:
         """Those who hold the lock."""
         return self.entries[: self.size]
 
     @property
-    def queue(self) -> tuple[Entry, ...]:
+    def queue(self) -> tuple[LockRequest, ...]:
         """Those who wait, in order."""
         return self.entries[self.size :]
 
@@ -100,7 +100,7 @@ class LockRecord:
                 return place
         return None
 
-    def join(self, entry: Entry, size: int) -> Self:
+    def join(self, entry: LockRequest, size: int) -> Self:
         """Add a request at the end. A lock that nobody uses takes the ``size`` of the first.
 
         Raises `ConfigError` if it is in use with another size, and `LockTimeout` if too many wait.
@@ -126,7 +126,7 @@ class LockRecord:
         """Remember that the job of this name was done. Whoever waits asks again."""
         return replace(self, entries=(), done=now)
 
-    def _keep(self, kept: list[Entry], now: float) -> Self:
+    def _keep(self, kept: list[LockRequest], now: float) -> Self:
         before = self.holders
         entries = (
             entry._replace(since=now) if place < self.size and entry not in before else entry

@@ -6,7 +6,7 @@ All rules of locks are above this interface, so they are the same wherever the r
 from typing import NamedTuple, Protocol
 
 
-class Seen(NamedTuple):
+class Versioned(NamedTuple):
     """What a register has: a value, or None if it is free. Each change gives it a higher version, for ever."""
 
     version: int
@@ -19,10 +19,10 @@ class Registers(Protocol):
     A change whose call failed, or was cancelled, may have been made, or may still be made later.
     """
 
-    async def read(self, key: str) -> Seen:
+    async def read(self, key: str) -> Versioned:
         """Return what a register has, with every change that has returned."""
 
-    async def change(self, key: str, seen: Seen, value: bytes | None, *, durable: bool) -> tuple[bool, Seen]:
+    async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:
         """Replace the value if the version is still the one that was ``seen``.
 
         Return whether it was replaced, and what the register has now. False can mean that it was replaced, and perhaps

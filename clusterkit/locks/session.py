@@ -1,4 +1,4 @@
-"""`Session`: how a node proves that it is alive. All its locks are held, and all its requests wait, through one session.
+"""`LockSession`: how a node proves that it is alive. All its locks are held, and all its requests wait, through one session.
 
 A session is a register that its node changes every `RENEW` of the lease. Whoever finds it free knows that the session has
 ended. Only one that nobody used begins again, so a node that takes a lock now and then needs one register. The times are
@@ -15,7 +15,7 @@ import msgpack
 from clusterkit.errors import ClusterError
 from clusterkit.forks import give_up_in_children
 from clusterkit.locks.lease import HOLD, RENEW
-from clusterkit.locks.registers import Registers, Seen
+from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.runtime import Tasks, entropy, is_simulated, now, until, waking_time
 
 logger = logging.getLogger("clusterkit.locks")
@@ -38,7 +38,7 @@ def lease_of(value: bytes) -> float:
     return lease
 
 
-class Session:
+class LockSession:
     """A session of this node. ``on_end`` is called, once, when it can hold no locks any more."""
 
     def __init__(
@@ -46,7 +46,7 @@ class Session:
         node: str,
         registers: Registers,
         lease: float,
-        on_end: Callable[["Session"], object],
+        on_end: Callable[["LockSession"], object],
         former: str = "",
     ) -> None:
         self.id = former or f"{node}/{entropy(8).hex()}"
@@ -64,7 +64,7 @@ class Session:
         self._registers = registers
         self._lease = lease
         self._on_end = on_end
-        self._seen = Seen(0, None)
+        self._seen = Versioned(0, None)
         self._sent = 0.0  # when the last confirmed renewal was sent
         self._used = 0.0  # when it was last known to be in use
         # The clock of a loop may stand still while the machine is suspended: the locks go to others in that time.
@@ -113,7 +113,7 @@ class Session:
             raise ClusterError(f"the register of the new session {self.id} was changed by another node")
         self._deadline = began + self._lease * HOLD
 
-    async def _change(self, value: bytes | None) -> tuple[bool, Seen]:
+    async def _change(self, value: bytes | None) -> tuple[bool, Versioned]:
         return await self._registers.change(self._key, self._seen, value, durable=False)
 
     async def _renew(self) -> None:

@@ -21,7 +21,7 @@ from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import call
 from clusterkit.errors import ClusterError, NoQuorum, StateError
 from clusterkit.gossip.state_directory import StateDirectory
-from clusterkit.locks.registers import Seen
+from clusterkit.locks.registers import Versioned
 from clusterkit.locks.session import FAILURES
 from clusterkit.locks.voter_file import FILE, Row, VoterFile
 from clusterkit.locks.voting import Ballot, Slot
@@ -134,7 +134,9 @@ class Voter(GenServer):
         """Answer a question of `VoterRegisters`."""
         if not self._votes:
             raise StateError(self._why)
-        agrees, slot = await self._run(partial(self._file.answer, kind, key, Ballot(*ballot), Seen(version, value)))
+        agrees, slot = await self._run(
+            partial(self._file.answer, kind, key, Ballot(*ballot), Versioned(version, value))
+        )
         return [agrees, *slot]
 
     @call(concurrent=True)
@@ -199,4 +201,4 @@ class Voter(GenServer):
 def answer_of(packed: Sequence[Any]) -> tuple[bool, Slot]:
     """Read what `Voter.vote` returned."""
     agrees, promised, accepted, seen = packed
-    return agrees, Slot(Ballot(*promised), Ballot(*accepted), Seen(*seen))
+    return agrees, Slot(Ballot(*promised), Ballot(*accepted), Versioned(*seen))

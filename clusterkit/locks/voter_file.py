@@ -18,13 +18,13 @@ from typing import Any, Self
 
 from clusterkit.errors import StateError
 from clusterkit.forks import give_up_in_children
-from clusterkit.locks.files import Kind, explained, open_file, transaction
-from clusterkit.locks.registers import Seen
+from clusterkit.locks.files import SharedFileKind, explained, open_file, transaction
+from clusterkit.locks.registers import Versioned
 from clusterkit.locks.voting import Ballot, Slot, accept, promise
 from clusterkit.storage.sqlite import never_close
 
 FILE = "locks-voter.sqlite"
-KIND = Kind(
+KIND = SharedFileKind(
     "a voter",
     0x636B766F,  # "ckvo"
     1,
@@ -64,7 +64,7 @@ class VoterFile:
             db.execute("UPDATE voter SET opened = opened + 1")
             return cls(path, db)
 
-    def answer(self, kind: str, key: str, ballot: Ballot, seen: Seen) -> tuple[bool, Slot]:
+    def answer(self, kind: str, key: str, ballot: Ballot, seen: Versioned) -> tuple[bool, Slot]:
         """Peek at a register, promise a ballot or accept a state; return whether it agrees, and what it has."""
         with explained(self.path):
             self._check()
@@ -148,8 +148,8 @@ def row_of(key: str, slot: Slot) -> Row:
 def slot_of(row: Any) -> Slot:
     """Read a row.
 
-    >>> slot_of(row_of("x", Slot(Ballot(1, 2, "a"), Ballot(1, 1, "b"), Seen(4, b"v"))))
-    Slot(promised=Ballot(epoch=1, number=2, proposer='a'), accepted=Ballot(epoch=1, number=1, proposer='b'), seen=Seen(version=4, value=b'v'))
+    >>> slot_of(row_of("x", Slot(Ballot(1, 2, "a"), Ballot(1, 1, "b"), Versioned(4, b"v"))))
+    Slot(promised=Ballot(epoch=1, number=2, proposer='a'), accepted=Ballot(epoch=1, number=1, proposer='b'), seen=Versioned(version=4, value=b'v'))
     """
     _, promised, accepted, version, value = row
-    return Slot(Ballot(*json.loads(promised)), Ballot(*json.loads(accepted)), Seen(version, value))
+    return Slot(Ballot(*json.loads(promised)), Ballot(*json.loads(accepted)), Versioned(version, value))

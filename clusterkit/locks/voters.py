@@ -7,7 +7,7 @@ from itertools import count
 from typing import NamedTuple, Protocol
 
 from clusterkit.errors import NoQuorum, StateError
-from clusterkit.locks.registers import Seen
+from clusterkit.locks.registers import Versioned
 from clusterkit.locks.session import FAILURES
 from clusterkit.locks.voting import Ballot, Slot, is_chosen, newest
 from clusterkit.runtime import Tasks, entropy, rng
@@ -18,17 +18,17 @@ _PATIENCE = 0.05  # seconds to wait for a majority before all are asked
 _MOST_PROMISED = 1_000  # registers whose next ballot is remembered
 
 
-class Answer(NamedTuple):
+class Vote(NamedTuple):
     """What a voter answers: whether it agrees, and its slot."""
 
     agrees: bool
     slot: Slot
 
 
-class Ask(Protocol):
+class AskForVote(Protocol):
     """Sends a question to a voter; raises what `FAILURES` lists if it does not vote."""
 
-    def __call__(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Seen) -> Awaitable[Answer]:
+    def __call__(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> Awaitable[Vote]:
         """Ask to ``peek``, ``promise`` or ``accept``."""
 
 
@@ -36,7 +36,7 @@ class VoterRegisters:
     """Registers that work while a majority of the voters does. ``keys`` lists those that a voter has."""
 
     def __init__(
-        self, node: str, voters: Sequence[str], ask: Ask, keys: Callable[[str, str, int], Awaitable[list[str]]]
+        self, node: str, voters: Sequence[str], ask: AskForVote, keys: Callable[[str, str, int], Awaitable[list[str]]]
     ) -> None:
         self._voters = voters
         self._order = sorted(voters, key=lambda voter: voter != node)  # in which they are asked
@@ -47,30 +47,30 @@ class VoterRegisters:
         self._numbers = count(1)
         self._tasks = Tasks(f"voters/{node}")
         self._chance = rng(f"voters:{node}")
-        self._promised: OrderedDict[str, tuple[Ballot, Seen]] = OrderedDict()  # to this node, with its last change
+        self._promised: OrderedDict[str, tuple[Ballot, Versioned]] = OrderedDict()  # to this node, with its last change
         self._reasons: dict[str, str] = {}  # why a voter that answered last did not vote
 
-    async def read(self, key: str) -> Seen:
+    async def read(self, key: str) -> Versioned:
         """Return what a register has."""
-        agreed, slots = await self._question("peek", key, Ballot(), Seen(0, None))
+        agreed, slots = await self._question("peek", key, Ballot(), Versioned(0, None))
         if agreed and is_chosen(slots):
             return slots[0].seen
         return (await self._propose(key, None, None))[1]
 
-    async def change(self, key: str, seen: Seen, value: bytes | None, *, durable: bool) -> tuple[bool, Seen]:  # noqa: ARG002 - voters write everything to disk
+    async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:  # noqa: ARG002 - voters write everything to disk
         """Replace a value if its version is still the one that was seen."""
         return await self._propose(key, seen, value)
 
-    async def _propose(self, key: str, expected: Seen | None, value: bytes | None) -> tuple[bool, Seen]:
+    async def _propose(self, key: str, expected: Versioned | None, value: bytes | None) -> tuple[bool, Versioned]:
         """Change a register, or only make sure that a majority has what it has."""
         highest, pause = Ballot(), _PAUSE
-        ballot, current = self._promised.pop(key, (None, Seen(0, None)))
+        ballot, current = self._promised.pop(key, (None, Versioned(0, None)))
         if expected is None or current.version != expected.version:
             ballot = None
         while True:
             if ballot is None:
                 ballot = highest.above(f"{self._name}/{next(self._numbers)}")
-                agreed, slots = await self._question("promise", key, ballot, Seen(0, None))
+                agreed, slots = await self._question("promise", key, ballot, Versioned(0, None))
                 current = newest(slots).seen
                 if agreed and is_chosen(slots) and (expected is None or current.version != expected.version):
                     return False, current
@@ -78,7 +78,7 @@ class VoterRegisters:
                 agreed = True
             if agreed:
                 is_expected = expected is not None and current.version == expected.version
-                new = Seen(current.version + 1, value) if is_expected else current
+                new = Versioned(current.version + 1, value) if is_expected else current
                 agreed, slots = await self._question("accept", key, ballot, new)
                 if agreed:
                     self._remember(key, ballot.above(ballot.proposer), new)
@@ -87,12 +87,12 @@ class VoterRegisters:
             await asyncio.sleep(self._chance.uniform(0, pause))
             pause = min(2 * pause, _MOST_PAUSE)
 
-    def _remember(self, key: str, ballot: Ballot, seen: Seen) -> None:
+    def _remember(self, key: str, ballot: Ballot, seen: Versioned) -> None:
         self._promised[key] = ballot, seen
         if len(self._promised) > _MOST_PROMISED:
             self._promised.popitem(last=False)
 
-    async def _question(self, kind: str, key: str, ballot: Ballot, seen: Seen) -> tuple[bool, list[Slot]]:
+    async def _question(self, kind: str, key: str, ballot: Ballot, seen: Versioned) -> tuple[bool, list[Slot]]:
         """Ask a majority, and soon the others if it does not answer. Return whether a majority agrees, with their slots.
 
         If one refuses, return the slots of those that do. Raises `NoQuorum` if too many do not vote.
@@ -104,7 +104,7 @@ class VoterRegisters:
             is_complete = len(asked) == len(self._voters)
             if not waiting and is_complete:
                 raise self._no_quorum([voter for voter, task in asked.items() if not _has_answered(task)])
-            done: set[asyncio.Task[Answer | None]] = set()
+            done: set[asyncio.Task[Vote | None]] = set()
             if waiting:
                 limit = None if is_complete else _PATIENCE
                 done, waiting = await asyncio.wait(waiting, timeout=limit, return_when=asyncio.FIRST_COMPLETED)
@@ -122,10 +122,10 @@ class VoterRegisters:
                         waiting.add(asked[voter])
         return True, agreeing
 
-    def _begin(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Seen) -> asyncio.Task[Answer | None]:
+    def _begin(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> asyncio.Task[Vote | None]:
         return self._tasks.spawn(self._try(voter, kind, key, ballot, seen), kind)
 
-    async def _try(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Seen) -> Answer | None:
+    async def _try(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> Vote | None:
         self._reasons.pop(voter, None)
         try:
             return await self._ask(voter, kind, key, ballot, seen)
@@ -174,5 +174,5 @@ class VoterRegisters:
         await self._tasks.aclose()
 
 
-def _has_answered(task: asyncio.Task[Answer | None]) -> bool:
+def _has_answered(task: asyncio.Task[Vote | None]) -> bool:
     return task.done() and task.result() is not None

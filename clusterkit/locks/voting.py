@@ -19,7 +19,7 @@ Reference: Rystsov, "CASPaxos: Replicated State Machines without logs" (2018).
 from collections.abc import Sequence
 from typing import NamedTuple, Self
 
-from clusterkit.locks.registers import Seen
+from clusterkit.locks.registers import Versioned
 
 
 class Ballot(NamedTuple):
@@ -43,7 +43,7 @@ class Slot(NamedTuple):
 
     promised: Ballot = Ballot()
     accepted: Ballot = Ballot()
-    seen: Seen = Seen(0, None)
+    seen: Versioned = Versioned(0, None)
 
 
 def promise(slot: Slot, ballot: Ballot) -> Slot | None:
@@ -56,7 +56,7 @@ def promise(slot: Slot, ballot: Ballot) -> Slot | None:
     return slot._replace(promised=ballot) if ballot > slot.promised else None
 
 
-def accept(slot: Slot, ballot: Ballot, seen: Seen) -> Slot | None:
+def accept(slot: Slot, ballot: Ballot, seen: Versioned) -> Slot | None:
     """Accept a state, and promise the next ballot to the same proposer; None if a higher one is promised."""
     return Slot(ballot.above(ballot.proposer), ballot, seen) if ballot >= slot.promised else None
 

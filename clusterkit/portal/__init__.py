@@ -5,7 +5,7 @@ docs/portal.md shows how to run a Portal and how to write clients; portal.proto 
 
 from clusterkit.portal.client import PortalChanges as PortalChanges
 from clusterkit.portal.client import PortalClient as PortalClient
-from clusterkit.portal.items import Item as Item
-from clusterkit.portal.keys import Keys as Keys
+from clusterkit.portal.items import PortalItem as PortalItem
+from clusterkit.portal.keys import PortalKeys as PortalKeys
 from clusterkit.portal.keys import StoreKeys as StoreKeys
 from clusterkit.portal.server import Portal as Portal

@@ -21,8 +21,8 @@ from clusterkit.core.backoff import Backoff
 from clusterkit.errors import ConfigError, Executed, NoQuorum, PortalDown, UsageError
 from clusterkit.portal.catch_up import CatchUp, KeyEvent
 from clusterkit.portal.failures import ELSEWHERE, NO_QUORUM, error_of, unpack_item
-from clusterkit.portal.items import Item, check_value
-from clusterkit.portal.link import Calls, Link, Portals
+from clusterkit.portal.items import PortalItem, check_value
+from clusterkit.portal.link import Calls, PortalLink, Portals
 from clusterkit.portal.messages import proto
 from clusterkit.portal.server import DEFAULT
 from clusterkit.runtime import Tasks, entropy, now, rng, until
@@ -85,7 +85,7 @@ class PortalClient:
         if self._tasks is not None:
             await self._tasks.aclose()
 
-    async def get(self, key: str) -> Item | None:
+    async def get(self, key: str) -> PortalItem | None:
         """Return the value of a key; None for a missing one."""
         answer = await self._ask(proto.ItemRequest(key=check_key(key)))
         return unpack_item(answer.item) if answer.HasField("item") else None
@@ -93,8 +93,8 @@ class PortalClient:
     async def set(self, key: str, value: str, *, ttl: float | None = None, version: str | None = None) -> str:
         """Write a value and return its version. It expires after ``ttl`` seconds, or stays until it is deleted.
 
-        With the ``version`` of an `Item`, it writes only if the key still has it; with ``""`` only if the key is missing. Else it
-        raises `Conflict`, whose ``current`` is the `Item` that is there now, or None.
+        With the ``version`` of an `PortalItem`, it writes only if the key still has it; with ``""`` only if the key is missing. Else it
+        raises `Conflict`, whose ``current`` is the `PortalItem` that is there now, or None.
         """
         request = proto.PutRequest(key=check_key(key), value=check_value(value), ttl=check_ttl(ttl), once=entropy(16))
         answer = await self._ask(_with_version(request, version))
@@ -173,7 +173,7 @@ class PortalChanges:
         self._timeout = timeout
         self._catch_up = CatchUp()
         self._ready: deque[KeyEvent] = deque()
-        self._link: Link | None = None
+        self._link: PortalLink | None = None
         self._has_begun = False
         self._pause = Backoff(_PAUSE / 32, _PAUSE, rng("portal client"))
 
@@ -217,13 +217,13 @@ class PortalChanges:
                 raise error_of(message)
         return self._ready.popleft()
 
-    async def _connect(self) -> Link:
+    async def _connect(self) -> PortalLink:
         link = self._link = await self._portals.connect()
         self._catch_up.begin_again()
         link.send(proto.WatchRequest(id=1, prefix=self._prefix))
         return link
 
-    async def _go_on(self, link: Link, reason: str) -> None:
+    async def _go_on(self, link: PortalLink, reason: str) -> None:
         self._portals.skip(link.address, reason)
         await self._leave()
         await asyncio.sleep(self._pause.next())

@@ -15,7 +15,7 @@ from clusterkit.errors import (
     UnsupportedPayload,
     UsageError,
 )
-from clusterkit.portal.items import Item, item_of
+from clusterkit.portal.items import PortalItem, item_of
 from clusterkit.portal.messages import proto
 from clusterkit.store.table import Item as StoreItem
 from clusterkit.wire.payload import PayloadError
@@ -82,15 +82,15 @@ def _executed(response: proto.ErrorResponse) -> Executed:
     return "maybe" if response.maybe_done else "no"
 
 
-def pack_item(item: Item) -> proto.Item:
+def pack_item(item: PortalItem) -> proto.Item:
     """Return an item as a message."""
     return proto.Item(key=item.key, value=item.value, version=item.version, ttl=item.ttl or 0.0)
 
 
-def unpack_item(item: Any) -> Item:
+def unpack_item(item: Any) -> PortalItem:
     """Return the item of a message.
 
-    >>> unpack_item(pack_item(Item("ada", "up", "7"))) == Item("ada", "up", "7")
+    >>> unpack_item(pack_item(PortalItem("ada", "up", "7"))) == PortalItem("ada", "up", "7")
     True
     """
-    return Item(item.key, item.value, item.version, item.ttl or None)
+    return PortalItem(item.key, item.value, item.version, item.ttl or None)

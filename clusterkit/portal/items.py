@@ -9,13 +9,13 @@ from clusterkit.store.table import Item as StoreItem
 
 
 @dataclass(frozen=True, slots=True)
-class Item:
+class PortalItem:
     """A key with its value."""
 
     key: str
     value: str
     version: str
-    """Changes with each write. Compare it, pass it to `Keys.set` and `Keys.delete`, and read nothing else from it."""
+    """Changes with each write. Compare it, pass it to `PortalKeys.set` and `PortalKeys.delete`, and read nothing else from it."""
 
     ttl: float | None = None
     """Seconds until the value expires; None for never."""
@@ -47,12 +47,12 @@ def text_of(value: Any) -> str:
     return value if isinstance(value, str) else json.dumps(value, default=str, ensure_ascii=False)
 
 
-def item_of(key: str, item: StoreItem) -> Item | None:
+def item_of(key: str, item: StoreItem) -> PortalItem | None:
     """Return what a store has for a key."""
-    return Item(key, text_of(item.value), item.version, item.ttl) if item.exists else None
+    return PortalItem(key, text_of(item.value), item.version, item.ttl) if item.exists else None
 
 
 def conflict_of(key: str, conflict: Conflict) -> Conflict:
-    """Return a conflict of a store as `Keys` raise it."""
+    """Return a conflict of a store as `PortalKeys` raise it."""
     current = conflict.current
     return Conflict(str(conflict), item_of(key, current) if isinstance(current, StoreItem) else current)

@@ -1,6 +1,6 @@
-"""What programs do with the keys of a Portal. All values are text, and a missing key has no `Item`.
+"""What programs do with the keys of a Portal. All values are text, and a missing key has no `PortalItem`.
 
-`Keys` is the interface. `clusterkit.portal.client.PortalClient` has it over the network, and `StoreKeys` on a store of this process:
+`PortalKeys` is the interface. `clusterkit.portal.client.PortalClient` has it over the network, and `StoreKeys` on a store of this process:
 
     keys = StoreKeys(node.store("portal"))  # or a LocalStore, which is enough for tests
     await keys.set("hosts/one", "up", ttl=10)
@@ -14,11 +14,11 @@ from typing import Protocol, Self, TypeAlias
 
 from clusterkit.errors import Conflict
 from clusterkit.portal.catch_up import CatchUp, KeyEvent
-from clusterkit.portal.items import Item, check_value, conflict_of, item_of
+from clusterkit.portal.items import PortalItem, check_value, conflict_of, item_of
 from clusterkit.store.local import LocalStore
 from clusterkit.store.ring_store import Store
 from clusterkit.store.ring_watch import RingWatch
-from clusterkit.store.watch import Watch
+from clusterkit.store.watch import LocalWatch
 
 AnyStore: TypeAlias = LocalStore | Store
 
@@ -43,17 +43,17 @@ class Changes(Protocol):
         """Return the next event, as soon as there is one."""
 
 
-class Keys(Protocol):
+class PortalKeys(Protocol):
     """Keys with text values. Keys have 1 byte to 1 KiB, and values up to 1 MiB less 4 KiB in UTF-8."""
 
-    async def get(self, key: str) -> Item | None:
+    async def get(self, key: str) -> PortalItem | None:
         """Return the value of a key; None for a missing one."""
 
     async def set(self, key: str, value: str, *, ttl: float | None = None, version: str | None = None) -> str:
         """Write a value and return its version. It expires after ``ttl`` seconds, or stays until it is deleted.
 
-        With the ``version`` of an `Item`, it writes only if the key still has it; with ``""`` only if the key is missing. Else it
-        raises `Conflict`, whose ``current`` is the `Item` that is there now, or None.
+        With the ``version`` of an `PortalItem`, it writes only if the key still has it; with ``""`` only if the key is missing. Else it
+        raises `Conflict`, whose ``current`` is the `PortalItem` that is there now, or None.
         """
 
     async def delete(self, key: str, *, version: str | None = None) -> None:
@@ -64,24 +64,24 @@ class Keys(Protocol):
 
 
 class StoreKeys:
-    """`Keys` of a store in this process, without a network in between. Raises what the store raises."""
+    """`PortalKeys` of a store in this process, without a network in between. Raises what the store raises."""
 
     def __init__(self, store: AnyStore) -> None:
         self._store = store
 
-    async def get(self, key: str) -> Item | None:
+    async def get(self, key: str) -> PortalItem | None:
         """Return the value of a key; None for a missing one."""
         return item_of(key, await self._store.item(key))
 
     async def set(self, key: str, value: str, *, ttl: float | None = None, version: str | None = None) -> str:
-        """Write a value and return its version; see `Keys.set`."""
+        """Write a value and return its version; see `PortalKeys.set`."""
         try:
             return await self._store.put(key, check_value(value), version=version, ttl=ttl)
         except Conflict as conflict:
             raise conflict_of(key, conflict) from None
 
     async def delete(self, key: str, *, version: str | None = None) -> None:
-        """Delete a key; see `Keys.delete`."""
+        """Delete a key; see `PortalKeys.delete`."""
         try:
             await self._store.delete(key, version=version)
         except Conflict as conflict:
@@ -95,7 +95,7 @@ class StoreKeys:
 class StoreChanges:
     """The `Changes` of a store in this process. The iteration ends when the store or its node closes."""
 
-    def __init__(self, watch: Watch | RingWatch) -> None:
+    def __init__(self, watch: LocalWatch | RingWatch) -> None:
         self._watch = watch
         self._catch_up = CatchUp()
         self._ready: deque[KeyEvent] = deque()

@@ -15,7 +15,7 @@ from clusterkit.core.backoff import Backoff
 from clusterkit.core.identity import format_host_port, parse_host_port
 from clusterkit.errors import ProtocolError
 from clusterkit.portal.frames import Frames
-from clusterkit.portal.messages import Message, pack, proto, unpack
+from clusterkit.portal.messages import PortalMessage, pack, proto, unpack
 from clusterkit.runtime import Tasks, now, rng, until
 from clusterkit.transport.base import Network, Stream
 
@@ -26,7 +26,7 @@ _FIRST_PAUSE, _LAST_PAUSE = 0.05, 1.0  # seconds between two rounds
 _READ = 64 << 10  # bytes
 
 
-class Link:
+class PortalLink:
     """One connection."""
 
     def __init__(self, stream: Stream, address: str) -> None:
@@ -34,7 +34,7 @@ class Link:
         self._stream = stream
         self._frames = Frames()
 
-    def send(self, message: Message) -> None:
+    def send(self, message: PortalMessage) -> None:
         """Send a message."""
         self._stream.write(pack(message))
 
@@ -82,7 +82,7 @@ class Portals:
         shown = [format_host_port(*each) for each in self._addresses]
         return ", ".join(f"{each} ({self._failures[each]})" if each in self._failures else each for each in shown)
 
-    async def connect(self) -> Link:
+    async def connect(self) -> PortalLink:
         """Connect to the first Portal that can be reached, however long it takes."""
         pause = Backoff(_FIRST_PAUSE, _LAST_PAUSE, rng("portal client"))
         while True:
@@ -93,7 +93,7 @@ class Portals:
                 except OSError as error:
                     self.skip(address, _reason(error))
                 else:
-                    return Link(stream, address)
+                    return PortalLink(stream, address)
             await asyncio.sleep(pause.next())
 
     def skip(self, address: str, reason: str) -> None:
@@ -117,7 +117,7 @@ def _reason(error: OSError) -> str:
 class Calls:
     """Requests that share one connection. Each has an id, and gets the answer with this id."""
 
-    def __init__(self, link: Link, tasks: Tasks) -> None:
+    def __init__(self, link: PortalLink, tasks: Tasks) -> None:
         self.link = link
         self.lost = ""
         """Why the connection ended; empty while it has not."""

@@ -19,17 +19,17 @@ try:
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError("clusterkit.portal needs protobuf: pip install protobuf", name=error.name) from None
 
-__all__ = ["KINDS", "NUMBERS", "DecodeError", "Kind", "Message", "pack", "proto", "text_field", "unpack"]
+__all__ = ["KINDS", "NUMBERS", "DecodeError", "Kind", "PortalMessage", "pack", "proto", "text_field", "unpack"]
 
 
-class Message(Protocol):
+class PortalMessage(Protocol):
     """A message of protobuf."""
 
     def SerializeToString(self) -> bytes:  # noqa: N802 - protobuf's name
         """Return its bytes."""
 
 
-Kind: TypeAlias = type[Message]
+Kind: TypeAlias = type[PortalMessage]
 
 _NAMES = {
     number: name.removeprefix("Msg").replace("Req", "Request").replace("Rsp", "Response")
@@ -41,7 +41,7 @@ KINDS: Mapping[int, Kind] = {number: getattr(proto, name) for number, name in _N
 NUMBERS: Mapping[Kind, int] = {kind: number for number, kind in KINDS.items()}
 
 
-def pack(message: Message) -> bytes:
+def pack(message: PortalMessage) -> bytes:
     r"""Return a message as a frame.
 
     >>> pack(proto.GetRequest(key="ada"))

@@ -11,7 +11,7 @@ from typing import Self
 from clusterkit.core.identity import format_host_port, parse_host_port
 from clusterkit.errors import ConfigError, ListenError, UsageError
 from clusterkit.portal.keys import AnyStore
-from clusterkit.portal.session import Session, answer_all
+from clusterkit.portal.session import PortalSession, answer_all
 from clusterkit.runtime import Tasks, is_simulated, now, until
 from clusterkit.transport.base import Listener, Network, Stream
 from clusterkit.transport.crowd import AVAILABLE, Crowd
@@ -45,8 +45,8 @@ class Portal:
         self._host, self._port = parse_host_port(listen)
         self._network = network or TcpNetwork(tls)
         self._listener: Listener | None = None
-        self._clients: dict[Stream, Session] = {}
-        self._crowd: Crowd[Session] | None = None
+        self._clients: dict[Stream, PortalSession] = {}
+        self._crowd: Crowd[PortalSession] | None = None
 
     def __repr__(self) -> str:
         return f"<Portal {self.address}: {len(self._clients)} clients>"
@@ -89,7 +89,7 @@ class Portal:
             stream.abort()
 
     async def _serve(self, stream: Stream) -> None:
-        session = self._clients[stream] = Session(stream, self._store, self._crowd)
+        session = self._clients[stream] = PortalSession(stream, self._store, self._crowd)
         try:
             await until(now() + _HANDSHAKE, stream.established())
             await stream.proven()

@@ -20,7 +20,7 @@ from clusterkit.portal.failures import CLOSING, pack_item, response_of
 from clusterkit.portal.frames import HEADER, MAX_LENGTH, Frames, frame
 from clusterkit.portal.items import item_of, text_of
 from clusterkit.portal.keys import AnyStore
-from clusterkit.portal.messages import KINDS, NUMBERS, DecodeError, Kind, Message, pack, proto, text_field, unpack
+from clusterkit.portal.messages import KINDS, NUMBERS, DecodeError, Kind, PortalMessage, pack, proto, text_field, unpack
 from clusterkit.runtime import Tasks, now, until
 from clusterkit.store.changes import KeyDeleted, KeyPut, Resynced, StoreEvent, Synced
 from clusterkit.store.local import LocalStore
@@ -40,10 +40,10 @@ _FINISH = 10.0  # seconds for running requests after the client has sent its las
 _MAX_ONCE = 64  # bytes
 _SET, _GET = NUMBERS[proto.SetRequest], NUMBERS[proto.GetRequest]
 
-Handler: TypeAlias = Callable[[AnyStore, Any], Coroutine[Any, Any, Message]]
+Handler: TypeAlias = Callable[[AnyStore, Any], Coroutine[Any, Any, PortalMessage]]
 
 
-def answer_all(requests: "list[tuple[Session, bytes]]") -> None:
+def answer_all(requests: "list[tuple[PortalSession, bytes]]") -> None:
     """Answer what several clients have sent. All answers are made before the first is written: see `Crowd`."""
     answers = [session.answer_to(data) for session, data in requests]
     for (session, data), answer in zip(requests, answers, strict=True):
@@ -57,10 +57,10 @@ def answer_all(requests: "list[tuple[Session, bytes]]") -> None:
             session.abort()
 
 
-class Session:
+class PortalSession:
     """The requests and answers of one connection."""
 
-    def __init__(self, stream: Stream, store: AnyStore, crowd: "Crowd[Session] | None" = None) -> None:
+    def __init__(self, stream: Stream, store: AnyStore, crowd: "Crowd[PortalSession] | None" = None) -> None:
         self._stream = stream
         self._crowd = crowd
         self._tcp = stream if isinstance(stream, TcpStream) else None  # what can be in a crowd
@@ -216,7 +216,7 @@ class Session:
 
     # -- requests
 
-    async def _do(self, handler: Handler, request: Any) -> Message:
+    async def _do(self, handler: Handler, request: Any) -> PortalMessage:
         try:
             return await handler(self._store, request)
         except Exception as error:
@@ -224,7 +224,7 @@ class Session:
                 logger.exception("an internal error answers a client at %s", self._stream.remote)
             return response_of(error, getattr(request, "id", 0), request.key)
 
-    def _step(self, work: Coroutine[Any, Any, Message], is_ordered: bool, waited: Any = None) -> None:
+    def _step(self, work: Coroutine[Any, Any, PortalMessage], is_ordered: bool, waited: Any = None) -> None:
         """Run a request on a `LocalStore`, which waits for futures only: that costs half as much as a task."""
         try:
             future = work.send(None)
@@ -236,14 +236,14 @@ class Session:
             future._asyncio_future_blocking = False  # noqa: SLF001 - as a task does
             future.add_done_callback(partial(self._step, work, is_ordered))
 
-    def _spawn(self, work: Coroutine[Any, Any, Message], is_ordered: bool) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, PortalMessage], is_ordered: bool) -> None:
         self._tasks.spawn(self._run(work, is_ordered), "request")
 
-    async def _run(self, work: Awaitable[Message], is_ordered: bool) -> None:
+    async def _run(self, work: Awaitable[PortalMessage], is_ordered: bool) -> None:
         self._end_request(await work, is_ordered)
         self._go_on()
 
-    def _end_request(self, answer: Message, is_ordered: bool) -> None:
+    def _end_request(self, answer: PortalMessage, is_ordered: bool) -> None:
         self._running -= 1
         if is_ordered:
             self._in_order = False
@@ -252,7 +252,7 @@ class Session:
 
     # -- writing
 
-    def _send(self, message: Message) -> None:
+    def _send(self, message: PortalMessage) -> None:
         data = pack(message)
         if len(data) > MAX_LENGTH:  # a value of another type, which is longer as JSON
             text = f"the answer has {len(data):,} bytes; the maximum is {MAX_LENGTH:,}"
@@ -316,7 +316,7 @@ class Session:
         finally:
             self._watches -= 1
 
-    def _send_soon(self, message: Message) -> None:
+    def _send_soon(self, message: PortalMessage) -> None:
         """Send a message together with all others of this iteration of the loop."""
         if not self._out:
             self._loop.call_soon(self._flush)
@@ -326,23 +326,23 @@ class Session:
 # -- what the requests do
 
 
-async def _set(store: AnyStore, request: Any) -> Message:
+async def _set(store: AnyStore, request: Any) -> PortalMessage:
     await store.put(request.key, request.value)
     return proto.SetResponse(key=request.key)
 
 
-async def _get(store: AnyStore, request: Any) -> Message:
+async def _get(store: AnyStore, request: Any) -> PortalMessage:
     return proto.GetResponse(key=request.key, value=text_of(await store.get(request.key, "")))
 
 
-async def _item(store: AnyStore, request: Any) -> Message:
+async def _item(store: AnyStore, request: Any) -> PortalMessage:
     response = proto.ItemResponse(id=request.id)
     if (item := item_of(request.key, await store.item(request.key))) is not None:
         response.item.CopyFrom(pack_item(item))
     return response
 
 
-async def _put(store: AnyStore, request: Any) -> Message:
+async def _put(store: AnyStore, request: Any) -> PortalMessage:
     version = request.version if request.HasField("version") else None
     ttl = request.ttl or None
     if isinstance(store, LocalStore):
@@ -352,7 +352,7 @@ async def _put(store: AnyStore, request: Any) -> Message:
     return proto.PutResponse(id=request.id, version=written)
 
 
-async def _delete(store: AnyStore, request: Any) -> Message:
+async def _delete(store: AnyStore, request: Any) -> PortalMessage:
     version = request.version if request.HasField("version") else None
     if isinstance(store, LocalStore):
         await store.delete(request.key, version=version)
@@ -400,7 +400,7 @@ _HANDLERS: Mapping[Kind, Handler] = {
 _ORDERED = frozenset({proto.SetRequest, proto.GetRequest})
 
 
-def _event(request: int, event: StoreEvent) -> Message:
+def _event(request: int, event: StoreEvent) -> PortalMessage:
     kinds = proto.WatchResponse
     match event:
         case KeyPut(key, value, version):

@@ -10,19 +10,19 @@ state comes again after `Resynced`.
 from collections import deque
 
 from clusterkit.store.changes import MAX_CHANGES, MAX_WAITING
-from clusterkit.store.pages import Page, Update
+from clusterkit.store.pages import KeyUpdate, Page
 
-SYNCED = Update(0, "", None)  # stands for `Synced`: no key is empty
-RESYNCED = Update(1, "", None)  # stands for `Resynced`
+SYNCED = KeyUpdate(0, "", None)  # stands for `Synced`: no key is empty
+RESYNCED = KeyUpdate(1, "", None)  # stands for `Resynced`
 
 
-class Backlog:
+class WatchBacklog:
     """The unread updates of one watcher.
 
-    >>> backlog = Backlog()
+    >>> backlog = WatchBacklog()
     >>> backlog.begin_page()
     ''
-    >>> backlog.end_page(Page([Update(768, "ada", b"x")], {}, last=""))
+    >>> backlog.end_page(Page([KeyUpdate(768, "ada", b"x")], {}, last=""))
     >>> backlog.take().key, backlog.take() == SYNCED, backlog.take()
     ('ada', True, None)
     """
@@ -30,14 +30,14 @@ class Backlog:
     def __init__(self, limit: int = MAX_CHANGES, size: int = MAX_WAITING) -> None:
         self._limit = limit
         self._max_size = size
-        self._state: deque[Update] = deque()
+        self._state: deque[KeyUpdate] = deque()
         self._passed = ""  # the last key of the last page
         self._is_reading = True  # the state: more pages follow
         self._is_asking = False  # for a page
         self._is_synced = False
         self._is_lost = False  # changes are missing
-        self._changes: deque[Update] = deque()
-        self._merged: dict[str, Update] = {}  # the last change of each key, once the reader is behind
+        self._changes: deque[KeyUpdate] = deque()
+        self._merged: dict[str, KeyUpdate] = {}  # the last change of each key, once the reader is behind
         self._size = 0  # bytes of the changes in both
 
     def __len__(self) -> int:
@@ -72,7 +72,7 @@ class Backlog:
         self._passed = page.last
         self._is_reading = page.last != ""
 
-    def _is_in(self, page: Page, update: Update) -> bool:
+    def _is_in(self, page: Page, update: KeyUpdate) -> bool:
         """Return whether this page or a later one has a change."""
         if update.key <= self._passed:
             return False
@@ -83,7 +83,7 @@ class Backlog:
 
     # -- changes
 
-    def put(self, update: Update) -> None:
+    def put(self, update: KeyUpdate) -> None:
         """Add a change; those of one partition come in order."""
         if not self._is_lost and (self._is_asking or not self._is_reading or update.key <= self._passed):
             self._wait(update)
@@ -98,7 +98,7 @@ class Backlog:
         self._merged = {}
         self._size = 0
 
-    def _wait(self, update: Update) -> None:
+    def _wait(self, update: KeyUpdate) -> None:
         self._size += update.size
         if self._merged:
             self._merge(update)
@@ -110,14 +110,14 @@ class Backlog:
         if self._size > self._max_size:
             self.lose()
 
-    def _merge(self, update: Update) -> None:
+    def _merge(self, update: KeyUpdate) -> None:
         if (former := self._merged.get(update.key)) is not None:
             self._size -= former.size
         self._merged[update.key] = update
 
     # -- the reader
 
-    def take(self) -> Update | None:
+    def take(self) -> KeyUpdate | None:
         """Remove and return the next update; None if a page is needed, or when the reader has all."""
         if self._state:
             return self._state.popleft()
@@ -132,7 +132,7 @@ class Backlog:
             return SYNCED
         return self._take_change()
 
-    def _take_change(self) -> Update | None:
+    def _take_change(self) -> KeyUpdate | None:
         if self._changes:
             update = self._changes.popleft()
         elif self._merged:

@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 
 from clusterkit.core.dataclass import dataclass
 from clusterkit.store.limits import unpack
-from clusterkit.store.table import Change, Record, Table, version_of
+from clusterkit.store.table import Record, Table, TableChange, version_of
 
 MAX_CHANGES = 1_000  # changes that wait for a reader before it gets only the last of each key
 MAX_WAITING = 16 << 20  # bytes of their values
@@ -47,10 +47,10 @@ class Resynced:
 
 
 StoreEvent: TypeAlias = KeyPut | KeyDeleted | Synced | Resynced
-SYNCED = Change("", None, None)  # stands for `Synced` in the queue: no key is empty
+SYNCED = TableChange("", None, None)  # stands for `Synced` in the queue: no key is empty
 
 
-def event_of(change: Change) -> StoreEvent:
+def event_of(change: TableChange) -> StoreEvent:
     """Return what programs get for a change."""
     if change.after is not None:
         return KeyPut(change.key, unpack(change.after.packed), version_of(change.after))
@@ -72,15 +72,15 @@ class WatchQueue:
         self._prefix = prefix
         self._limit = limit
         self._passed: str | None = ""  # the last key of the state that was taken; None after `Synced`
-        self._changes: deque[Change] = deque()
+        self._changes: deque[TableChange] = deque()
         self._size = 0  # bytes of the values in them
-        self._merged: dict[str, Change] = {}  # the last change of each key, once the reader is behind
+        self._merged: dict[str, TableChange] = {}  # the last change of each key, once the reader is behind
 
     def __len__(self) -> int:
         """Count the changes that wait."""
         return len(self._changes) + len(self._merged)
 
-    def put(self, event: Change) -> None:
+    def put(self, event: TableChange) -> None:
         """Add a change, after the table has it."""
         if not event.key.startswith(self._prefix) or (self._passed is not None and event.key > self._passed):
             return
@@ -95,15 +95,15 @@ class WatchQueue:
             self._changes.clear()
             self._size = 0
 
-    def _merge(self, change: Change) -> None:
+    def _merge(self, change: TableChange) -> None:
         former = self._merged.get(change.key)
         before = former.before if former else change.before and _KNOWN
         if before or change.after:
-            self._merged[change.key] = Change(change.key, before, change.after, change.expired)
+            self._merged[change.key] = TableChange(change.key, before, change.after, change.expired)
         else:
             self._merged.pop(change.key, None)
 
-    def take(self) -> Change | None:
+    def take(self) -> TableChange | None:
         """Remove and return the next change; None when the reader has all."""
         if self._passed is not None:
             return self._take_state(self._passed)
@@ -115,14 +115,14 @@ class WatchQueue:
         self._size -= _size(change)
         return change
 
-    def _take_state(self, passed: str) -> Change:
+    def _take_state(self, passed: str) -> TableChange:
         found = self._table.following(self._prefix, passed)
         if found is None:
             self._passed = None
             return SYNCED
         self._passed, record = found
-        return Change(self._passed, None, record)
+        return TableChange(self._passed, None, record)
 
 
-def _size(change: Change) -> int:
+def _size(change: TableChange) -> int:
     return len(change.after.packed) if change.after else 0

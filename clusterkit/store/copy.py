@@ -47,20 +47,20 @@ class Reign(NamedTuple):
         return self.number, self.leader
 
 
-class Entry(NamedTuple):
+class StoreEntry(NamedTuple):
     """What a copy has for a key. ``expires`` is a time of this member's own clock."""
 
     packed: bytes
     reign: Reign
     stamp: int
     expires: float | None = None
-    siblings: tuple["Entry", ...] = ()
+    siblings: tuple["StoreEntry", ...] = ()
     """Earlier values of other branches, which this one has not replaced."""
-    base: "Entry | None" = None
+    base: "StoreEntry | None" = None
     """The value that this branch began with, if this one replaced it."""
 
 
-class Change(NamedTuple):
+class CopyChange(NamedTuple):
     """One change of a partition: a key has an entry, or None after a delete.
 
     Without a key it changes who holds the copies, and `Copy.clock`. An entry that was merged from another branch keeps its
@@ -68,7 +68,7 @@ class Change(NamedTuple):
     """
 
     key: str
-    entry: Entry | None
+    entry: StoreEntry | None
     reign: Reign
     stamp: int
     request: bytes = b""
@@ -88,10 +88,10 @@ class Tip(NamedTuple):
 NO_REIGN = Reign(0, "", "")
 
 
-def version_of(entry: Entry | None) -> str:
+def version_of(entry: StoreEntry | None) -> str:
     """Return the version of what a key has: different for each write, and empty for a missing key.
 
-    >>> version_of(Entry(b"", Reign(3, "a/5f", "1.a"), 255)), version_of(None)
+    >>> version_of(StoreEntry(b"", Reign(3, "a/5f", "1.a"), 255)), version_of(None)
     ('ff.3.a/5f', '')
     """
     if entry is None:
@@ -117,9 +117,9 @@ class Copy:
         self.sets: Sets = ()
         self.clock = NO_CLOCK
         """The last stamp of each earlier branch."""
-        self.entries: SortedDict[str, Entry] = SortedDict()
+        self.entries: SortedDict[str, StoreEntry] = SortedDict()
         self._expiries: SortedSet[tuple[float, str]] = SortedSet()
-        self.log: deque[Change] = deque()
+        self.log: deque[CopyChange] = deque()
         self.oldest = self.tip
         """The last change before those in the log."""
         self._sizes: deque[int] = deque()  # of the changes in the log, in bytes
@@ -155,7 +155,7 @@ class Copy:
 
     # -- changes
 
-    def apply(self, change: Change) -> None:
+    def apply(self, change: CopyChange) -> None:
         """Apply the change that follows the last one."""
         if change.key:
             self._set(change.key, change.entry)
@@ -164,7 +164,7 @@ class Copy:
         self.tip = Tip(change.reign, change.stamp)
         self._remember(change, self.tip)
 
-    def _set(self, key: str, entry: Entry | None) -> None:
+    def _set(self, key: str, entry: StoreEntry | None) -> None:
         entries = self.entries
         before = entries.get(key)
         if before is not None and before.expires is not None:
@@ -180,7 +180,7 @@ class Copy:
         if entry.expires is not None:
             self._expiries.add((entry.expires, key))
 
-    def _remember(self, change: Change, tip: Tip) -> None:
+    def _remember(self, change: CopyChange, tip: Tip) -> None:
         log, size = self.log, size_of(change)
         log.append(change)
         self._sizes.append(size)
@@ -194,11 +194,11 @@ class Copy:
             self._log_bytes -= self._sizes.popleft()
             self.oldest = Tip(old.reign, old.stamp)
 
-    def since(self, tip: Tip) -> list[Change] | None:
+    def since(self, tip: Tip) -> list[CopyChange] | None:
         """Return the changes after a tip; None if this copy does not remember it."""
         if tip == self.tip:
             return []
-        missing: list[Change] = []
+        missing: list[CopyChange] = []
         for change in reversed(self.log):
             if (change.reign, change.stamp) == tip:
                 missing.reverse()
@@ -224,10 +224,10 @@ class Copy:
 
     def replace(
         self,
-        entries: Mapping[str, Entry | None],
+        entries: Mapping[str, StoreEntry | None],
         source: "Standing",
         oldest: Tip | None = None,
-        changes: Iterable[Change] = (),
+        changes: Iterable[CopyChange] = (),
     ) -> None:
         """Become equal to another copy, which differs by ``entries``; None stands for a missing key.
 
@@ -287,7 +287,7 @@ class Standing(NamedTuple):
         return self.reign.number > 0
 
 
-def size_of(change: Change) -> int:
+def size_of(change: CopyChange) -> int:
     """Return about how many bytes a change has in a message."""
     entry, size = change.entry, _RECORD + len(change.key)
     if entry is None:

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import Any, NamedTuple
 
 from clusterkit.errors import StoreError
-from clusterkit.store.copy import Change, Copy, Entry, Reign, Standing, Tip
+from clusterkit.store.copy import Copy, CopyChange, Reign, Standing, StoreEntry, Tip
 from clusterkit.store.records import change_of, records_in, unpack_entry, unpack_standing
 
 _TRIES = 5  # the other copy may change faster than it can be read
@@ -48,14 +48,14 @@ async def fetch(copy: Copy, part: int, ask: Ask, now: Callable[[], float]) -> Co
 
 
 class _Missing(NamedTuple):
-    changes: list[Change]
+    changes: list[CopyChange]
     standing: Standing
     """What the other copy says of itself after them."""
 
 
 async def _changes_since(part: int, tip: Tip, ask: Ask, now: Callable[[], float]) -> _Missing | None:
     """Return the changes of the other copy after a tip; None if it has forgotten some."""
-    changes: list[Change] = []
+    changes: list[CopyChange] = []
     while answer := await ask("since", part, tip_fields(tip)):
         standing = unpack_standing(answer[0])
         if not standing.tip.stamp:
@@ -69,9 +69,9 @@ async def _changes_since(part: int, tip: Tip, ask: Ask, now: Callable[[], float]
     return None
 
 
-async def _compare(copy: Copy, part: int, ask: Ask, now: Callable[[], float]) -> dict[str, Entry | None]:
+async def _compare(copy: Copy, part: int, ask: Ask, now: Callable[[], float]) -> dict[str, StoreEntry | None]:
     """Return the entries that differ, None for keys that the other member does not have."""
-    differing: dict[str, Entry | None] = dict.fromkeys(copy.entries)
+    differing: dict[str, StoreEntry | None] = dict.fromkeys(copy.entries)
     after = ""
     while flat := await ask("keys", part, after):
         wanted = []

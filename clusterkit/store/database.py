@@ -31,7 +31,7 @@ _MANY = 1_000  # rows that are read at once
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class DatabaseKind:
     """A kind of file, with what to do when one is full or damaged; ``{wal}`` stands for the name of its other file."""
 
     application: int
@@ -45,7 +45,7 @@ class Kind:
 class Database:
     """An open and locked file. Create it with `open_database`."""
 
-    def __init__(self, path: Path, kind: Kind, db: sqlite3.Connection) -> None:
+    def __init__(self, path: Path, kind: DatabaseKind, db: sqlite3.Connection) -> None:
         self.path = path
         self.closed = False
         self._kind = kind
@@ -53,7 +53,7 @@ class Database:
         give_up_in_children(self)
 
     @classmethod
-    def open(cls, path: Path, kind: Kind, first: tuple[str, Sequence[Any]]) -> Self:
+    def open(cls, path: Path, kind: DatabaseKind, first: tuple[str, Sequence[Any]]) -> Self:
         """Open, lock and check a file; see `open_database`."""
         with _explained(path, kind):
             _prepare(path, kind, first)
@@ -135,7 +135,7 @@ class Database:
 
 
 def open_database(
-    path: str | os.PathLike[str], kind: Kind, first: tuple[str, Sequence[Any]], load: Callable[[Database], T]
+    path: str | os.PathLike[str], kind: DatabaseKind, first: tuple[str, Sequence[Any]], load: Callable[[Database], T]
 ) -> T:
     """Open and lock a file, and return what ``load`` makes of it. Raises `StoreError`.
 
@@ -154,7 +154,7 @@ def checksum(*row: Any) -> int:
     return crc32(pack(row))
 
 
-def _prepare(path: Path, kind: Kind, first: tuple[str, Sequence[Any]]) -> None:
+def _prepare(path: Path, kind: DatabaseKind, first: tuple[str, Sequence[Any]]) -> None:
     """Create a missing file, complete from the first moment, so that an empty one is a damaged one."""
     if path.exists():
         if path.is_file() and path.stat().st_size <= 1:  # sqlite takes a file of one byte for an empty one
@@ -191,7 +191,7 @@ def _prepare(path: Path, kind: Kind, first: tuple[str, Sequence[Any]]) -> None:
 
 
 @contextmanager
-def _explained(path: Path, kind: Kind, *, executed: Any = "no") -> Iterator[None]:
+def _explained(path: Path, kind: DatabaseKind, *, executed: Any = "no") -> Iterator[None]:
     """Raise errors of sqlite and of the system as `StoreError`, and delay forks."""
     try:
         with no_fork:
@@ -202,7 +202,7 @@ def _explained(path: Path, kind: Kind, *, executed: Any = "no") -> Iterator[None
         raise StoreError(f"cannot use the store {path}: {error.strerror or error}", executed=executed) from error
 
 
-def _from_sqlite(path: Path, kind: Kind, error: sqlite3.Error, executed: Any) -> StoreError:
+def _from_sqlite(path: Path, kind: DatabaseKind, error: sqlite3.Error, executed: Any) -> StoreError:
     match find_fault(error):
         case "in use":
             return StoreError(
@@ -219,6 +219,6 @@ def _from_sqlite(path: Path, kind: Kind, error: sqlite3.Error, executed: Any) ->
     )
 
 
-def _damaged(path: Path, kind: Kind, what: str) -> StoreError:
+def _damaged(path: Path, kind: DatabaseKind, what: str) -> StoreError:
     advice = kind.when_damaged.format(wal=f"{path.name}-wal")
     return StoreError(f"{path} is damaged, or not a store ({what}): {advice}", reason="damaged")

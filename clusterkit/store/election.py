@@ -8,13 +8,13 @@ from typing import Any
 
 from clusterkit.errors import ClusterError, NoSuchServer
 from clusterkit.runtime import Tasks, now
-from clusterkit.store.copy import Copy, Entry, Reign, Sets, Standing
+from clusterkit.store.copy import Copy, Reign, Sets, Standing, StoreEntry
 from clusterkit.store.copying import fetch
 from clusterkit.store.leadership import Leadership
 from clusterkit.store.led import Led
 from clusterkit.store.merging import fitting, meet
 from clusterkit.store.placement import UNKNOWN, Placement
-from clusterkit.store.quorum import Verdict, holders_of, judge, name_of, newest
+from clusterkit.store.quorum import ElectionResult, holders_of, judge, name_of, newest
 from clusterkit.store.records import unpack_standing
 from clusterkit.store.replicas import Replicas
 
@@ -39,7 +39,7 @@ class Candidate:
         self.absent: dict[str, None] = {}
         """Members that have no store."""
 
-    def judge(self, placement: Placement) -> Verdict:
+    def judge(self, placement: Placement) -> ElectionResult:
         """Return whether enough copies have promised to follow this member."""
         gone = {holder for holder in holders_of(self.sets) if holder in self.absent or placement.is_gone(holder)}
         return judge(self.sets, self.standings.keys(), gone)
@@ -67,7 +67,7 @@ class Elections:
         placement: Placement,
         tasks: Tasks,
         ask: Callable[..., Awaitable[Any]],
-        conflict: Callable[[str, Entry], object],
+        conflict: Callable[[str, StoreEntry], object],
     ) -> None:
         self._replicas = replicas
         self._leadership = leadership

@@ -20,7 +20,7 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.request import Request
 from clusterkit.kernel.waiter import Waiter
-from clusterkit.store.leadership import Answer
+from clusterkit.store.leadership import Decision
 from clusterkit.store.records import pack_rows
 from clusterkit.wire.messages import Code
 from clusterkit.wire.payload import decode
@@ -29,10 +29,10 @@ from clusterkit.wire.signatures import UNTYPED
 NAME = "clusterkit.store.fast"
 
 
-class Answers(Protocol):
+class FastCopies(Protocol):
     """What the fast path needs of the copies of its node."""
 
-    def begin_work(self, seconds: float, packed: bytes, answer: Callable[[Answer], object]) -> None:
+    def begin_work(self, seconds: float, packed: bytes, answer: Callable[[Decision], object]) -> None:
         """Decide operations, and call ``answer`` with their outcomes or an error."""
 
     def take(self, holder: str, leader: str, packed: bytes) -> "tuple[list[int], asyncio.Future[None] | None]":
@@ -42,7 +42,7 @@ class Answers(Protocol):
 class FastPath:
     """Sends and answers these calls, for one node."""
 
-    def __init__(self, kernel: Kernel, answers: Answers) -> None:
+    def __init__(self, kernel: Kernel, answers: FastCopies) -> None:
         self._kernel = kernel
         self._answers = answers
         self._addresses: dict[str, Address] = {}
@@ -90,7 +90,7 @@ class FastPath:
     def _work(self, request: Request, seconds: float, packed: bytes) -> None:
         self._answers.begin_work(seconds, packed, partial(self._worked, request))
 
-    def _worked(self, request: Request, answer: Answer) -> None:
+    def _worked(self, request: Request, answer: Decision) -> None:
         if isinstance(answer, StoreError):
             self._kernel.fail(request, Code.RAISED, answer, maybe=True)
         else:

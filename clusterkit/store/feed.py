@@ -13,9 +13,9 @@ from typing import Any, Protocol
 
 from clusterkit.errors import ClusterError
 from clusterkit.runtime import Tasks, now, until
-from clusterkit.store.backlog import Backlog
+from clusterkit.store.backlog import WatchBacklog
 from clusterkit.store.news import Progress, covering, news_in
-from clusterkit.store.pages import Page, Position, Scope, Update
+from clusterkit.store.pages import KeyUpdate, Page, Position, Scope
 from clusterkit.store.views import Views
 
 logger = logging.getLogger("clusterkit.store")
@@ -46,12 +46,12 @@ class Reader:
 
     def __init__(self, feed: "Feed", prefix: str) -> None:
         self.prefix = prefix
-        self.backlog = Backlog()
+        self.backlog = WatchBacklog()
         self.is_due = asyncio.Event()
         """Set when there may be something to read."""
         self._feed = feed
 
-    async def next(self) -> Update | None:
+    async def next(self) -> KeyUpdate | None:
         """Return the next update, as soon as there is one; None when the node closes."""
         while (update := self.backlog.take()) is None and not self._feed.is_closed:
             if self.backlog.needs_page:
@@ -172,7 +172,7 @@ class Feed:
             self._put(updates or ())
         return self._progress.steps > before
 
-    def _put(self, updates: Sequence[Update]) -> None:
+    def _put(self, updates: Sequence[KeyUpdate]) -> None:
         for update in updates:
             for length in self._lengths:
                 for reader in self._readers.get(update.key[:length], ()):

@@ -15,10 +15,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Self
 
-from clusterkit.store.database import Database, Kind, checksum, open_database
+from clusterkit.store.database import Database, DatabaseKind, checksum, open_database
 from clusterkit.store.table import Record
 
-_KIND = Kind(
+_KIND = DatabaseKind(
     application=0x636B7376,
     format=1,
     schema="""

@@ -8,7 +8,7 @@ from typing import NamedTuple, Protocol
 
 from clusterkit.errors import StoreError
 from clusterkit.runtime import Tasks, Threads, clock
-from clusterkit.store.copy import Change, Copy, Entry, Standing, Tip
+from clusterkit.store.copy import Copy, CopyChange, Standing, StoreEntry, Tip
 
 logger = logging.getLogger("clusterkit.store")
 
@@ -26,7 +26,7 @@ class Header(NamedTuple):
     standing: Standing
     before: Tip
     """The last change before those."""
-    changes: tuple[Change, ...]
+    changes: tuple[CopyChange, ...]
 
 
 class Disk(Protocol):
@@ -40,11 +40,13 @@ class Disk(Protocol):
     def load(self) -> dict[int, Copy]:
         """Return the copies by partition, and forget them: they are read once."""
 
-    def write(self, entries: dict[tuple[int, str], Entry | None], headers: dict[int, Header], clock: float) -> None:
+    def write(
+        self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
+    ) -> None:
         """Write entries by partition and key, None for a missing key, and headers. On disk as a whole when this returns."""
 
     def pack(
-        self, entries: dict[tuple[int, str], Entry | None], headers: dict[int, Header], clock: float
+        self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
     ) -> Callable[[], object]:
         """Return the function that does what `write` does: packing few entries here is quicker than two threads in turn."""
 
@@ -64,7 +66,7 @@ class Journal:
         self._threads = Threads(1, "clusterkit/store", idle=_IDLE)
         self._now = clock()
         self._offset = (disk.clock if disk is not None else 0.0) - self._now()
-        self._entries: dict[tuple[int, str], Entry | None] = {}
+        self._entries: dict[tuple[int, str], StoreEntry | None] = {}
         self._copies: dict[int, Copy] = {}
         self._waiting: list[asyncio.Future[None]] = []
         self._writer: asyncio.Task[None] | None = None

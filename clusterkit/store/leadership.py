@@ -13,21 +13,21 @@ from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.errors import StoreError
 from clusterkit.runtime import Tasks, environment
-from clusterkit.store.copy import Change, Copy, Entry, Reign, Sets, Tip
+from clusterkit.store.copy import Copy, CopyChange, Reign, Sets, StoreEntry, Tip
 from clusterkit.store.journal import Journal
-from clusterkit.store.led import Group, Led
-from clusterkit.store.operations import MOVED, SILENT, Operation, Outcome, decide
+from clusterkit.store.led import Led, QuorumGroup
+from clusterkit.store.operations import MOVED, SILENT, KeyOperation, Outcome, decide
 from clusterkit.store.placement import Placement
 from clusterkit.store.quorum import have_majority, holders_of, name_of
 from clusterkit.store.records import record_of
-from clusterkit.store.stream import Stream
+from clusterkit.store.stream import FollowerStream
 from clusterkit.wire.messages import pack
 
 _MAX_GROUPS = 1_000
 _PATIENCE = 0.5  # seconds that operations wait for a majority of another partition
 
 T = TypeVar("T")
-Answer: TypeAlias = list[Outcome] | StoreError
+Decision: TypeAlias = list[Outcome] | StoreError
 
 
 class Round:
@@ -46,7 +46,7 @@ class Round:
         self.ended = ended
         self.is_done = False  # a majority has them
         self.is_saved = False  # on the leader's own disk
-        self.groups: set[Group] = set()  # that have no majority yet
+        self.groups: set[QuorumGroup] = set()  # that have no majority yet
         self.is_whole = True  # this member leads all of the partitions
         self.shape = -1  # of the followers for which the groups were made
 
@@ -73,11 +73,11 @@ class Leadership:
         self._ask = ask
         self._clock = HybridClock()
         self._wall_time = environment().wall_time
-        self._streams: dict[str, Stream] = {}
+        self._streams: dict[str, FollowerStream] = {}
         self._rounds: dict[Round, None] = {}
         self._ticket = 0
         self._shape = 0  # changes when a partition gets or loses a follower
-        self._groups: dict[tuple[Sets, frozenset[str]], Group] = {}
+        self._groups: dict[tuple[Sets, frozenset[str]], QuorumGroup] = {}
         self.on_outvoted: Callable[[], object] = lambda: None
         """Called when a partition needs another leader."""
         self.on_settled: Callable[[Led], object] = lambda _: None
@@ -129,9 +129,9 @@ class Leadership:
             if holder != self.me and not self._placement.is_gone(holder):
                 self._stream(holder).bring_up(led, (tips or {}).get(holder))
 
-    def _stream(self, holder: str) -> Stream:
+    def _stream(self, holder: str) -> FollowerStream:
         if (stream := self._streams.get(holder)) is None:
-            stream = self._streams[holder] = Stream(self, holder, partial(self._ask, holder), self._tasks.spawn)
+            stream = self._streams[holder] = FollowerStream(self, holder, partial(self._ask, holder), self._tasks.spawn)
         return stream
 
     def stop(self, part: int) -> None:
@@ -151,7 +151,7 @@ class Leadership:
         if (group := self._groups.get(key)) is None:
             if len(self._groups) == _MAX_GROUPS:
                 self._groups.clear()  # of members that are gone
-            group = self._groups[key] = Group(self.me, *key)
+            group = self._groups[key] = QuorumGroup(self.me, *key)
         led.group = group
 
     def wake(self) -> None:
@@ -162,7 +162,7 @@ class Leadership:
             elif self.is_reachable(name_of(holder)):
                 stream.wake()
 
-    def _drop(self, holder: str, stream: Stream) -> None:
+    def _drop(self, holder: str, stream: FollowerStream) -> None:
         del self._streams[holder]
         for led in self.led.values():
             stream.forget(led)
@@ -172,15 +172,15 @@ class Leadership:
 
     # -- operations
 
-    async def work(self, operations: Sequence[Operation], deadline: float) -> list[Outcome]:
+    async def work(self, operations: Sequence[KeyOperation], deadline: float) -> list[Outcome]:
         """Decide operations in order, and return their outcomes when a majority of the copies has them."""
-        done: asyncio.Future[Answer] = self._loop.create_future()
+        done: asyncio.Future[Decision] = self._loop.create_future()
         self.begin(operations, deadline, partial(_give, done))
         if isinstance(answer := await done, StoreError):
             raise answer
         return answer
 
-    def begin(self, operations: Sequence[Operation], deadline: float, answer: Callable[[Answer], object]) -> None:
+    def begin(self, operations: Sequence[KeyOperation], deadline: float, answer: Callable[[Decision], object]) -> None:
         """Do what `work` does, and call ``answer`` with the outcomes or the error: many operations need no task.
 
         A partition without a majority does not delay the others for long: its operations are `SILENT` before the deadline,
@@ -220,18 +220,18 @@ class Leadership:
         else:
             answer(outcomes)
 
-    def change(self, led: Led, key: str, entry: Entry | None, *, expired: bool = False) -> None:
+    def change(self, led: Led, key: str, entry: StoreEntry | None, *, expired: bool = False) -> None:
         """Replace what a key has; `settle` waits until a majority has it."""
         stamp = self._clock.tick(self._wall_time(), led.copy.tip.stamp)
-        self._apply(led, Change(key, entry, led.reign, stamp, expired=expired), self._journal.now())
+        self._apply(led, CopyChange(key, entry, led.reign, stamp, expired=expired), self._journal.now())
 
     def move(self, led: Led, sets: Sets, clock: VectorClock) -> None:
         """Change who holds the copies of a partition; `settle` waits until a majority of all sets has it."""
         stamp = self._clock.tick(self._wall_time(), led.copy.tip.stamp)
-        self._apply(led, Change("", None, led.reign, stamp, sets=sets, clock=clock), self._journal.now())
+        self._apply(led, CopyChange("", None, led.reign, stamp, sets=sets, clock=clock), self._journal.now())
         self._regroup(led)
 
-    def _apply(self, led: Led, change: Change, now: float) -> None:
+    def _apply(self, led: Led, change: CopyChange, now: float) -> None:
         before = led.copy.tip.stamp
         led.copy.apply(change)
         self._journal.changed(led.part, led.copy, change.key)

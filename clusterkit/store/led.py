@@ -6,10 +6,10 @@ from clusterkit.store.copy import Copy, Reign, Sets
 from clusterkit.store.quorum import have_majority
 
 
-class Group:
+class QuorumGroup:
     """Partitions with the same holders, of which the same ones follow: one answer of a follower counts for all of them.
 
-    >>> group = Group("a/1", (("a/1", "b/1", "c/1"),), frozenset({"b/1"}))
+    >>> group = QuorumGroup("a/1", (("a/1", "b/1", "c/1"),), frozenset({"b/1"}))
     >>> group.have_majority({"b/1"}), group.have_majority({"c/1"})
     (True, False)
     """
@@ -31,7 +31,7 @@ class Led:
 
     __slots__ = ("copy", "followers", "group", "part", "reign", "settled")
 
-    group: Group
+    group: QuorumGroup
 
     def __init__(self, part: int, copy: Copy, reign: Reign) -> None:
         self.part = part

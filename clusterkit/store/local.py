@@ -23,8 +23,8 @@ from clusterkit.runtime import Tasks, Threads, now, wall_time
 from clusterkit.store.changes import WatchQueue
 from clusterkit.store.file import StoreFile
 from clusterkit.store.limits import check_key, check_prefix, check_ttl, check_version, pack, unpack
-from clusterkit.store.table import Batch, Change, Item, Table, item_of
-from clusterkit.store.watch import Watch
+from clusterkit.store.table import Batch, Item, Table, TableChange, item_of
+from clusterkit.store.watch import LocalWatch
 
 T = TypeVar("T")
 _Outcome: TypeAlias = tuple[Any, BaseException | None]
@@ -54,7 +54,7 @@ class LocalStore:
         self._path = None if path is None else Path(path)
         self._file: StoreFile | None = None
         self._table = Table()
-        self._listeners: Listeners[Change] = Listeners((Change,), logger)
+        self._listeners: Listeners[TableChange] = Listeners((TableChange,), logger)
         self._threads = Threads(1, "clusterkit/store", idle=_IDLE)
         self._waiting: deque[tuple[asyncio.Future[_Outcome], Callable[[Batch], Any]]] = deque()
         self._wake = asyncio.Event()
@@ -136,15 +136,15 @@ class LocalStore:
                 await asyncio.sleep(0)  # a long iteration must not block the loop
             self._check()
 
-    def watch(self, prefix: str = "") -> Watch:
+    def watch(self, prefix: str = "") -> LocalWatch:
         """Watch the keys that begin with ``prefix``: what is there, `Synced`, then each change.
 
-        Use it in ``async with``; see `Watch`.
+        Use it in ``async with``; see `LocalWatch`.
         """
         check_prefix(prefix)
-        return Watch(partial(self._begin_watch, prefix), self._check_failure)
+        return LocalWatch(partial(self._begin_watch, prefix), self._check_failure)
 
-    def _begin_watch(self, prefix: str) -> EventStream[Change]:
+    def _begin_watch(self, prefix: str) -> EventStream[TableChange]:
         self._check()
         return self._listeners.stream(WatchQueue(self._table, prefix))
 
@@ -166,8 +166,8 @@ class LocalStore:
         if self._path is not None:
             raise UsageError(f"{self!r} has to wait for the disk: await put()")
         before = self._table.put(check_key(key), pack(value))
-        if self._listeners.wants(Change):
-            self._listeners.notify(Change(key, before, self._table.get(key)))
+        if self._listeners.wants(TableChange):
+            self._listeners.notify(TableChange(key, before, self._table.get(key)))
 
     async def update(self, key: str, function: Callable[[Any], Any], *, ttl: float | None = None) -> Any:
         """Replace a value by what ``function`` returns for it, and return the new value.

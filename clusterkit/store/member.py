@@ -12,19 +12,19 @@ from clusterkit.actors.ref import Ref
 from clusterkit.errors import ClusterError, NodeDown, NoQuorum, NoSuchServer, StoreError, UsageError
 from clusterkit.kernel.events import LinkDown, LinkUp
 from clusterkit.runtime import Tasks, entropy, now
-from clusterkit.store.copy import Copy, Entry, Sets, Standing
+from clusterkit.store.copy import Copy, Sets, Standing, StoreEntry
 from clusterkit.store.election import Elections
 from clusterkit.store.fast_path import FastPath
 from clusterkit.store.journal import Disk, Journal
-from clusterkit.store.leadership import Answer, Leadership
-from clusterkit.store.operations import Operation, limited
+from clusterkit.store.leadership import Decision, Leadership
+from clusterkit.store.operations import KeyOperation, limited
 from clusterkit.store.placement import ASIDE, META_KEY, Placement
 from clusterkit.store.quorum import holders_of, name_of
 from clusterkit.store.records import pack_rows, unpack_entry, unpack_rows, unpack_standing
 from clusterkit.store.replicas import Replicas
 from clusterkit.store.server import SERVER, StoreServer
 from clusterkit.store.status import Holding
-from clusterkit.store.upkeep import Upkeep
+from clusterkit.store.upkeep import StoreUpkeep
 
 logger = logging.getLogger("clusterkit.store")
 
@@ -48,7 +48,7 @@ class StoreMember:
         self,
         node: Host,
         disk: Disk | None,
-        conflict: Callable[[str, Entry], object],
+        conflict: Callable[[str, StoreEntry], object],
         failure: StoreError | None = None,
     ) -> None:
         kernel = self._kernel = node.kernel
@@ -69,7 +69,7 @@ class StoreMember:
         self.leadership.on_branch = self._take_in
         self.on_end: Callable[[], Awaitable[None]] | None = None
         """Awaited before the disk is released."""
-        self._upkeep = Upkeep(
+        self._upkeep = StoreUpkeep(
             self.me, self.replicas, self.leadership, self._elections, self.placement, self.ask, self._tasks
         )
         self._copying = asyncio.Semaphore(_COPIES)
@@ -229,7 +229,7 @@ class StoreMember:
             return None
         return copy if part in self.leadership.led or part in self.replicas.followed else None
 
-    async def peek(self, part: int, key: str) -> Entry | None:
+    async def peek(self, part: int, key: str) -> StoreEntry | None:
         """Return what the first holder that answers has for a key; raises `NoQuorum` if none does."""
         silent = []
         for holder in self.placement.wanted(part):
@@ -244,13 +244,13 @@ class StoreMember:
 
     async def work(self, seconds: float, packed: bytes) -> bytes:
         """Decide operations, and return their outcomes."""
-        operations = [Operation(*fields) for fields in unpack_rows(packed)]
+        operations = [KeyOperation(*fields) for fields in unpack_rows(packed)]
         outcomes = await self.leadership.work(operations, now() + seconds)
         return pack_rows(*limited(outcomes, self.leadership.limit))
 
-    def begin_work(self, seconds: float, packed: bytes, answer: Callable[[Answer], object]) -> None:
+    def begin_work(self, seconds: float, packed: bytes, answer: Callable[[Decision], object]) -> None:
         """Decide operations, and call ``answer`` with their outcomes or an error."""
-        operations = [Operation(*fields) for fields in unpack_rows(packed)]
+        operations = [KeyOperation(*fields) for fields in unpack_rows(packed)]
         limit = self.leadership.limit
         self.leadership.begin(
             operations, now() + seconds, lambda its: answer(its if isinstance(its, StoreError) else limited(its, limit))

@@ -12,7 +12,7 @@ from typing import Any, Literal, TypeAlias
 
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.errors import ConfigError, UsageError
-from clusterkit.store.copy import Entry, Reign
+from clusterkit.store.copy import Reign, StoreEntry
 
 _MAX_TOGETHER = 32 << 10  # bytes of a value and its siblings: half of the smallest `Config.message_limit`
 
@@ -21,10 +21,13 @@ Merge: TypeAlias = Callable[[Any, Any], Any] | Literal["set", "counter", "map"]
 
 
 def meet(
-    ours: Mapping[str, Entry], our_history: VectorClock, theirs: Mapping[str, Entry], their_history: VectorClock
-) -> dict[str, Entry | None]:
+    ours: Mapping[str, StoreEntry],
+    our_history: VectorClock,
+    theirs: Mapping[str, StoreEntry],
+    their_history: VectorClock,
+) -> dict[str, StoreEntry | None]:
     """Return what changes in our copy of a partition when it takes in a copy of another branch; None for a delete."""
-    changes: dict[str, Entry | None] = {}
+    changes: dict[str, StoreEntry | None] = {}
     for key in ours.keys() | theirs.keys():
         our, their = ours.get(key), theirs.get(key)
         merged = _join(our, their, our_history, their_history)
@@ -33,7 +36,9 @@ def meet(
     return changes
 
 
-def _join(our: Entry | None, their: Entry | None, our_history: VectorClock, their_history: VectorClock) -> Entry | None:
+def _join(
+    our: StoreEntry | None, their: StoreEntry | None, our_history: VectorClock, their_history: VectorClock
+) -> StoreEntry | None:
     ours, theirs = _values(our), _values(their)
     both = ours.keys() & theirs.keys()
     kept = [each for write, each in ours.items() if write in both or not _covers(their_history, each)]
@@ -44,18 +49,18 @@ def _join(our: Entry | None, their: Entry | None, our_history: VectorClock, thei
     return first._replace(siblings=tuple(rest))
 
 
-def _values(entry: Entry | None) -> dict[tuple[Reign, int], Entry]:
+def _values(entry: StoreEntry | None) -> dict[tuple[Reign, int], StoreEntry]:
     """Return the values of a key, each by the write that made it."""
     values = () if entry is None else (entry._replace(siblings=()), *entry.siblings)
     return {(each.reign, each.stamp): each for each in values}
 
 
-def _covers(history: VectorClock, entry: Entry) -> bool:
+def _covers(history: VectorClock, entry: StoreEntry) -> bool:
     """Return whether a branch has seen this value, so that it kept or replaced it."""
     return entry.stamp <= history.get(entry.reign.branch)
 
 
-def fitting(entry: Entry) -> Entry:
+def fitting(entry: StoreEntry) -> StoreEntry:
     """Return an entry without the siblings that are too large to go with it in one message, the earliest first."""
     siblings, size = list(entry.siblings), len(entry.packed) + sum(len(each.packed) for each in entry.siblings)
     while siblings and size > _MAX_TOGETHER:

@@ -10,7 +10,7 @@ from itertools import takewhile
 from typing import Any, NamedTuple
 
 from clusterkit.store.copy import NO_REIGN, Copy, Reign
-from clusterkit.store.pages import Position, Update, update_of, updates_in
+from clusterkit.store.pages import KeyUpdate, Position, update_of, updates_in
 
 _FIELDS = 8
 _MAX_PREFIXES = 32  # that are sent with each question
@@ -29,7 +29,7 @@ def covering(prefixes: Collection[str]) -> tuple[str, ...]:
     return ("".join(one for one, _ in takewhile(lambda pair: pair[0] == pair[1], pairs)),)
 
 
-class News(NamedTuple):
+class StoreNews(NamedTuple):
     """The changes of a partition after the stamp ``since``, up to ``position``.
 
     ``updates`` is flat, and None if the leader does not remember them all.
@@ -41,14 +41,14 @@ class News(NamedTuple):
     updates: Sequence[Any] | None
 
 
-class Answer:
+class NewsBuilder:
     """The news for a reader that has seen the changes up to ``stamps``, of the keys that begin with one of ``prefixes``.
 
     They fit into ``room`` bytes, apart from a single large value; the reader asks again for the rest.
     """
 
     def __init__(self, prefixes: tuple[str, ...], stamps: Sequence[int], room: int) -> None:
-        self.news: dict[int, News] = {}
+        self.news: dict[int, StoreNews] = {}
         self.is_urgent = False
         """Whether the reader waits for this, and does not only learn how far it is."""
         self._prefixes = prefixes
@@ -63,7 +63,7 @@ class Answer:
         if settled <= seen:
             return
         if seen < copy.oldest.stamp:
-            self.news[part] = News(part, since, Position(reign, settled), None)
+            self.news[part] = StoreNews(part, since, Position(reign, settled), None)
             self.is_urgent = True
             return
         updates: list[Any] = []
@@ -79,24 +79,24 @@ class Answer:
                 self.is_urgent = True
                 updates += update
             seen = change.stamp
-        self.news[part] = News(part, since, Position(reign, seen), updates)
+        self.news[part] = StoreNews(part, since, Position(reign, seen), updates)
 
 
-def pack_news(news: News) -> list[Any]:
+def pack_news(news: StoreNews) -> list[Any]:
     """Return news as a flat list."""
     return [news.part, news.since, *news.position.reign, news.position.stamp, news.updates is None, news.updates or []]
 
 
-def news_in(fields: Sequence[Any]) -> Iterator[News]:
+def news_in(fields: Sequence[Any]) -> Iterator[StoreNews]:
     """Cut a flat sequence into news.
 
-    >>> news = News(768, 3, Position(Reign(1, "a/1", "b"), 7), None)
+    >>> news = StoreNews(768, 3, Position(Reign(1, "a/1", "b"), 7), None)
     >>> list(news_in([*pack_news(news), *pack_news(news)])) == [news, news]
     True
     """
     for at in range(0, len(fields), _FIELDS):
         part, since, *reign, stamp, is_forgotten, updates = fields[at : at + _FIELDS]
-        yield News(part, since, Position(Reign(*reign), stamp), None if is_forgotten else updates)
+        yield StoreNews(part, since, Position(Reign(*reign), stamp), None if is_forgotten else updates)
 
 
 class Progress:
@@ -128,7 +128,7 @@ class Progress:
         known = self._positions.get(part, position).reign
         return position.reign.branch != known.branch and position.reign.ballot > known.ballot
 
-    def take(self, news: News) -> list[Update] | None:
+    def take(self, news: StoreNews) -> list[KeyUpdate] | None:
         """Return the updates that the reader has not seen; None if changes are missing before the next ones."""
         part, since, position, updates = news
         if self.enter_branches({part: position}):

@@ -6,7 +6,7 @@ None or the entry's siblings.
 
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from clusterkit.store.copy import Change, Copy, Entry, Reign, version_at, version_of
+from clusterkit.store.copy import Copy, CopyChange, Reign, StoreEntry, version_at, version_of
 from clusterkit.store.records import pack_entry
 
 OK: Final = 0
@@ -18,7 +18,7 @@ _MAX_BASE = 1_024  # bytes
 Outcome: TypeAlias = tuple[int, bytes | None, str, float | None, list[Any] | None]
 
 
-class Operation(NamedTuple):
+class KeyOperation(NamedTuple):
     """A read (``kind`` is "get") or a write ("put", "delete") of one key."""
 
     kind: str
@@ -31,7 +31,7 @@ class Operation(NamedTuple):
     request: bytes = b""
 
 
-def outcome_of(entry: Entry | None, now: float, code: int = OK) -> Outcome:
+def outcome_of(entry: StoreEntry | None, now: float, code: int = OK) -> Outcome:
     """Return what a key has, as an outcome."""
     if entry is None:
         return code, None, "", None, None
@@ -64,16 +64,18 @@ def limited(outcomes: list[Outcome], limit: int) -> list[Outcome]:
     return outcomes
 
 
-def decide(copy: Copy, operation: Operation, reign: Reign, stamp: int, now: float) -> tuple[Outcome, Change | None]:
+def decide(
+    copy: Copy, operation: KeyOperation, reign: Reign, stamp: int, now: float
+) -> tuple[Outcome, CopyChange | None]:
     """Return the outcome of an operation, and the change that it makes, if any.
 
     A write that was decided before, with the same request, has the same outcome again.
     """
     kind, _, key, packed, ttl, version, request = operation
-    entry: Entry | None = copy.entries.get(key)
+    entry: StoreEntry | None = copy.entries.get(key)
     late = None
     if entry is not None and entry.expires is not None and entry.expires <= now:
-        entry, late = None, Change(key, None, reign, stamp, expired=True)
+        entry, late = None, CopyChange(key, None, reign, stamp, expired=True)
     if kind == "get":
         return outcome_of(entry, now), late
     if (before := copy.requests.get(request)) is not None:
@@ -81,16 +83,16 @@ def decide(copy: Copy, operation: Operation, reign: Reign, stamp: int, now: floa
     if version is not None and version != version_of(entry):
         return outcome_of(entry, now, CONFLICT), late
     if kind == "delete":
-        return (OK, None, "", None, None), Change(key, None, reign, stamp, request) if entry else late
+        return (OK, None, "", None, None), CopyChange(key, None, reign, stamp, request) if entry else late
     assert packed is not None
     expires = None if ttl is None else now + ttl
     if ttl == -1:
         expires = entry.expires if entry else None
-    written = Entry(packed, reign, stamp, expires, (), _base_of(entry, reign))
-    return (OK, None, version_at(reign, stamp), None, None), Change(key, written, reign, stamp, request)
+    written = StoreEntry(packed, reign, stamp, expires, (), _base_of(entry, reign))
+    return (OK, None, version_at(reign, stamp), None, None), CopyChange(key, written, reign, stamp, request)
 
 
-def _base_of(before: Entry | None, reign: Reign) -> Entry | None:
+def _base_of(before: StoreEntry | None, reign: Reign) -> StoreEntry | None:
     """Return the value with which the branch of a reign began, for merging; None in the first branch and for new keys.
 
     It goes wherever the new value goes, in one message, so a large one is not kept.

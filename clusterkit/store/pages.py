@@ -10,7 +10,7 @@ from heapq import merge
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from clusterkit.store.copy import Copy, Entry, Reign
+from clusterkit.store.copy import Copy, Reign, StoreEntry
 from clusterkit.store.operations import outcome_of
 from clusterkit.store.quorum import have_majority, name_of
 
@@ -29,7 +29,7 @@ ALL = Scope(0, "")
 """The keys of all stores, for reports."""
 
 
-class Update(NamedTuple):
+class KeyUpdate(NamedTuple):
     """What a key has now. A deleted key has no ``packed`` value."""
 
     part: int
@@ -57,28 +57,30 @@ class Position(NamedTuple):
     stamp: int
 
 
-def update_of(part: int, key: str, entry: Entry | None, now: float, stamp: int = 0, *, expired: bool = False) -> Update:
+def update_of(
+    part: int, key: str, entry: StoreEntry | None, now: float, stamp: int = 0, *, expired: bool = False
+) -> KeyUpdate:
     """Return what a key has, as an update."""
     _, packed, version, _, siblings = outcome_of(entry, now)
-    return Update(part, key, packed, version, siblings, stamp, expired)
+    return KeyUpdate(part, key, packed, version, siblings, stamp, expired)
 
 
-def updates_in(fields: Sequence[Any]) -> Iterator[Update]:
+def updates_in(fields: Sequence[Any]) -> Iterator[KeyUpdate]:
     """Cut a flat sequence into updates.
 
     >>> list(updates_in([768, "ada", b"x", "1", None, 0, False]))
-    [Update(part=768, key='ada', packed=b'x', version='1', siblings=None, stamp=0, expired=False)]
+    [KeyUpdate(part=768, key='ada', packed=b'x', version='1', siblings=None, stamp=0, expired=False)]
     """
-    return map(Update._make, zip(*[iter(fields)] * len(Update._fields), strict=True))
+    return map(KeyUpdate._make, zip(*[iter(fields)] * len(KeyUpdate._fields), strict=True))
 
 
-def page_of(copies: Mapping[int, Copy], prefix: str, after: str, now: float, room: int) -> tuple[list[Update], str]:
+def page_of(copies: Mapping[int, Copy], prefix: str, after: str, now: float, room: int) -> tuple[list[KeyUpdate], str]:
     """Return what the first keys after one have, and the last of these keys; empty if there are no more.
 
     They fit into ``room`` bytes, apart from a single large value. O(partitions) for the first key, and O(log partitions) for each.
     """
     start = max(prefix, after)
-    found: list[Update] = []
+    found: list[KeyUpdate] = []
     size = 0
     for key, part in merge(*(_keys(part, copy, start, after) for part, copy in copies.items())):
         if not key.startswith(prefix):
@@ -112,7 +114,7 @@ class MemberPage(NamedTuple):
 class Page(NamedTuple):
     """Some keys in order, and what they have."""
 
-    updates: list[Update]
+    updates: list[KeyUpdate]
     positions: dict[int, Position]
     """How far each partition had come when it was read."""
     last: str

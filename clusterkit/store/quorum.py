@@ -39,7 +39,7 @@ def have_majority(sets: Sets, answered: AbstractSet[str]) -> bool:
     return all(2 * len(answered & frozenset(each)) > len(each) for each in sets)
 
 
-class Verdict(NamedTuple):
+class ElectionResult(NamedTuple):
     """Whether a member may lead a partition."""
 
     elected: bool
@@ -49,13 +49,13 @@ class Verdict(NamedTuple):
     """The holders that were needed and did not answer."""
 
 
-def judge(sets: Sets, answered: AbstractSet[str], gone: AbstractSet[str]) -> Verdict:
+def judge(sets: Sets, answered: AbstractSet[str], gone: AbstractSet[str]) -> ElectionResult:
     """Return whether enough holders have promised to follow a new leader.
 
     >>> judge((("a", "b", "c"),), {"a", "b"}, frozenset())
-    Verdict(elected=True, forced=False, silent=('c',))
+    ElectionResult(elected=True, forced=False, silent=('c',))
     >>> judge((("a", "b", "c"),), {"a"}, {"b", "c"})
-    Verdict(elected=True, forced=True, silent=())
+    ElectionResult(elected=True, forced=True, silent=())
     """
     elected, forced = True, False
     for each in sets:
@@ -66,7 +66,7 @@ def judge(sets: Sets, answered: AbstractSet[str], gone: AbstractSet[str]) -> Ver
             forced = True
             elected &= all(holder in answered for holder in left)
     silent = tuple(holder for holder in holders_of(sets) if holder not in answered and holder not in gone)
-    return Verdict(elected, forced, silent)
+    return ElectionResult(elected, forced, silent)
 
 
 def newest(standings: Iterable[tuple[str, Standing]]) -> dict[str, tuple[str, Standing]]:

@@ -12,14 +12,14 @@ from typing import Any
 import msgpack
 
 from clusterkit.clocks.vector import VectorClock
-from clusterkit.store.copy import NO_CLOCK, Change, Entry, Reign, Standing, Tip
+from clusterkit.store.copy import NO_CLOCK, CopyChange, Reign, Standing, StoreEntry, Tip
 from clusterkit.wire.messages import pack
 
 FIELDS = 9
 Record = list[Any]
 
 
-def record_of(part: int, before: int, change: Change, reign: Reign, now: float) -> Record:
+def record_of(part: int, before: int, change: CopyChange, reign: Reign, now: float) -> Record:
     """Return a change as a record, for a copy that follows ``reign``."""
     key, entry, its, stamp, request, expired, _, _ = change
     if (
@@ -44,20 +44,20 @@ def record_of(part: int, before: int, change: Change, reign: Reign, now: float) 
     return [part, reign.number, before, change.key, change.stamp, packed, left, change.request, rare or None]
 
 
-def change_of(record: Sequence[Any], reign: Reign, now: float) -> Change:
+def change_of(record: Sequence[Any], reign: Reign, now: float) -> CopyChange:
     """Return the change of a record, for a copy that follows ``reign``."""
     _, _, _, key, stamp, packed, left, request, rare = record
     if rare is None:
-        entry = None if packed is None else Entry(packed, reign, stamp, None if left is None else now + left)
-        return Change(key, entry, reign, stamp, request)
+        entry = None if packed is None else StoreEntry(packed, reign, stamp, None if left is None else now + left)
+        return CopyChange(key, entry, reign, stamp, request)
     its = Reign(*rare["reign"]) if "reign" in rare else reign
     entry = None
     if "entry" in rare:
         entry = unpack_entry([packed, *rare["entry"][1:]], now)
     elif packed is not None:
-        entry = Entry(packed, its, stamp, None if left is None else now + left)
+        entry = StoreEntry(packed, its, stamp, None if left is None else now + left)
     sets = tuple(tuple(each) for each in rare.get("sets", ()))
-    return Change(
+    return CopyChange(
         key, entry, its, stamp, request, rare.get("expired", False), sets, VectorClock(rare.get("clock") or {})
     )
 
@@ -98,22 +98,22 @@ def records_in(fields: Sequence[Any]) -> Iterator[Sequence[Any]]:
         yield record
 
 
-def pack_entry(entry: Entry, now: float) -> list[Any]:
+def pack_entry(entry: StoreEntry, now: float) -> list[Any]:
     """Return an entry as a plain list."""
     siblings = [pack_entry(each, now) for each in entry.siblings]
     base = pack_entry(entry.base, now) if entry.base else None
     return [entry.packed, *entry.reign, entry.stamp, _left(entry, now), siblings, base]
 
 
-def unpack_entry(fields: Sequence[Any], now: float) -> Entry:
+def unpack_entry(fields: Sequence[Any], now: float) -> StoreEntry:
     """Read the output of `pack_entry`.
 
-    >>> entry = Entry(b"x", Reign(1, "a/1", "b"), 7, 12.0)
+    >>> entry = StoreEntry(b"x", Reign(1, "a/1", "b"), 7, 12.0)
     >>> unpack_entry(pack_entry(entry, now=10.0), now=100.0).expires
     102.0
     """
     packed, number, leader, branch, stamp, left, siblings, base = fields
-    return Entry(
+    return StoreEntry(
         packed,
         Reign(number, leader, branch),
         stamp,
@@ -145,5 +145,5 @@ def _counts(clock: VectorClock) -> dict[str, int]:
     return {} if clock is NO_CLOCK else {branch: clock.get(branch) for branch in clock}
 
 
-def _left(entry: Entry, now: float) -> float | None:
+def _left(entry: StoreEntry, now: float) -> float | None:
     return None if entry.expires is None else max(0.0, entry.expires - now)

@@ -28,9 +28,9 @@ from typing import Any, Self, TypeAlias
 
 import msgpack
 
-from clusterkit.store.copy import Change, Copy, Entry, Reign, Standing, Tip
+from clusterkit.store.copy import Copy, CopyChange, Reign, Standing, StoreEntry, Tip
 from clusterkit.store.copying import tip_fields
-from clusterkit.store.database import Database, Kind, checksum, open_database
+from clusterkit.store.database import Database, DatabaseKind, checksum, open_database
 from clusterkit.store.journal import Header
 from clusterkit.store.records import (
     change_of,
@@ -44,7 +44,7 @@ from clusterkit.store.records import (
 from clusterkit.wire.messages import pack
 
 FILE = "store.sqlite"
-_KIND = Kind(
+_KIND = DatabaseKind(
     application=0x636B7270,
     format=1,
     schema="""
@@ -76,7 +76,7 @@ _MAX_LOG = 4 << 20  # bytes before its changes move to the tables
 _FIELDS = 7  # of an entry in the log
 
 _Statement: TypeAlias = tuple[str, Sequence[Sequence[Any]]]
-_Entries: TypeAlias = dict[str, Entry | None]
+_Entries: TypeAlias = dict[str, StoreEntry | None]
 _Head: TypeAlias = tuple[tuple[int, str], Standing]  # what a copy has promised, and says of itself
 
 
@@ -92,7 +92,7 @@ class ReplicaFile:
         self._numbers: dict[Reign, int] = {}  # of the reigns in the file
         self._next_number = 1
         self._heads: dict[int, _Head] = {}
-        self._remembered: dict[int, tuple[Tip, list[Change]]] = {}  # last changes, while the file is read
+        self._remembered: dict[int, tuple[Tip, list[CopyChange]]] = {}  # last changes, while the file is read
         self._logged: dict[int, _Entries] = {}  # what only the log has
         self._moving: dict[int, _Entries] = {}  # what moves to the tables now
         self._begun = self._former = 0  # the last rows of the log when changes began to move, the last time and before
@@ -127,7 +127,7 @@ class ReplicaFile:
         entries: defaultdict[int, _Entries] = defaultdict(dict)
         for part, key, packed, reign, stamp, expires, more in self._rows("entry"):
             used[reign] = None
-            entries[part][key.decode()] = Entry(packed, reigns[reign], stamp, expires, *_unpack_more(more))
+            entries[part][key.decode()] = StoreEntry(packed, reigns[reign], stamp, expires, *_unpack_more(more))
         for part, header in self._rows("copy"):
             self._heads[part] = _unpack_head(msgpack.unpackb(header))
         for number, log in self._rows("log"):
@@ -185,16 +185,18 @@ class ReplicaFile:
                 self._logged[part][key] = None
             else:
                 used[reign] = None
-                self._logged[part][key] = Entry(packed, reigns[reign], stamp, expires, *_unpack_more(more))
+                self._logged[part][key] = StoreEntry(packed, reigns[reign], stamp, expires, *_unpack_more(more))
 
     # -- writing
 
-    def write(self, entries: dict[tuple[int, str], Entry | None], headers: dict[int, Header], clock: float) -> None:
+    def write(
+        self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
+    ) -> None:
         """Write entries by partition and key, None for a missing key, and headers. On disk as a whole when this returns."""
         self.pack(entries, headers, clock)()
 
     def pack(
-        self, entries: dict[tuple[int, str], Entry | None], headers: dict[int, Header], clock: float
+        self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
     ) -> Callable[[], None]:
         """Return the function that does what `write` does, and blocks. Call it before the next write."""
         self.clock = clock
@@ -210,14 +212,14 @@ class ReplicaFile:
             *moves,
         )
 
-    def _pack_log(self, entries: dict[tuple[int, str], Entry | None], headers: dict[int, Header]) -> bytes:
+    def _pack_log(self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header]) -> bytes:
         """Pack a row of the log.
 
         It has the clock; the last row of those that can be read without this one; the partitions of which only the last change is new, each with its stamp; the others, each with all
         that its copy says of itself; the changes; and the entries that came in another way.
         """
         stamps: list[int] = []
-        whole, records, changed = [], [], dict[tuple[int, str], Entry | None]()
+        whole, records, changed = [], [], dict[tuple[int, str], StoreEntry | None]()
         for part, header in headers.items():
             if part in self._logged and _has_moved_on(self._heads[part], header):
                 stamps += part, header.standing.tip.stamp
@@ -271,7 +273,7 @@ class ReplicaFile:
         if not self._moving:
             yield _CUT_LOG, [(self._former,)]
 
-    def _row(self, part: int, key: str, entry: Entry) -> tuple[Any, ...]:
+    def _row(self, part: int, key: str, entry: StoreEntry) -> tuple[Any, ...]:
         reign = self._number(entry.reign)
         return _checked(part, key.encode(), entry.packed, reign, entry.stamp, entry.expires, _pack_more(entry))
 
@@ -310,7 +312,7 @@ def _unpack_head(fields: Sequence[Any]) -> _Head:
     return (number, leader), unpack_standing(standing)
 
 
-def _pack_more(entry: Entry) -> bytes | None:
+def _pack_more(entry: StoreEntry) -> bytes | None:
     """Pack the siblings and the base of an entry, if it has any."""
     if not entry.siblings and entry.base is None:
         return None

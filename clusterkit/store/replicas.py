@@ -5,7 +5,7 @@ from typing import Any
 
 from clusterkit.errors import StoreError
 from clusterkit.runtime import now, until
-from clusterkit.store.copy import Copy, Entry, Reign, Tip, size_of
+from clusterkit.store.copy import Copy, Reign, StoreEntry, Tip, size_of
 from clusterkit.store.copying import tip_fields
 from clusterkit.store.journal import Journal
 from clusterkit.store.placement import Placement
@@ -227,7 +227,7 @@ class Replicas:
         entries, size, now = self.copy(part).entries, 0, self._journal.now()
         found: list[Any] = []
         for key in keys:
-            entry: Entry | None = entries.get(key)
+            entry: StoreEntry | None = entries.get(key)
             if entry is not None:
                 size += len(entry.packed)
                 if size > _MAX_ANSWER and found:

@@ -8,12 +8,12 @@ from zlib import crc32
 
 from clusterkit.errors import Conflict, NoQuorum, UsageError
 from clusterkit.store.changes import KeyDeleted, KeyPut, StoreEvent
-from clusterkit.store.copy import Copy, Entry
+from clusterkit.store.copy import Copy, StoreEntry
 from clusterkit.store.feed import Reader
 from clusterkit.store.limits import check_key, check_prefix, check_ttl, check_version, pack, unpack
 from clusterkit.store.merging import Merge, merged
-from clusterkit.store.operations import CONFLICT, OK, Operation, Outcome, outcome_of
-from clusterkit.store.pages import Scope, Update
+from clusterkit.store.operations import CONFLICT, OK, KeyOperation, Outcome, outcome_of
+from clusterkit.store.pages import KeyUpdate, Scope
 from clusterkit.store.placement import PARTITIONS, partition_of
 from clusterkit.store.readers import Readers
 from clusterkit.store.records import unpack_entry
@@ -30,7 +30,7 @@ class Operations(Protocol):
     max_value: int
     """Bytes of a packed value."""
 
-    async def do(self, operation: Operation, timeout: float | None = None) -> Outcome:
+    async def do(self, operation: KeyOperation, timeout: float | None = None) -> Outcome:
         """Do an operation wherever its partition is led."""
 
     def new_request(self) -> bytes:
@@ -39,7 +39,7 @@ class Operations(Protocol):
     def own_copy(self, part: int) -> Copy | None:
         """Return the copy that this node holds of a partition."""
 
-    async def peek(self, part: int, key: str) -> Entry | None:
+    async def peek(self, part: int, key: str) -> StoreEntry | None:
         """Return what any member has for a key."""
 
     async def readers(self) -> Readers:
@@ -88,9 +88,9 @@ class Store:
         whole = self._prefix + check_key(key)
         return whole, self._first_part + crc32(whole.encode()) % PARTITIONS
 
-    def _operation(self, kind: str, key: str, *rest: Any) -> Operation:
+    def _operation(self, kind: str, key: str, *rest: Any) -> KeyOperation:
         whole, part = self._place(key)
-        return Operation(kind, part, whole, *rest)
+        return KeyOperation(kind, part, whole, *rest)
 
     async def get(self, key: str, default: Any = None, *, stale: bool = False) -> Any:
         """Return the value of a key, or ``default`` for a missing one. Raises `NoQuorum`.
@@ -149,7 +149,7 @@ class Store:
                 return
             page = await readers.page(scope, page.last, self._timeout)
 
-    def _item_of(self, update: Update) -> Item:
+    def _item_of(self, update: KeyUpdate) -> Item:
         return self._item((OK, update.packed, update.version, None, update.siblings))
 
     def watch(self, prefix: str = "") -> RingWatch:
@@ -162,7 +162,7 @@ class Store:
     async def _begin_watch(self, scope: Scope) -> Reader:
         return await (await self._stores.readers()).watch(scope)
 
-    def _event_of(self, update: Update) -> StoreEvent:
+    def _event_of(self, update: KeyUpdate) -> StoreEvent:
         key = update.key[len(self._prefix) :]
         if update.packed is None:
             return KeyDeleted(key, update.expired)

@@ -6,13 +6,13 @@ from typing import Protocol, Self
 from clusterkit.errors import UsageError
 from clusterkit.store.backlog import RESYNCED, SYNCED
 from clusterkit.store.changes import Resynced, StoreEvent, Synced
-from clusterkit.store.pages import Update
+from clusterkit.store.pages import KeyUpdate
 
 
 class Source(Protocol):
     """Where the updates come from."""
 
-    async def next(self) -> Update | None:
+    async def next(self) -> KeyUpdate | None:
         """Return the next update, as soon as there is one; None when the node closes."""
 
     async def aclose(self) -> None:
@@ -27,7 +27,7 @@ class RingWatch:
     majority answers, and ends when the node closes. Read it from one task only.
     """
 
-    def __init__(self, begin: Callable[[], Awaitable[Source]], event_of: Callable[[Update], StoreEvent]) -> None:
+    def __init__(self, begin: Callable[[], Awaitable[Source]], event_of: Callable[[KeyUpdate], StoreEvent]) -> None:
         self._begin = begin
         self._event_of = event_of
         self._has_begun = False

@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 from clusterkit.core.backoff import Backoff
 from clusterkit.errors import ClusterError, NoQuorum
 from clusterkit.runtime import Tasks, clock, rng, until
-from clusterkit.store.operations import CONFLICT, MOVED, SILENT, Operation, Outcome
+from clusterkit.store.operations import CONFLICT, MOVED, SILENT, KeyOperation, Outcome
 
 _MAX_BATCH = 1_000  # operations in one message
 _PATIENCE = 0.01  # seconds to wait for an answer before the next message is sent
@@ -21,8 +21,8 @@ _OPERATION = 96  # bytes beside key and value
 _NOBODY: Outcome = (MOVED, None, "", None, None)
 _LATE: Outcome = (SILENT, None, "", None, None)
 
-_Waiting: TypeAlias = tuple[Operation, float, "asyncio.Future[Outcome]"]
-Work: TypeAlias = Callable[[Sequence[Operation], float], Awaitable[Sequence[Any]]]
+_Waiting: TypeAlias = tuple[KeyOperation, float, "asyncio.Future[Outcome]"]
+Work: TypeAlias = Callable[[Sequence[KeyOperation], float], Awaitable[Sequence[Any]]]
 """Does operations within some seconds, and returns their outcomes."""
 
 
@@ -44,7 +44,7 @@ class Courier:
         self._is_sending = False
         self._timer: asyncio.TimerHandle | None = None
 
-    def do(self, operation: Operation, deadline: float) -> "asyncio.Future[Outcome]":
+    def do(self, operation: KeyOperation, deadline: float) -> "asyncio.Future[Outcome]":
         """Do an operation. Its outcome is `MOVED` if the member cannot be asked."""
         done: asyncio.Future[Outcome] = self._loop.create_future()
         self._waiting.append((operation, deadline, done))
@@ -123,7 +123,7 @@ class Courier:
                 done.set_result(outcome)
 
 
-class Router:
+class StoreRouter:
     """Does operations, wherever their partitions are led.
 
     ``claim(name, parts, insist)`` asks a member who leads some partitions, and ``work(name)`` returns what does operations there.
@@ -151,7 +151,7 @@ class Router:
         self._couriers: dict[str, Courier] = {}
         self._rng = rng(f"store:{me}")
 
-    async def do(self, operation: Operation, deadline: float) -> Outcome:
+    async def do(self, operation: KeyOperation, deadline: float) -> Outcome:
         """Do an operation; raises `NoQuorum` if no majority of the copies has answered by the deadline."""
         name = self._leaders.get(operation.part)
         if name is not None:
@@ -166,7 +166,7 @@ class Router:
         for courier in self._couriers.values():
             courier.close()
 
-    async def _try_again(self, operation: Operation, deadline: float, outcome: Outcome | None) -> Outcome:
+    async def _try_again(self, operation: KeyOperation, deadline: float, outcome: Outcome | None) -> Outcome:
         """Do an operation whose leader was not the right one, or is not known. ``outcome`` is that of the first try."""
         silent: tuple[str, ...] = ()
         is_sent = outcome is not None
@@ -229,7 +229,7 @@ class Router:
         return courier
 
 
-def _no_quorum(operation: Operation, silent: tuple[str, ...], *, is_sent: bool) -> NoQuorum:
+def _no_quorum(operation: KeyOperation, silent: tuple[str, ...], *, is_sent: bool) -> NoQuorum:
     who = f"{', '.join(silent)} did not answer" if silent else "their members have no leader yet"
     is_write = operation.kind != "get"
     key = operation.key.partition("\0")[2]

@@ -18,7 +18,7 @@ from clusterkit.kernel.mailbox import Mailbox
 SERVER = "clusterkit.store"
 
 
-class Answers(Protocol):
+class ServedCopies(Protocol):
     """What the actor needs of the copies of its node."""
 
     async def answer(self, holder: str, method: str, arguments: Sequence[Any], options: dict[str, Any]) -> Any:
@@ -45,7 +45,7 @@ class StoreServer(GenServer):
 
     mailbox = Mailbox(65_536)
 
-    def __init__(self, begin: Callable[[], Awaitable[Answers]]) -> None:
+    def __init__(self, begin: Callable[[], Awaitable[ServedCopies]]) -> None:
         self._begin = begin
 
     async def init(self) -> None:

@@ -18,19 +18,19 @@ from clusterkit.actors.process import Process
 from clusterkit.errors import ClusterError, ConfigError, NoQuorum, StoreError, UsageError
 from clusterkit.kernel.events import StoreConflict
 from clusterkit.runtime import Tasks, clock, entropy, now, task_of
-from clusterkit.store.copy import Copy, Entry
+from clusterkit.store.copy import Copy, StoreEntry
 from clusterkit.store.directory import has_file, open_disk
 from clusterkit.store.journal import Disk
 from clusterkit.store.limits import MAX_VALUE, unpack
 from clusterkit.store.member import StoreMember
 from clusterkit.store.merging import Merge, check_merge
-from clusterkit.store.operations import SILENT, Operation, Outcome
+from clusterkit.store.operations import SILENT, KeyOperation, Outcome
 from clusterkit.store.pages import ALL
 from clusterkit.store.placement import MAX_COPIES, META_KEY, USUAL_COPIES
 from clusterkit.store.readers import Readers
 from clusterkit.store.records import pack_rows, unpack_rows
 from clusterkit.store.ring_store import Store
-from clusterkit.store.router import Router, Work
+from clusterkit.store.router import StoreRouter, Work
 from clusterkit.store.server import SERVER, StoreServer
 from clusterkit.store.status import Holding, StoreStatus
 from clusterkit.store.views import VIEWS, Views
@@ -63,7 +63,7 @@ class Stores:
         self._server: Process | None = None
         self._tasks = Tasks(f"stores/{self._kernel.id.name}")
         self._member: StoreMember | None = None
-        self._router: Router | None = None
+        self._router: StoreRouter | None = None
         self._readers: Readers | None = None
         self._views: Views | None = None
         self._ready: asyncio.Task[None] | None = None
@@ -147,7 +147,7 @@ class Stores:
         limit = self._kernel.config.message_limit // 2
         self._member = member
         member.on_end = self._end
-        self._router = Router(self._kernel.id.name, self._tasks, limit, self._claim, self._work, member.absent)
+        self._router = StoreRouter(self._kernel.id.name, self._tasks, limit, self._claim, self._work, member.absent)
         self._readers = Readers(self._node, member.placement, self._router.find)
         self._views = Views(member.replicas, member.leadership, limit)
         self._node.spawn(self._views, VIEWS)
@@ -161,7 +161,7 @@ class Stores:
             logger.error("this node holds no copies until it is started again: %s", error)
             return error if isinstance(error, StoreError) else StoreError(str(error))
 
-    def _conflict(self, key: str, entry: Entry) -> None:
+    def _conflict(self, key: str, entry: StoreEntry) -> None:
         """Report that a key has several values, unless its readers merge them."""
         store, _, key = key.partition("\0")
         if store not in self._merges and self._kernel.events.wants(StoreConflict):
@@ -169,7 +169,7 @@ class Stores:
 
     # -- operations
 
-    async def do(self, operation: Operation, timeout: float | None = None) -> Outcome:
+    async def do(self, operation: KeyOperation, timeout: float | None = None) -> Outcome:
         """Do an operation wherever its partition is led; raises `NoQuorum`, or `StoreError` if all depends on a failed disk."""
         deadline = self._now() + (self._kernel.config.call_timeout if timeout is None else timeout)
         if not self._is_open or get_ident() != self._kernel.home.thread or task_of(self._kernel.loop) is None:
@@ -190,7 +190,7 @@ class Stores:
         """Return the copy that this node holds of a partition; None if it should not have one."""
         return self._member.own_copy(part) if self._member is not None else None
 
-    async def peek(self, part: int, key: str) -> Entry | None:
+    async def peek(self, part: int, key: str) -> StoreEntry | None:
         """Return what any member has for a key; raises `NoQuorum` if no holder can be reached."""
         await self._begin_all()
         assert self._member is not None
@@ -273,16 +273,18 @@ def _check(name: str, copies: int) -> None:
         raise ConfigError(f"copies is {copies!r:.80}: it must be a number from 1 to {MAX_COPIES}")
 
 
-def _values_of(entry: Entry) -> tuple[Any, ...]:
+def _values_of(entry: StoreEntry) -> tuple[Any, ...]:
     try:
         return tuple(unpack(each.packed) for each in (entry, *entry.siblings))
     except UsageError:
         return ()
 
 
-async def _work_here(member: StoreMember, operations: Sequence[Operation], seconds: float) -> Sequence[Any]:
+async def _work_here(member: StoreMember, operations: Sequence[KeyOperation], seconds: float) -> Sequence[Any]:
     return await member.leadership.work(operations, now() + seconds)
 
 
-async def _work_there(member: StoreMember, name: str, operations: Sequence[Operation], seconds: float) -> Sequence[Any]:
+async def _work_there(
+    member: StoreMember, name: str, operations: Sequence[KeyOperation], seconds: float
+) -> Sequence[Any]:
     return unpack_rows(await member.work_at(name, seconds, pack_rows(*operations)))

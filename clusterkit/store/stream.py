@@ -45,7 +45,7 @@ class Owner(Protocol):
         """Look whether a majority has what waits."""
 
 
-class Stream:
+class FollowerStream:
     """The messages to one follower. ``ask`` calls a method of its `Replicas`."""
 
     def __init__(

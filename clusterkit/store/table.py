@@ -31,7 +31,7 @@ class Record(NamedTuple):
     expires: float | None = None
 
 
-class Change(NamedTuple):
+class TableChange(NamedTuple):
     """One write: what a key had before and has after it; None for nothing."""
 
     key: str
@@ -88,7 +88,7 @@ class Batch:
     """
 
     def __init__(self, records: Mapping[str, Record], revision: int, now: float) -> None:
-        self.changes: list[Change] = []
+        self.changes: list[TableChange] = []
         self.latest: dict[str, Record | None] = {}
         """What each changed key has after the batch; None for a deleted one."""
         self.revision = revision
@@ -135,14 +135,14 @@ class Batch:
 
     def _put(self, key: str, packed: bytes, expires: float | None) -> str:
         record = Record(packed, self.revision + 1, expires)
-        self._change(Change(key, self.get(key), record))
+        self._change(TableChange(key, self.get(key), record))
         return version_of(record)
 
     def _delete(self, key: str, *, expired: bool) -> None:
         if (before := self.get(key)) is not None:
-            self._change(Change(key, before, None, expired))
+            self._change(TableChange(key, before, None, expired))
 
-    def _change(self, change: Change) -> None:
+    def _change(self, change: TableChange) -> None:
         self.revision += 1
         self.latest[change.key] = change.after
         self.changes.append(change)

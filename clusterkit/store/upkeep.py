@@ -26,7 +26,7 @@ _PAUSE = 0.02  # seconds between two looks when members change
 _SETTLE = 5.0  # seconds for a majority to take a change
 
 
-class Upkeep:
+class StoreUpkeep:
     """Looks after the partitions of one member. ``ask(holder, method, ...)`` calls a method of another one."""
 
     def __init__(

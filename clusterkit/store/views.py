@@ -19,8 +19,8 @@ from clusterkit.runtime import Tasks, now, until
 from clusterkit.store.copy import Copy
 from clusterkit.store.leadership import Leadership
 from clusterkit.store.led import Led
-from clusterkit.store.news import Answer, pack_news
-from clusterkit.store.pages import Update, page_of
+from clusterkit.store.news import NewsBuilder, pack_news
+from clusterkit.store.pages import KeyUpdate, page_of
 from clusterkit.store.placement import MAX_COPIES, copies_of
 from clusterkit.store.replicas import Replicas
 
@@ -34,7 +34,7 @@ _CONFIRM = 1.0  # seconds for a majority to confirm the leaders in a report
 class Poll:
     """One caller that waits for changes."""
 
-    def __init__(self, copies: int, answer: Answer) -> None:
+    def __init__(self, copies: int, answer: NewsBuilder) -> None:
         self.copies = copies
         self.answer = answer
         self.is_due = asyncio.Event()
@@ -88,7 +88,7 @@ class Views(GenServer):
         """Return a `MemberPage` of some partitions, all if none are given; without keys if ``after`` is None."""
         leds = [led for led in self._led(copies) if not parts or led.part in parts]
         stamps = {led: led.copy.tip.stamp for led in leds}
-        updates: list[Update] = []
+        updates: list[KeyUpdate] = []
         last = ""
         if after is not None:
             updates, last = page_of(
@@ -106,11 +106,11 @@ class Views(GenServer):
 
     @call(concurrent=True, cancellable=True)
     async def changes(self, seconds: float, copies: int, prefixes: list[str], *stamps: int) -> list[Any]:
-        """Return the changes of some keys after these stamps, as soon as there are some: see `News`.
+        """Return the changes of some keys after these stamps, as soon as there are some: see `StoreNews`.
 
         Each stamp comes after its partition.
         """
-        poll = Poll(copies, Answer(tuple(prefixes), stamps, self._room))
+        poll = Poll(copies, NewsBuilder(tuple(prefixes), stamps, self._room))
         deadline = now() + seconds
         self._polls[poll] = None
         try:

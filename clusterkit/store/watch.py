@@ -6,20 +6,20 @@ from typing import Self
 from clusterkit.errors import UsageError
 from clusterkit.kernel.listeners import EventStream
 from clusterkit.store.changes import StoreEvent, event_of
-from clusterkit.store.table import Change
+from clusterkit.store.table import TableChange
 
 
-class Watch:
+class LocalWatch:
     """A `KeyPut` for each key that is there, then `Synced`, then a `KeyPut` or `KeyDeleted` for each change.
 
     A reader that is too slow misses intermediate values, and never the last one of a key. The iteration ends when the store
     closes, and raises `StoreError` if the store failed. Read it from one task only.
     """
 
-    def __init__(self, begin: Callable[[], EventStream[Change]], check: Callable[[], None]) -> None:
+    def __init__(self, begin: Callable[[], EventStream[TableChange]], check: Callable[[], None]) -> None:
         self._begin = begin
         self._check = check
-        self._stream: EventStream[Change] | None = None
+        self._stream: EventStream[TableChange] | None = None
 
     async def __aenter__(self) -> Self:
         """Begin. Raises `UsageError` if this watch was entered before."""
@@ -43,5 +43,5 @@ class Watch:
         except StopAsyncIteration:
             self._check()
             raise
-        assert isinstance(change, Change)  # its queue merges changes, and drops none
+        assert isinstance(change, TableChange)  # its queue merges changes, and drops none
         return event_of(change)

@@ -23,7 +23,7 @@ from typing import Any
 
 import msgpack
 
-from clusterkit.topics.outbox import Batch, Change
+from clusterkit.topics.outbox import Change, TopicBatch
 
 SERVER = "clusterkit.topics"
 ALL_TAKEN = b"\x90"
@@ -49,7 +49,7 @@ def pack_message(topic: str, number: int, stamp: int, value: bytes) -> bytes:
     return _pack((topic, number, stamp, value))[1:]  # without the head of the array
 
 
-def pack_batch(stream: int, batch: Batch) -> bytes:
+def pack_batch(stream: int, batch: TopicBatch) -> bytes:
     """Pack a batch of an outbox."""
     changes, lost = batch.changes, batch.lost
     length = _HEADER + 4 * len(batch.messages)

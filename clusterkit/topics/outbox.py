@@ -26,7 +26,7 @@ class Receipt(Protocol):
         """Note whether a subscriber on a node has the message; None if that is not known in time."""
 
 
-class Message:
+class OutgoingMessage:
     """One published message, which the outboxes of all its nodes share."""
 
     __slots__ = ("packed", "receipt", "size", "topic")
@@ -39,7 +39,7 @@ class Message:
 
 
 @dataclass(slots=True)
-class Batch:
+class TopicBatch:
     """Messages and changes that are sent together. ``lost`` counts dropped messages by topic; with ``complete`` no change is left to send."""
 
     number: int
@@ -48,17 +48,17 @@ class Batch:
     """How many changes this outbox has sent with it, and before."""
     complete: bool
     lost: Mapping[str, int]
-    messages: Collection[Message]
+    messages: Collection[OutgoingMessage]
 
 
-class Outbox:
+class TopicOutbox:
     """The messages and changes for one node.
 
     ``stream`` distinguishes this outbox from an earlier one for the same node. ``max_size`` and ``max_batch`` are in bytes.
 
-    >>> outbox = Outbox(1, "b", max_messages=2)
+    >>> outbox = TopicOutbox(1, "b", max_messages=2)
     >>> for text in (b"1", b"2", b"3"):
-    ...     outbox.put(Message("news", text))
+    ...     outbox.put(OutgoingMessage("news", text))
     >>> batch = outbox.next()
     >>> batch.lost, [message.packed for message in batch.messages]
     ({'news': 1}, [b'2', b'3'])
@@ -85,7 +85,7 @@ class Outbox:
         self._max_size = max_size
         self._max_batch = max_batch
         self._max_items = max_items
-        self._messages: deque[Message] = deque()
+        self._messages: deque[OutgoingMessage] = deque()
         self._size = 0
         self._lost: Counter[str] = Counter()
         self._changes: dict[tuple[str, int], tuple[str | None, bool]] = {}
@@ -95,7 +95,7 @@ class Outbox:
         """How many of them have arrived."""
         self._callbacks: deque[tuple[int, Callable[[], object]]] = deque()  # for changes to arrive
         self._is_greeting = True  # the other node also needs to learn that there are no subscribers
-        self._sent: Batch | None = None
+        self._sent: TopicBatch | None = None
         self._number = 0
 
     def __len__(self) -> int:
@@ -109,7 +109,7 @@ class Outbox:
             return False
         return self.arrived == self.changed
 
-    def put(self, message: Message) -> None:
+    def put(self, message: OutgoingMessage) -> None:
         """Add a message; when there is no room, the oldest are dropped and counted."""
         self._messages.append(message)
         self._size += message.size
@@ -135,7 +135,7 @@ class Outbox:
         """Call ``callback`` once all changes so far have arrived, or after `give_up`."""
         self._callbacks.append((self.changed, callback))
 
-    def next(self, limit: int = 1 << 30) -> Batch | None:
+    def next(self, limit: int = 1 << 30) -> TopicBatch | None:
         """Return the batch to send now: the last one again until it is `answered`; None if there is nothing to send.
 
         ``limit`` is the size in bytes that the other node accepts. Larger messages count as dropped.
@@ -146,12 +146,12 @@ class Outbox:
             if messages and is_short and self.changed == self.arrived and not self._lost:  # nearly always
                 self._messages, self._size, self._is_greeting = deque(), 0, False
                 self._number += 1
-                self._sent = Batch(self._number, (), self.changed, True, _NO_LOSS, messages)
+                self._sent = TopicBatch(self._number, (), self.changed, True, _NO_LOSS, messages)
             elif not self.is_empty:
                 self._sent = self._make(limit)
         return self._sent
 
-    def _make(self, limit: int) -> Batch:
+    def _make(self, limit: int) -> TopicBatch:
         while self._messages and self._messages[0].size > limit:
             self._drop_oldest()
         self._number += 1
@@ -161,7 +161,7 @@ class Outbox:
         lost, room = self._take_lost(room) if self._lost else ({}, room)
         is_alone = not (changes or lost)
         messages = self._take_messages(room, limit, is_alone=is_alone) if not self._lost else ()  # lost ones are older
-        return Batch(self._number, changes, self.changed - len(self._changes), not self._changes, lost, messages)
+        return TopicBatch(self._number, changes, self.changed - len(self._changes), not self._changes, lost, messages)
 
     def _take_changes(self, room: int) -> tuple[list[Change], int]:
         """Remove the changes for a batch, at least one; return them, and the bytes that are left."""
@@ -187,9 +187,9 @@ class Outbox:
             del self._lost[topic]
         return lost, room
 
-    def _take_messages(self, room: int, limit: int, *, is_alone: bool) -> Collection[Message]:
+    def _take_messages(self, room: int, limit: int, *, is_alone: bool) -> Collection[OutgoingMessage]:
         """Remove the messages for a batch: as many as there is room for, and at least one if it has nothing else."""
-        taken: list[Message] = []
+        taken: list[OutgoingMessage] = []
         while self._messages and len(taken) < self._max_items:
             size = self._messages[0].size
             room -= size

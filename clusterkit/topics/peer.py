@@ -8,14 +8,14 @@ from clusterkit.core.identity import NodeId
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.calls import Question
 from clusterkit.topics.batch import SERVER
-from clusterkit.topics.outbox import Outbox
+from clusterkit.topics.outbox import TopicOutbox
 from clusterkit.topics.subscription import Subscription
 
 
-class Peer:
+class TopicPeer:
     """One run of another node: its outbox here, and the last batch that came from it."""
 
-    def __init__(self, node: NodeId, outbox: Outbox, backoff: Backoff) -> None:
+    def __init__(self, node: NodeId, outbox: TopicOutbox, backoff: Backoff) -> None:
         self.name = node.name
         self.move(node)
         self.outbox = outbox

@@ -10,8 +10,8 @@ from clusterkit.actors.host import Host
 from clusterkit.core.backoff import Backoff
 from clusterkit.runtime import rng
 from clusterkit.topics.interest import Interest
-from clusterkit.topics.outbox import Outbox
-from clusterkit.topics.peer import Peer
+from clusterkit.topics.outbox import TopicOutbox
+from clusterkit.topics.peer import TopicPeer
 from clusterkit.topics.sender import BatchSender
 
 _FIRST_RETRY, _LAST_RETRY = 0.02, 1.0  # seconds
@@ -22,8 +22,8 @@ class Peers:
     """The peers of one node, by name."""
 
     def __init__(self, node: Host, interest: Interest) -> None:
-        self.by_name: dict[str, Peer] = {}
-        self.unknown: dict[str, Peer] = {}
+        self.by_name: dict[str, TopicPeer] = {}
+        self.unknown: dict[str, TopicPeer] = {}
         """Those whose subscribers are not all known here: they get every message."""
         self.sender = BatchSender(node.kernel, self._has_no_topics)
         self._ring = node.ring
@@ -54,7 +54,7 @@ class Peers:
             if peer is not None:
                 self._drop(peer)
             backoff = Backoff(_FIRST_RETRY, _LAST_RETRY, self._rng)
-            peer = self.by_name[name] = self.unknown[name] = Peer(member.node, self._new_outbox(name), backoff)
+            peer = self.by_name[name] = self.unknown[name] = TopicPeer(member.node, self._new_outbox(name), backoff)
         if peer.node is not member.node:
             peer.move(member.node)
         if member.is_out and not peer.is_down:
@@ -64,15 +64,15 @@ class Peers:
             peer.is_down = False
         self.sender.send_soon(peer)
 
-    def _new_outbox(self, name: str) -> Outbox:
+    def _new_outbox(self, name: str) -> TopicOutbox:
         """Make an outbox that begins with all subscribers of this node."""
         max_batch = min(256 << 10, self._kernel.config.message_limit // 4)
-        outbox = Outbox(self.new_number(), name, max_batch=max_batch)
+        outbox = TopicOutbox(self.new_number(), name, max_batch=max_batch)
         for topic, number, subscriber in self._interest.of(self._kernel.id.name):
             outbox.change(topic, number, subscriber, subscribes=True)
         return outbox
 
-    def _drop(self, peer: Peer) -> None:
+    def _drop(self, peer: TopicPeer) -> None:
         """Forget a member that was removed, or a run of it that has ended."""
         del self.by_name[peer.name]
         self._former[peer.name] = peer.node.incarnation
@@ -84,7 +84,7 @@ class Peers:
         peer.give_up()
         self.sender.stop(peer)
 
-    def _has_no_topics(self, peer: Peer) -> None:
+    def _has_no_topics(self, peer: TopicPeer) -> None:
         """Note that a node uses no topics: nothing is sent there until it sends something itself."""
         peer.has_topics = False
         self._interest.forget(peer.name)
@@ -94,19 +94,19 @@ class Peers:
 
     # -- batches from them
 
-    def has_topics_now(self, peer: Peer) -> None:
+    def has_topics_now(self, peer: TopicPeer) -> None:
         """Note that a node has begun to use topics."""
         peer.has_topics = True
         peer.outbox = self._new_outbox(peer.name)
         peer.late = dict.fromkeys(peer.late, 0)
         self.sender.send_soon(peer)
 
-    def begin_stream(self, peer: Peer) -> bool:
+    def begin_stream(self, peer: TopicPeer) -> bool:
         """Forget the subscribers of a peer that sends the whole list again. Return whether messages of it may be missing."""
         self._interest.forget(peer.name)
         return bool(peer.taken[0]) or self._former.pop(peer.name, None) == peer.node.incarnation
 
-    def knows_all_of(self, peer: Peer) -> None:
+    def knows_all_of(self, peer: TopicPeer) -> None:
         """Note that this node knows all subscribers of a peer."""
         self.unknown.pop(peer.name, None)
         peer.known()

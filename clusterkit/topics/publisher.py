@@ -15,7 +15,7 @@ from clusterkit.topics.batch import HEAD, pack_message
 from clusterkit.topics.delivery import PendingAnswers, Sent
 from clusterkit.topics.history import TopicHistories
 from clusterkit.topics.interest import Interest
-from clusterkit.topics.outbox import Message
+from clusterkit.topics.outbox import OutgoingMessage
 from clusterkit.topics.peers import Peers
 from clusterkit.topics.subscriptions import Subscriptions
 from clusterkit.topics.timeouts import Timeouts
@@ -110,12 +110,12 @@ class MessagePublisher:
             is_taken = self._subscriptions.deliver(topic, (me.name, me.incarnation), number, stamp, value)
             if is_taken and answers is not None:
                 answers.reached.append(me.name)
-        message: Message | None = None
+        message: OutgoingMessage | None = None
         for name in nodes:
             if (peer := peers.get(name)) is None:
                 continue  # this node
             if message is None:
-                message = Message(topic, pack_message(topic, number, stamp, value), answers)
+                message = OutgoingMessage(topic, pack_message(topic, number, stamp, value), answers)
             if answers is not None and peer.is_down:
                 answers.missed.append(name)
             elif answers is not None:

@@ -12,7 +12,7 @@ from clusterkit.runtime import environment
 from clusterkit.topics.batch import ALL_TAKEN, Received, unpack_batch
 from clusterkit.topics.earlier import EarlierMessages
 from clusterkit.topics.interest import Interest
-from clusterkit.topics.peer import Peer
+from clusterkit.topics.peer import TopicPeer
 from clusterkit.topics.peers import Peers
 from clusterkit.topics.subscriptions import Subscriptions
 from clusterkit.wire.messages import Code, pack_reply
@@ -93,7 +93,7 @@ class BatchReceiver:
             self._take_messages(peer, fields, woken)
         return peer.answer
 
-    def _take_messages(self, peer: Peer, fields: list[Any], woken: list[Waiter]) -> None:
+    def _take_messages(self, peer: TopicPeer, fields: list[Any], woken: list[Waiter]) -> None:
         """Give messages to the subscribers. ``fields`` has four elements for each."""
         publisher = peer.name, peer.node.incarnation
         readers = woken if len(fields) == 4 else None  # the answer does not wait until they have read many messages

@@ -18,7 +18,7 @@ from clusterkit.kernel.calls import Question
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import until
 from clusterkit.topics.batch import ALL_TAKEN, HEAD, SERVER, pack_batch
-from clusterkit.topics.peer import Peer
+from clusterkit.topics.peer import TopicPeer
 from clusterkit.wire.messages import pack_call
 from clusterkit.wire.payload import PayloadError, decode
 
@@ -30,17 +30,17 @@ _LOOK_PERIOD = 0.5  # seconds; a batch may be sent again this much late
 class BatchSender:
     """Sends batches to the peers of one node. ``no_topics`` is called with a peer that turns out to use no topics."""
 
-    def __init__(self, kernel: Kernel, no_topics: Callable[[Peer], None]) -> None:
+    def __init__(self, kernel: Kernel, no_topics: Callable[[TopicPeer], None]) -> None:
         self._kernel = kernel
         self._loop = kernel.loop
         self._timeout = kernel.config.call_timeout
         self._no_topics = no_topics
-        self.due: dict[Peer, None] = {}
+        self.due: dict[TopicPeer, None] = {}
         """The peers that get a batch with the next `flush`."""
         self._is_flushing = False  # until the end of this turn of the loop
         self._is_busy = False  # this turn has more than one message, or the last one had
         self._settled: asyncio.Future[None] | None = None
-        self._sent_at: dict[Peer, float] = {}  # when the batches that are on their way were sent
+        self._sent_at: dict[TopicPeer, float] = {}  # when the batches that are on their way were sent
         self._timer: asyncio.TimerHandle | None = None
 
     # -- when
@@ -56,7 +56,7 @@ class BatchSender:
             self._send_due()
         self._is_busy = False
 
-    def send_soon(self, peer: Peer) -> None:
+    def send_soon(self, peer: TopicPeer) -> None:
         """Send the outbox of a peer at the end of this turn of the event loop."""
         if peer.request is None and not peer.outbox.is_empty:
             self.due[peer] = None
@@ -75,7 +75,7 @@ class BatchSender:
 
     # -- one batch
 
-    def _send(self, peer: Peer) -> None:
+    def _send(self, peer: TopicPeer) -> None:
         if peer.request is not None or peer.retry is not None or peer.is_down or not peer.has_topics:
             return
         kernel, outbox = self._kernel, peer.outbox
@@ -107,14 +107,14 @@ class BatchSender:
         if self._sent_at:
             self._timer = self._loop.call_later(_LOOK_PERIOD, self._look_for_late)
 
-    def _retry_later(self, peer: Peer) -> None:
+    def _retry_later(self, peer: TopicPeer) -> None:
         peer.retry = self._loop.call_later(peer.backoff.next(), self._retry, peer)
 
-    def _retry(self, peer: Peer) -> None:
+    def _retry(self, peer: TopicPeer) -> None:
         peer.retry = None
         self._send(peer)
 
-    def replied(self, peer: Peer, contacts: int, outcome: tuple[bool, bool, Any]) -> None:
+    def replied(self, peer: TopicPeer, contacts: int, outcome: tuple[bool, bool, Any]) -> None:
         """Handle the reply to a batch, or an error. ``contacts`` are those of the peer when the batch was sent."""
         if self._sent_at.pop(peer, None) is None:
             return  # the peer was dropped
@@ -132,7 +132,7 @@ class BatchSender:
         if self._settled is not None and not self._settled.done():
             self._settled.set_result(None)
 
-    def _read_error(self, peer: Peer, contacts: int, error: Exception) -> Collection[int] | None:
+    def _read_error(self, peer: TopicPeer, contacts: int, error: Exception) -> Collection[int] | None:
         """Return the places of the messages that no subscriber gets, or None to send the batch again."""
         match error:
             case NoSuchServer() if peer.contacts == contacts:  # else it has started one since
@@ -149,19 +149,19 @@ class BatchSender:
 
     # -- the end
 
-    def close(self, peers: Iterable[Peer]) -> None:
+    def close(self, peers: Iterable[TopicPeer]) -> None:
         """Send nothing more."""
         for peer in peers:
             self.stop(peer)
         if self._timer is not None:
             self._timer.cancel()
 
-    def stop(self, peer: Peer) -> None:
+    def stop(self, peer: TopicPeer) -> None:
         """Send nothing more to a peer."""
         self._sent_at.pop(peer, None)
         peer.stop()
 
-    async def settle(self, peers: Iterable[Peer], deadline: float) -> None:
+    async def settle(self, peers: Iterable[TopicPeer], deadline: float) -> None:
         """Wait until all peers have everything, or to ``deadline``."""
         with suppress(TimeoutError):
             while any(peer.is_sending for peer in peers):

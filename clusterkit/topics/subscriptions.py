@@ -176,7 +176,7 @@ class Subscriptions:
     async def _inform(self, subscription: Subscription, deadline: float) -> None:
         """Wait until all other members know the subscribers of this node, and this node theirs.
 
-        Members that are down or do not answer in time learn of them later: see `Peer.report_late`.
+        Members that are down or do not answer in time learn of them later: see `TopicPeer.report_late`.
         """
         done: asyncio.Future[None] = self._kernel.loop.create_future()
         waiting: set[str] = set()

@@ -15,7 +15,7 @@ from clusterkit.portal import Portal, PortalClient
 from clusterkit.portal.keys import StoreKeys
 from clusterkit.portal.scheduler import Agent, Task, Transfer
 from clusterkit.portal.scheduler.guard import is_running, read_state
-from clusterkit.portal.scheduler.processes import Processes
+from clusterkit.portal.scheduler.processes import WorkerProcesses
 from clusterkit.runtime import in_thread
 from tests.conftest import eventually
 from tests.integration.test_cli import COMMAND, cli, environment
@@ -150,7 +150,7 @@ async def test_the_old_java_client_creates_workers(portal: tuple[str, Transfer])
 
 async def test_a_folder_that_cannot_be_used_is_explained(portal: tuple[str, Transfer], tmp_path: Path) -> None:
     (tmp_path / "tasks.toml").write_text(TASKS)
-    used = Processes(tmp_path / "clusterkit" / "agents" / "one")
+    used = WorkerProcesses(tmp_path / "clusterkit" / "agents" / "one")
     used.open()
     command = ("agent", "one", "--portal", portal[0], "--tasks", tmp_path / "tasks.toml")
     try:

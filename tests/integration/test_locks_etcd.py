@@ -10,7 +10,7 @@ import pytest
 
 from clusterkit import ClusterError, Config, LockTimeout, Node, NoQuorum
 from clusterkit.locks.etcd import EtcdRegisters
-from clusterkit.locks.registers import Seen
+from clusterkit.locks.registers import Versioned
 from clusterkit.testing.ports import hold_port
 from tests.conftest import COOKIE
 
@@ -62,7 +62,7 @@ async def test_registers(etcd: str, monkeypatch: pytest.MonkeyPatch) -> None:
         assert await registers.read("a/x") == one
         assert await registers.keys("a/", 9) == ["a/x"]
         _, gone = await registers.change("a/x", one, None, durable=True)
-        assert await registers.read("a/x") == gone == Seen(gone.version, None)
+        assert await registers.read("a/x") == gone == Versioned(gone.version, None)
         assert gone.version > one.version
         assert await registers.keys("a/", 9) == []
         assert (await registers.change("a/x", gone, b"three", durable=True))[0]

@@ -12,7 +12,7 @@ from clusterkit import LocalStore
 from clusterkit.errors import ListenError, UsageError
 from clusterkit.portal import Portal
 from clusterkit.portal.frames import HEADER, Frames, frame
-from clusterkit.portal.messages import Message, pack, proto, unpack
+from clusterkit.portal.messages import PortalMessage, pack, proto, unpack
 from clusterkit.runtime import in_thread
 from tests.certificates import Authority
 from tests.conftest import NodeFactory, eventually
@@ -45,21 +45,21 @@ class Client:
         host, port = portal.address.split(":")
         return cls(*await asyncio.open_connection(host, int(port)))
 
-    def send(self, *messages: Message | bytes) -> None:
+    def send(self, *messages: PortalMessage | bytes) -> None:
         """Send all of them in one write."""
         self.writer.write(b"".join(each if isinstance(each, bytes) else pack(each) for each in messages))
 
-    async def read(self) -> Message | None:
+    async def read(self) -> PortalMessage | None:
         """The next message; None at the end."""
         async with asyncio.timeout(HUNG):
             while (found := self._frames.take()) is None:
                 if not (data := await self.reader.read(1 << 20)):
                     return None
                 self._frames.feed(data)
-        message: Message = unpack(*found)
+        message: PortalMessage = unpack(*found)
         return message
 
-    async def ask(self, message: Message | bytes) -> Message | None:
+    async def ask(self, message: PortalMessage | bytes) -> PortalMessage | None:
         self.send(message)
         return await self.read()
 

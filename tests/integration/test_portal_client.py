@@ -9,7 +9,7 @@ import pytest
 
 from clusterkit import KeyDeleted, KeyPut, LocalStore, Synced
 from clusterkit.errors import ConfigError, Conflict, MessageTooLarge, PortalDown, UsageError
-from clusterkit.portal import Item, Keys, Portal, PortalClient, StoreKeys
+from clusterkit.portal import Portal, PortalClient, PortalItem, PortalKeys, StoreKeys
 from tests.certificates import Authority
 from tests.conftest import NodeFactory
 
@@ -23,7 +23,7 @@ async def store() -> AsyncIterator[LocalStore]:
 
 
 @pytest.fixture(params=["store", "portal", "TLS", "ring"])
-async def keys(request: pytest.FixtureRequest, store: LocalStore, start_node: NodeFactory) -> AsyncIterator[Keys]:
+async def keys(request: pytest.FixtureRequest, store: LocalStore, start_node: NodeFactory) -> AsyncIterator[PortalKeys]:
     authority = Authority()
     tls = authority.tls() if request.param == "TLS" else None
     if request.param == "store":
@@ -37,13 +37,13 @@ async def keys(request: pytest.FixtureRequest, store: LocalStore, start_node: No
         yield client
 
 
-async def test_keys_are_written_read_watched_and_deleted(keys: Keys) -> None:
+async def test_keys_are_written_read_watched_and_deleted(keys: PortalKeys) -> None:
     assert await keys.get("ada") is None
     version = await keys.set("ada", "été", version="")
-    assert await keys.get("ada") == Item("ada", "été", version)
+    assert await keys.get("ada") == PortalItem("ada", "été", version)
     with pytest.raises(Conflict) as caught:
         await keys.set("ada", "2", version="")
-    assert caught.value.current == Item("ada", "été", version)
+    assert caught.value.current == PortalItem("ada", "été", version)
     async with keys.watch("a") as changes:
         assert [await anext(changes), await anext(changes)] == [KeyPut("ada", "été", version), Synced()]
         version = await keys.set("ada", "3", version=version, ttl=1000)
@@ -61,7 +61,7 @@ async def test_keys_are_written_read_watched_and_deleted(keys: Keys) -> None:
         assert [type(await anext(changes)), await anext(changes)] == [KeyPut, KeyDeleted("a", expired=True)]
 
 
-async def test_limits_are_errors(keys: Keys) -> None:
+async def test_limits_are_errors(keys: PortalKeys) -> None:
     with pytest.raises(ConfigError, match="a key has 1 to 1,024 bytes"):
         await keys.get("")
     with pytest.raises(ConfigError, match="ttl is -1"):

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from clusterkit.portal.scheduler import Task
-from clusterkit.portal.scheduler.records import Host
+from clusterkit.portal.scheduler.records import AgentHost
 from tests.integration.browser import CHROMIUM, Page, chromium
 from tests.integration.scheduler_hosts import scheduler
 from tests.integration.web_servers import PATIENCE
@@ -42,7 +42,7 @@ async def test_a_person_starts_and_stops_workers(tmp_path: Path) -> None:
         assert await page.run("notice.textContent") == "3 workers of resize created."
         assert await page.run("summary.textContent") == "3 workers on 2 hosts"
 
-        await keys.set(f"hosts/{ODD}", Host("x", frozenset({ODD}), 1, {ODD: {"task": ODD, "why": ODD}}).pack())
+        await keys.set(f"hosts/{ODD}", AgentHost("x", frozenset({ODD}), 1, {ODD: {"task": ODD, "why": ODD}}).pack())
         await page.until(
             f"hosts.textContent.includes({json.dumps(ODD)}) && workers.textContent.includes({json.dumps(ODD)})"
         )

@@ -22,7 +22,7 @@ from clusterkit.errors import ClusterError, LockLost, NoQuorum, StaleToken
 from clusterkit.locks.client import LockClient
 from clusterkit.locks.fence import Fence
 from clusterkit.locks.lock import Lock
-from clusterkit.locks.registers import Registers, Seen
+from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.testing.loop import SimulationLoop
 from clusterkit.testing.machine import Machine, here
 
@@ -125,20 +125,20 @@ class OneServer:
 
     def __init__(self, loop: DriftingLoop) -> None:
         self.chance = random.Random(f"registers:{loop.seed}")
-        self.state: dict[str, Seen] = defaultdict(lambda: Seen(0, None))
+        self.state: dict[str, Versioned] = defaultdict(lambda: Versioned(0, None))
         self.is_faulty = True
 
     def registers(self, node: str, channel: Channel, dead: set[str]) -> Registers:
         return View(self, channel, dead)
 
-    async def read(self, key: str) -> Seen:
+    async def read(self, key: str) -> Versioned:
         return self.state[key]
 
-    async def change(self, key: str, seen: Seen, value: bytes | None) -> tuple[bool, Seen]:
+    async def change(self, key: str, seen: Versioned, value: bytes | None) -> tuple[bool, Versioned]:
         current = self.state[key]
         if current.version != seen.version:
             return False, current
-        self.state[key] = Seen(current.version + 1, value)
+        self.state[key] = Versioned(current.version + 1, value)
         return not self.is_faulty or self.chance.random() > 0.02, self.state[
             key
         ]  # now and then it seems to have failed
@@ -158,10 +158,10 @@ class View:
         self._channel = channel
         self._dead = dead
 
-    async def read(self, key: str) -> Seen:
+    async def read(self, key: str) -> Versioned:
         return await self._channel.send(lambda: self._server.read(key))
 
-    async def change(self, key: str, seen: Seen, value: bytes | None, *, durable: bool) -> tuple[bool, Seen]:
+    async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:
         return await self._channel.send(lambda: self._server.change(key, seen, value))
 
     async def keys(self, prefix: str, most: int) -> list[str]:
@@ -240,7 +240,7 @@ class World:
             life.tasks += [life.machine.spawn(self._use(life.name, owner, lock, size, chance)) for _ in range(2)]
         life.tasks.append(life.machine.spawn(self._do_jobs(life.name, owner, chance)))
 
-    def _notify(self, node: str, key: str, seen: Seen) -> None:
+    def _notify(self, node: str, key: str, seen: Versioned) -> None:
         if (life := self.lives.get(node)) is not None and life.client is not None and self.chance.random() < 0.7:
             self.loop.call_later(0.002, life.client.look, key, seen, context=life.machine.context())
 

@@ -12,10 +12,10 @@ from typing import Any, cast
 from clusterkit.errors import ClusterError, NodeDown
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.locks import voter_file
-from clusterkit.locks.registers import Registers, Seen
+from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.locks.voter import Voter, answer_of
 from clusterkit.locks.voter_file import VoterFile
-from clusterkit.locks.voters import Answer, VoterRegisters
+from clusterkit.locks.voters import Vote, VoterRegisters
 from clusterkit.locks.voting import Ballot
 from tests.simulation.lock_histories import LEASE, Channel, DriftingLoop
 
@@ -76,9 +76,9 @@ class Voters:
     # -- for nodes
 
     def registers(self, node: str, channel: Channel, _dead: set[str]) -> Registers:
-        async def vote(voter: str, kind: str, key: str, ballot: Ballot, seen: Seen) -> Answer:
+        async def vote(voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> Vote:
             packed = await channel.send(partial(self._serve, voter, "vote", kind, key, list(ballot), *seen))
-            return Answer(*answer_of(packed))
+            return Vote(*answer_of(packed))
 
         async def keys(voter: str, prefix: str, most: int) -> list[str]:
             return cast("list[str]", await channel.send(partial(self._serve, voter, "keys", prefix, most)))

@@ -7,10 +7,10 @@ from pathlib import Path
 from random import Random
 from typing import Any, Self
 
-from clusterkit.portal.items import Item
-from clusterkit.portal.keys import Changes, Keys
+from clusterkit.portal.items import PortalItem
+from clusterkit.portal.keys import Changes, PortalKeys
 from clusterkit.portal.scheduler.agent import Agent
-from clusterkit.portal.scheduler.processes import Processes, Running
+from clusterkit.portal.scheduler.processes import Running, WorkerProcesses
 from clusterkit.portal.scheduler.tasks import Task
 from clusterkit.runtime import now
 from clusterkit.store.changes import KeyDeleted, KeyPut, Synced
@@ -21,7 +21,7 @@ TASKS = {"work": Task(("work",), stop_timeout=2.0)}
 class Way:
     """The way of one program to the Portal: requests and answers take time, and get lost while it is cut."""
 
-    def __init__(self, keys: Keys, rng: Random) -> None:
+    def __init__(self, keys: PortalKeys, rng: Random) -> None:
         self._keys = keys
         self._rng = rng
         self.is_cut = self.hangs = False
@@ -41,7 +41,7 @@ class Way:
             await asyncio.sleep(30.0 if self.hangs else self._rng.choice([0.0, 30.0]))  # refused at once, or no answer
             raise ConnectionError("cut")
 
-    async def get(self, key: str) -> Item | None:
+    async def get(self, key: str) -> PortalItem | None:
         await self._travel()
         item = await self._keys.get(key)
         await self._travel()
@@ -135,7 +135,7 @@ class Machine:
             self._guard.cancel()
 
 
-class SimulatedProcesses(Processes):
+class SimulatedProcesses(WorkerProcesses):
     """The processes of one agent on a `Machine`."""
 
     def __init__(self, machine: Machine) -> None:
@@ -186,7 +186,7 @@ class SimulatedProcesses(Processes):
 class World:
     """Three hosts with agents that die, return and are cut off."""
 
-    def __init__(self, keys: Keys, rng: Random) -> None:
+    def __init__(self, keys: PortalKeys, rng: Random) -> None:
         self.keys = keys
         self.rng = rng
         self.machines = {name: Machine(name, self) for name in ("one", "two", "three")}

@@ -23,7 +23,7 @@ from clusterkit import ClusterError, Config, Conflict, Node
 from clusterkit.actors.host import Host
 from clusterkit.runtime import now, rng
 from clusterkit.store import stores
-from clusterkit.store.copy import Copy, Entry
+from clusterkit.store.copy import Copy, StoreEntry
 from clusterkit.store.journal import Disk, Header
 from clusterkit.store.member import StoreMember
 from clusterkit.store.ring_store import Store
@@ -44,7 +44,7 @@ class SimDisk:
     def __init__(self, name: str) -> None:
         self.id = f"disk-{name}"
         self.clock = 0.0
-        self.entries: dict[tuple[int, str], Entry] = {}
+        self.entries: dict[tuple[int, str], StoreEntry] = {}
         self.headers: dict[int, Header] = {}
 
     def load(self) -> dict[int, Copy]:
@@ -57,7 +57,9 @@ class SimDisk:
             copy.promised = promised
         return copies
 
-    def write(self, entries: dict[tuple[int, str], Entry | None], headers: dict[int, Header], clock: float) -> None:
+    def write(
+        self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
+    ) -> None:
         """Write, as a whole."""
         for place, entry in entries.items():
             if entry is None:
@@ -74,7 +76,7 @@ class SimDisk:
         self.clock = clock
 
     def pack(
-        self, entries: dict[tuple[int, str], Entry | None], headers: dict[int, Header], clock: float
+        self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
     ) -> Callable[[], None]:
         """Return what writes."""
         return partial(self.write, entries, headers, clock)

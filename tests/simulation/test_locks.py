@@ -9,7 +9,7 @@ import pytest
 
 from clusterkit.locks.client import LockClient
 from clusterkit.locks.lease import Observer
-from clusterkit.locks.session import Session
+from clusterkit.locks.session import LockSession
 from tests.simulation.lock_histories import Event, OneServer, find_faults, simulate_locks
 from tests.simulation.lock_voters import Voters
 
@@ -57,7 +57,7 @@ def test_nor_with_any_seed(place: Any) -> None:
 
 
 MISTAKES = {
-    "hold as long as others wait": (Session, "_renew", "began + self._lease * HOLD", "began + self._lease * 1.25"),
+    "hold as long as others wait": (LockSession, "_renew", "began + self._lease * HOLD", "began + self._lease * 1.25"),
     "count what was seen of earlier versions": (Observer, "is_silent", "seen != version", "seen == -1"),
     "remove only a request that is seen": (
         LockClient,

@@ -18,7 +18,7 @@ from clusterkit.store import election, fast_path, leadership, stream
 from clusterkit.store.copy import Copy
 from clusterkit.store.leadership import Leadership
 from clusterkit.store.member import StoreMember
-from clusterkit.store.operations import Operation, decide
+from clusterkit.store.operations import KeyOperation, decide
 from clusterkit.store.quorum import newest
 from clusterkit.store.ring_store import Store
 from clusterkit.testing import SimCluster, simulate
@@ -216,7 +216,7 @@ def a_new_leader_takes_the_oldest_copy(monkeypatch: pytest.MonkeyPatch) -> None:
 def a_leader_answers_reads_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     begin = Leadership.begin
 
-    def read_alone(self: Leadership, operations: Sequence[Operation], deadline: float, answer: Any) -> None:
+    def read_alone(self: Leadership, operations: Sequence[KeyOperation], deadline: float, answer: Any) -> None:
         if all(each.kind == "get" and each.part in self.led for each in operations):
             led = [self.led[each.part] for each in operations]
             answer([decide(its.copy, each, its.reign, 0, 0.0)[0] for its, each in zip(led, operations, strict=True)])

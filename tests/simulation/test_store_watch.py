@@ -13,9 +13,9 @@ import pytest
 
 from clusterkit import Config, KeyDeleted, KeyPut, NoQuorum, Resynced, Store, Synced
 from clusterkit.runtime import now, rng
-from clusterkit.store.backlog import Backlog
-from clusterkit.store.news import News, Progress
-from clusterkit.store.pages import Gathering, Update, updates_in
+from clusterkit.store.backlog import WatchBacklog
+from clusterkit.store.news import Progress, StoreNews
+from clusterkit.store.pages import Gathering, KeyUpdate, updates_in
 from clusterkit.testing import SimCluster, simulate
 from clusterkit.testing.path import Conditions
 
@@ -247,7 +247,7 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 
 
 def changes_come_from_each_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    def take(self: Progress, news: News) -> list[Update]:
+    def take(self: Progress, news: StoreNews) -> list[KeyUpdate]:
         self._positions[news.part] = news.position
         return list(updates_in(news.updates or ()))
 
@@ -255,7 +255,7 @@ def changes_come_from_each_leader(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def changes_come_again_after_the_state(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Backlog, "_is_in", lambda *_: False)
+    monkeypatch.setattr(WatchBacklog, "_is_in", lambda *_: False)
 
 
 def partitions_without_a_leader_are_left_out(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,8 +17,8 @@ from clusterkit.errors import NodeDown
 from clusterkit.runtime import rng
 from clusterkit.testing import simulate
 from clusterkit.topics.interest import Interest
-from clusterkit.topics.outbox import Outbox
-from clusterkit.topics.peer import Peer
+from clusterkit.topics.outbox import TopicOutbox
+from clusterkit.topics.peer import TopicPeer
 from clusterkit.topics.peers import Peers
 from clusterkit.topics.queue import MessageQueue
 from clusterkit.topics.receiver import BatchReceiver
@@ -73,7 +73,7 @@ def answers_get_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     """No fault, but what happens with each session that ends, more often."""
     replied = BatchSender.replied
 
-    def lose_some(self: BatchSender, peer: Peer, contacts: int, outcome: tuple[bool, bool, Any]) -> None:
+    def lose_some(self: BatchSender, peer: TopicPeer, contacts: int, outcome: tuple[bool, bool, Any]) -> None:
         if rng("lost answers").random() < 0.1:
             outcome = False, False, NodeDown("the session ended")
         replied(self, peer, contacts, outcome)
@@ -104,7 +104,7 @@ def a_batch_that_comes_again_is_taken_again(monkeypatch: pytest.MonkeyPatch) -> 
 def a_batch_without_an_answer_is_not_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
     retry_later = BatchSender._retry_later
 
-    def forget_batch(self: BatchSender, peer: Peer) -> None:
+    def forget_batch(self: BatchSender, peer: TopicPeer) -> None:
         peer.outbox.answered()
         retry_later(self, peer)
 
@@ -138,18 +138,18 @@ async def _inform_nobody(*_: Any) -> None:
 
 
 def messages_overtake_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    put = Outbox.put
+    put = TopicOutbox.put
 
-    def put_in_front(self: Outbox, message: Any) -> None:
+    def put_in_front(self: TopicOutbox, message: Any) -> None:
         put(self, message)
         self._messages.rotate(1)
 
-    monkeypatch.setattr(Outbox, "put", put_in_front)
+    monkeypatch.setattr(TopicOutbox, "put", put_in_front)
 
 
 def who_has_left_a_topic_still_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    answered = Outbox.answered
-    monkeypatch.setattr(Outbox, "answered", lambda self, _=(): answered(self))
+    answered = TopicOutbox.answered
+    monkeypatch.setattr(TopicOutbox, "answered", lambda self, _=(): answered(self))
     monkeypatch.setattr(Interest, "remove", lambda *_: False)
 
 

@@ -4,14 +4,14 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from clusterkit.errors import NoQuorum
-from clusterkit.locks.registers import Seen
+from clusterkit.locks.registers import Versioned
 
 
 class MemoryRegisters:
     """What all clients of one test share. Each change is made, unless ``is_silent``: then it has no answer."""
 
     def __init__(self) -> None:
-        self.state: dict[str, Seen] = {}
+        self.state: dict[str, Versioned] = {}
         self.ended: set[str] = set()  # sessions of nodes that are known to be dead
         self.is_silent = False
         self.unanswered: set[str] = set()  # keys whose next change is made, and seems to fail
@@ -19,22 +19,22 @@ class MemoryRegisters:
         self.before_read: dict[str, Callable[[], Awaitable[object]]] = {}
         """By a key: what happens once, before it is read."""
 
-    async def read(self, key: str) -> Seen:
+    async def read(self, key: str) -> Versioned:
         if self.is_down:
             raise NoQuorum("nobody answers")
         if work := self.before_read.pop(key, None):
             await work()
-        return self.state.get(key, Seen(0, None))
+        return self.state.get(key, Versioned(0, None))
 
-    async def change(self, key: str, seen: Seen, value: bytes | None, *, durable: bool) -> tuple[bool, Seen]:
+    async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:
         if self.is_silent:
             await asyncio.Event().wait()
         if self.is_down:
             raise NoQuorum("nobody answers")
-        current = self.state.get(key, Seen(0, None))
+        current = self.state.get(key, Versioned(0, None))
         if current.version != seen.version:
             return False, current
-        self.state[key] = Seen(current.version + 1, value)
+        self.state[key] = Versioned(current.version + 1, value)
         if key in self.unanswered:
             self.unanswered.remove(key)
             raise NoQuorum("the answer was lost", executed="maybe")

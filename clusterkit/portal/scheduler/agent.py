@@ -24,11 +24,11 @@ from typing import Any, Self, TypeVar
 from clusterkit.core.identity import check_name
 from clusterkit.errors import ClusterError, ConfigError, Conflict, NameConflict, PortalDown, UsageError
 from clusterkit.portal.client import PortalClient
-from clusterkit.portal.keys import Keys
+from clusterkit.portal.keys import PortalKeys
 from clusterkit.portal.scheduler.lease import Lease
 from clusterkit.portal.scheduler.mirror import Mirror, wait
-from clusterkit.portal.scheduler.processes import Processes
-from clusterkit.portal.scheduler.records import WORKERS, Host, Worker
+from clusterkit.portal.scheduler.processes import WorkerProcesses
+from clusterkit.portal.scheduler.records import WORKERS, AgentHost, Worker
 from clusterkit.portal.scheduler.roster import Roster
 from clusterkit.portal.scheduler.tasks import Task
 from clusterkit.runtime import Shielded, Tasks, Threads, now, until, wall_time
@@ -61,13 +61,13 @@ class Agent:
         self,
         host: str,
         tasks: Mapping[str, Task],
-        keys: Keys,
+        keys: PortalKeys,
         folder: str | os.PathLike[str],
         *,
         lease: float = LEASE,
         leave_running: bool = False,
-        spare: Keys | None = None,
-        processes: Processes | None = None,
+        spare: PortalKeys | None = None,
+        processes: WorkerProcesses | None = None,
     ) -> None:
         if not 1 <= lease < inf:
             raise ConfigError(f"lease is {lease!r}: it must be 1 second or more")
@@ -77,7 +77,7 @@ class Agent:
         self._ways = [keys] if spare is None else [keys, spare]
         self._duration = lease
         self._roster = Roster(host, tasks)
-        self._processes = processes or Processes(Path(folder))
+        self._processes = processes or WorkerProcesses(Path(folder))
         self._threads = Threads(1, "clusterkit/agent", idle=10.0)
         self._lease: Lease | None = None
         self._mirror: Mirror[Worker] = Mirror(keys, WORKERS, Worker.read, self._wake)
@@ -181,14 +181,14 @@ class Agent:
                 logger.warning("%s: host %s runs no workers until one does", failure, self.host)
         self._is_connected = not failure
 
-    def _describe(self, agent: str) -> Host:
+    def _describe(self, agent: str) -> AgentHost:
         tasks, workers = frozenset(self._roster.tasks), self._roster.report()
         if not self._reports_tasks:
             tasks, workers = frozenset(), {name: each for name, each in workers.items() if each["state"] != "waiting"}
         for name, each in self._processes.running.items():
             if name in workers:
                 workers[name] |= {"pid": each.pid, "since": each.since, **self._loads.get(name, {})}
-        return Host(agent, tasks, os.cpu_count() or 1, workers, self._facts)
+        return AgentHost(agent, tasks, os.cpu_count() or 1, workers, self._facts)
 
     # -- the records
 

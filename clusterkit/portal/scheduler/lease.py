@@ -15,9 +15,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from math import inf
 
 from clusterkit.errors import ClusterError, Conflict, NameConflict
-from clusterkit.portal.items import Item
-from clusterkit.portal.keys import Keys
-from clusterkit.portal.scheduler.records import HOSTS, Host
+from clusterkit.portal.items import PortalItem
+from clusterkit.portal.keys import PortalKeys
+from clusterkit.portal.scheduler.records import HOSTS, AgentHost
 from clusterkit.runtime import entropy, now, until
 
 _SAFE = 7 / 8  # of the lease
@@ -31,7 +31,7 @@ class Lease:
 
     def __init__(
         self,
-        ways: Sequence[Keys],
+        ways: Sequence[PortalKeys],
         host: str,
         duration: float,
         former: str,
@@ -55,7 +55,7 @@ class Lease:
         """Whether workers may run on this host now."""
         return now() < self.end
 
-    async def renew(self, describe: Callable[[str], Host], duration: float | None = None) -> bool:
+    async def renew(self, describe: Callable[[str], AgentHost], duration: float | None = None) -> bool:
         """Write what ``describe`` returns for the id of this agent. Return False if it must be tried again at once or soon.
 
         Raises `NameConflict` if another agent holds the name, and what the Portal raises.
@@ -84,9 +84,9 @@ class Lease:
         self.agent = entropy(8).hex()
         self._own.add(self.agent)
 
-    def _learn(self, current: Item | None) -> None:
+    def _learn(self, current: PortalItem | None) -> None:
         """Take over a value of this agent, or of the one before; wait for the end of another one's."""
-        found = Host.read(current.value) if current else None
+        found = AgentHost.read(current.value) if current else None
         if current is None:
             self._version = ""
         elif found is None or found.agent in self._own:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Generic, TypeVar
 
 from clusterkit.errors import ClusterError
-from clusterkit.portal.keys import Keys
+from clusterkit.portal.keys import PortalKeys
 from clusterkit.runtime import now, until
 from clusterkit.store.changes import KeyDeleted, KeyPut, Synced
 
@@ -19,7 +19,9 @@ logger = logging.getLogger("clusterkit.scheduler")
 class Mirror(Generic[T]):
     """The values below a prefix, by the rest of their key. ``read`` returns None for a value that is to be ignored."""
 
-    def __init__(self, keys: Keys, prefix: str, read: Callable[[str], T | None], changed: Callable[[], object]) -> None:
+    def __init__(
+        self, keys: PortalKeys, prefix: str, read: Callable[[str], T | None], changed: Callable[[], object]
+    ) -> None:
         self._keys = keys
         self._prefix = prefix
         self._read = read

@@ -5,13 +5,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from clusterkit.portal.scheduler.placement import in_order
-from clusterkit.portal.scheduler.records import Host, Worker
+from clusterkit.portal.scheduler.records import AgentHost, Worker
 
 _REPORTED = ("pid", "since", "restarts", "why", "cpu", "memory")
 _LOAD = ("cpu", "memory", "memory_total")
 
 
-def describe_workers(workers: Mapping[str, Worker], hosts: Mapping[str, Host]) -> list[dict[str, Any]]:
+def describe_workers(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]) -> list[dict[str, Any]]:
     """Describe the workers that should run, and those that are still being stopped.
 
     ``state`` is "starting", "running", "waiting" (for its next try), "failed", "done", "stopping", "lost" (its host is gone), or
@@ -28,7 +28,7 @@ def describe_workers(workers: Mapping[str, Worker], hosts: Mapping[str, Host]) -
     return [found[name] for name in sorted(found, key=in_order)]
 
 
-def _describe(name: str, worker: Worker, hosts: Mapping[str, Host]) -> dict[str, Any]:
+def _describe(name: str, worker: Worker, hosts: Mapping[str, AgentHost]) -> dict[str, Any]:
     if worker.done:
         return _row(name, worker.task, worker.host, "done")
     if worker.host not in hosts:
@@ -44,10 +44,10 @@ def _row(name: str, task: str, host: str, state: str, report: Mapping[str, Any] 
     return {"id": name, "taskName": task, "host": host, "state": state, **facts}
 
 
-def describe_hosts(workers: Mapping[str, Worker], hosts: Mapping[str, Host]) -> list[dict[str, Any]]:
+def describe_hosts(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]) -> list[dict[str, Any]]:
     """Describe the hosts with a running agent.
 
-    >>> describe_hosts({"resize-1": Worker("resize", "one")}, {"one": Host("a", frozenset({"resize"}), 2)})
+    >>> describe_hosts({"resize-1": Worker("resize", "one")}, {"one": AgentHost("a", frozenset({"resize"}), 2)})
     [{'name': 'one', 'tasks': ['resize'], 'cores': 2, 'workers': 1}]
     """
     counts = Counter(each.host for each in workers.values() if not each.done)

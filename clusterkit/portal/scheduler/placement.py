@@ -18,15 +18,15 @@ import re
 from collections import Counter
 from collections.abc import Mapping
 
-from clusterkit.portal.scheduler.records import Host, Worker
+from clusterkit.portal.scheduler.records import AgentHost, Worker
 
 _DIGITS = re.compile(r"(\d+)")
 
 
-def place(workers: Mapping[str, Worker], hosts: Mapping[str, Host]) -> dict[str, str]:
+def place(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]) -> dict[str, str]:
     """Return the hosts of the workers that need another one, by worker.
 
-    >>> hosts = {"one": Host("a", frozenset({"resize"})), "two": Host("b", frozenset({"resize"}))}
+    >>> hosts = {"one": AgentHost("a", frozenset({"resize"})), "two": AgentHost("b", frozenset({"resize"}))}
     >>> place({"resize-1": Worker("resize", "one"), "resize-2": Worker("resize", "gone")}, hosts)
     {'resize-2': 'two'}
     """
@@ -43,15 +43,15 @@ def place(workers: Mapping[str, Worker], hosts: Mapping[str, Host]) -> dict[str,
     return moves
 
 
-def _needs_host(worker: Worker, hosts: Mapping[str, Host]) -> bool:
+def _needs_host(worker: Worker, hosts: Mapping[str, AgentHost]) -> bool:
     host = hosts.get(worker.host)
     return not worker.done and (host is None or worker.task not in host.tasks)
 
 
-def may_leave(name: str, worker: Worker, host: Host | None) -> bool:
+def may_leave(name: str, worker: Worker, host: AgentHost | None) -> bool:
     """Return whether a worker may leave its host, of which this is the present report; None for a host that is gone.
 
-    >>> may_leave("resize-1", Worker("resize", "one"), Host("a", frozenset({"resize"})))
+    >>> may_leave("resize-1", Worker("resize", "one"), AgentHost("a", frozenset({"resize"})))
     False
     """
     return host is None or not (worker.task in host.tasks or name in host.workers)

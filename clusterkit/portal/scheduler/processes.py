@@ -57,7 +57,7 @@ class Running:
     """Unix time."""
 
 
-class Processes:
+class WorkerProcesses:
     """The processes of one agent, in ``folder``."""
 
     def __init__(self, folder: Path) -> None:

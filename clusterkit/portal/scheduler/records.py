@@ -4,7 +4,7 @@
 key                  value                                                       written by
 ===================  ==========================================================  ===============================
 ``workers/ID``       `Worker`: what should run, and where                        Transfer; the agent of its host
-``hosts/NAME``       `Host`: what a host can run, and what runs there; expires   the agent, again and again
+``hosts/NAME``       `AgentHost`: what a host can run, and what runs there; expires   the agent, again and again
 ``requests/KEY``     a request that was sent with a key; expires after a day     Transfer
 ===================  ==========================================================  ===============================
 
@@ -53,7 +53,7 @@ class Worker:
 
 
 @dataclass(frozen=True, slots=True)
-class Host:
+class AgentHost:
     """A host with a running agent."""
 
     agent: str
@@ -72,7 +72,7 @@ class Host:
         return to_json({**self.facts, **named, "workers": self.workers})
 
     @classmethod
-    def read(cls, text: str) -> "Host | None":
+    def read(cls, text: str) -> "AgentHost | None":
         """Read the JSON text; None if it is not of a host."""
         found = read_object(text)
         agent, tasks = found.pop("agent", None), found.pop("tasks", None)

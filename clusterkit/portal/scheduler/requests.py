@@ -28,10 +28,10 @@ _PLAIN_KEY = re.compile(r"[a-z0-9]{1,12}")
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class WorkerRequest:
     """A request for ``count`` workers of a task.
 
-    >>> Request("resize", 2).workers, Request("resize", 2, "monday").workers
+    >>> WorkerRequest("resize", 2).workers, WorkerRequest("resize", 2, "monday").workers
     (('resize-1', 'resize-2'), ('resize-monday.1', 'resize-monday.2'))
     """
 
@@ -55,11 +55,11 @@ class Request:
         return sha256(self.key.encode("utf-8", "surrogatepass")).hexdigest()[:32]
 
     def pack(self, *, done: bool) -> str:
-        """Return the record of this request, for `Progress`."""
+        """Return the record of this request, for `RequestProgress`."""
         return to_json({"task": self.task, "count": self.count, "done": done})
 
 
-class Progress(Enum):
+class RequestProgress(Enum):
     """What has become of a request with a key."""
 
     NEW = auto()
@@ -68,33 +68,33 @@ class Progress(Enum):
     OTHER = auto()  # the key was used for another request
 
 
-def progress_of(request: Request, record: str | None) -> Progress:
+def progress_of(request: WorkerRequest, record: str | None) -> RequestProgress:
     """Return what the record under its key says of a request.
 
-    >>> request = Request("resize", 2, "monday")
+    >>> request = WorkerRequest("resize", 2, "monday")
     >>> progress_of(request, None), progress_of(request, request.pack(done=False))
-    (<Progress.NEW: 1>, <Progress.BEGUN: 2>)
+    (<RequestProgress.NEW: 1>, <RequestProgress.BEGUN: 2>)
     """
     if record is None:
-        return Progress.NEW
+        return RequestProgress.NEW
     found = read_object(record)
     if (found.get("task"), found.get("count")) != (request.task, request.count):
-        return Progress.OTHER
-    return Progress.DONE if found.get("done") else Progress.BEGUN
+        return RequestProgress.OTHER
+    return RequestProgress.DONE if found.get("done") else RequestProgress.BEGUN
 
 
-def read_request(data: object, key: str = "") -> Request:
+def read_request(data: object, key: str = "") -> WorkerRequest:
     """Read ``{"taskName": ..., "threadCount": ...}``, where the number may be text; raises `ConfigError`.
 
     >>> read_request({"taskName": "testTask", "threadCount": "222"})
-    Request(task='testTask', count=222, key='')
+    WorkerRequest(task='testTask', count=222, key='')
     """
     if not isinstance(data, Mapping):
         raise ConfigError('the request must be a JSON object, such as {"taskName": "resize", "threadCount": 3}')
     for name in ("taskName", "threadCount"):
         if data.get(name) is None:
             raise ConfigError(f"{name} is missing")
-    return Request(check_name(data["taskName"], "taskName"), _read_count(data["threadCount"]), key)
+    return WorkerRequest(check_name(data["taskName"], "taskName"), _read_count(data["threadCount"]), key)
 
 
 def _read_count(value: Any) -> int:

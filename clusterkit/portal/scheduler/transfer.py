@@ -12,12 +12,12 @@ from typing import Any, Self
 
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ClusterError, ConfigError, Conflict, NoOffer, UsageError
-from clusterkit.portal.keys import Keys
+from clusterkit.portal.keys import PortalKeys
 from clusterkit.portal.scheduler.mirror import Mirror, wait
 from clusterkit.portal.scheduler.overview import describe_hosts, describe_workers
 from clusterkit.portal.scheduler.placement import may_leave, place
-from clusterkit.portal.scheduler.records import HOSTS, REQUESTS, WORKERS, Host, Worker, read_object
-from clusterkit.portal.scheduler.requests import REMEMBERED, Progress, Request, progress_of, read_request
+from clusterkit.portal.scheduler.records import HOSTS, REQUESTS, WORKERS, AgentHost, Worker, read_object
+from clusterkit.portal.scheduler.requests import REMEMBERED, RequestProgress, WorkerRequest, progress_of, read_request
 from clusterkit.runtime import Tasks, now, until
 from clusterkit.store.changes import KeyPut
 
@@ -45,10 +45,10 @@ class Created:
 class Transfer:
     """Creates, lists and stops workers: ``async with Transfer(keys) as transfer: await transfer.create("resize", 3)``."""
 
-    def __init__(self, keys: Keys) -> None:
+    def __init__(self, keys: PortalKeys) -> None:
         self._keys = keys
         self._workers: Mirror[Worker] = Mirror(keys, WORKERS, Worker.read, self._changed)
-        self._hosts: Mirror[Host] = Mirror(keys, HOSTS, Host.read, self._changed)
+        self._hosts: Mirror[AgentHost] = Mirror(keys, HOSTS, AgentHost.read, self._changed)
         self._tasks: Tasks | None = None
         self._to_place, self._has_changed = asyncio.Event(), asyncio.Event()
         self.changes = 0
@@ -124,7 +124,7 @@ class Transfer:
                 hint = f"the tasks are {', '.join(sorted(offered))}" if offered else "see the output of the agents"
             raise NoOffer(f"no host has a task {task!r}: {hint}")
 
-    async def _create(self, request: Request, check: Callable[[str], None]) -> Created:
+    async def _create(self, request: WorkerRequest, check: Callable[[str], None]) -> Created:
         """Create what is missing. ``check`` may refuse the task of a new request."""
         if not request.key:
             check(request.task)
@@ -133,13 +133,13 @@ class Transfer:
         while True:
             item = await self._do(self._keys.get(name))
             match progress_of(request, item and item.value):
-                case Progress.OTHER:
+                case RequestProgress.OTHER:
                     raise ConfigError(
                         f"the key {request.key!r} was used for another request: give each one a key of its own"
                     )
-                case Progress.DONE:
+                case RequestProgress.DONE:
                     return Created(request.workers, ())
-                case Progress.NEW:
+                case RequestProgress.NEW:
                     check(request.task)
                     try:
                         await self._do(self._keys.set(name, request.pack(done=False), ttl=REMEMBERED, version=""))
@@ -149,7 +149,7 @@ class Transfer:
             await self._do(self._keys.set(name, request.pack(done=True), ttl=REMEMBERED))
             return Created(request.workers, created)
 
-    async def _create_missing(self, request: Request) -> tuple[str, ...]:
+    async def _create_missing(self, request: WorkerRequest) -> tuple[str, ...]:
         records = {name: Worker(request.task) for name in request.workers}
         hosts = place({**records, **self._workers.values}, self._hosts.values)
         new = {name: Worker(request.task, hosts.get(name, "")) for name in records}
@@ -203,11 +203,11 @@ class Transfer:
         """Move the workers that need another host. Their records must be older than the present report of the former one."""
         workers, versions = dict(self._workers.values), dict(self._workers.versions)
         moves = place(workers, self._hosts.values)
-        reports: dict[str, Host | None] = {"": None}
+        reports: dict[str, AgentHost | None] = {"": None}
         for host in {workers[name].host for name in moves} - {""}:
             if host in self._hosts.values or now() >= self._began + _SETTLED:
                 item = await self._do(self._keys.get(HOSTS + host))
-                report = Host.read(item.value) if item else None
+                report = AgentHost.read(item.value) if item else None
                 if item is None or report is not None:
                     reports[host] = report
         new = {

@@ -56,7 +56,7 @@ def transfer_app(transfer: Transfer, *, names: Collection[str] = ()) -> Starlett
 
     Before the server stops, call `Transfer.end_streams`: it waits for open responses.
     """
-    front = _Front(transfer, frozenset(name.lower() for name in names))
+    front = _SchedulerFront(transfer, frozenset(name.lower() for name in names))
     routes = [
         *(Route(path, front.page(file)) for path, file in _FILES.items()),
         Route("/manage/workers", front.checked(front.workers)),
@@ -78,7 +78,7 @@ _FILES = {
 }
 
 
-class _HttpError(Exception):
+class _SchedulerHttpError(Exception):
     """A request is answered with an error."""
 
     def __init__(self, status: HTTPStatus, code: str, message: str) -> None:
@@ -101,7 +101,7 @@ async def _unknown_path(request: Request, error: Exception) -> Response:
     return JSONResponse({"code": code, "message": message}, error.status_code, {**_HEADERS, **(error.headers or {})})
 
 
-class _Front:
+class _SchedulerFront:
     """Answers the requests of the app."""
 
     def __init__(self, transfer: Transfer, names: Collection[str]) -> None:
@@ -127,18 +127,20 @@ class _Front:
                 if request.method == "POST":
                     _check_origin(request, self._names)
                 if not self._transfer.is_ready:
-                    raise _HttpError(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", "the Portal has not answered yet")
+                    raise _SchedulerHttpError(
+                        HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", "the Portal has not answered yet"
+                    )
                 return await handle(request)
-            except _HttpError as error:
+            except _SchedulerHttpError as error:
                 return error.response()
             except NoOffer as error:
-                return _HttpError(HTTPStatus.NOT_FOUND, "unknown-task", str(error)).response()
+                return _SchedulerHttpError(HTTPStatus.NOT_FOUND, "unknown-task", str(error)).response()
             except ConfigError as error:
-                return _HttpError(HTTPStatus.UNPROCESSABLE_ENTITY, "bad-request", str(error)).response()
+                return _SchedulerHttpError(HTTPStatus.UNPROCESSABLE_ENTITY, "bad-request", str(error)).response()
             except (ClusterError, OSError) as error:
                 logger.warning("a request over HTTP failed: %r", error)
                 message = "the Portal does not answer; send the request again"
-                return _HttpError(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", message).response()
+                return _SchedulerHttpError(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", message).response()
 
         return answer
 
@@ -198,7 +200,7 @@ class _Front:
             message = (
                 f"unknown workers: {', '.join(unknown)}" if unknown else f"no worker has the task {data['taskName']!r}"
             )
-            raise _HttpError(HTTPStatus.NOT_FOUND, "unknown-worker", message)
+            raise _SchedulerHttpError(HTTPStatus.NOT_FOUND, "unknown-worker", message)
         return JSONResponse({"stopped": stopped} | ({"unknown": unknown} if unknown else {}), headers=_HEADERS)
 
 
@@ -206,16 +208,18 @@ async def _read_json(request: Request) -> Any:
     """Read a body of limited size."""
     if request.headers.get("content-type", "").partition(";")[0].strip().lower() != "application/json":
         message = "send JSON, with the header Content-Type: application/json"
-        raise _HttpError(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "media-type", message)
+        raise _SchedulerHttpError(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "media-type", message)
     body = b""
     async for part in request.stream():
         body += part
         if len(body) > _MAX_BODY:
-            raise _HttpError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too-large", f"the maximum is {_MAX_BODY:,} bytes")
+            raise _SchedulerHttpError(
+                HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "too-large", f"the maximum is {_MAX_BODY:,} bytes"
+            )
     try:
         return json.loads(body, parse_int=_read_integer)
     except (ValueError, RecursionError) as error:
-        raise _HttpError(HTTPStatus.BAD_REQUEST, "bad-json", f"invalid JSON: {error}") from None
+        raise _SchedulerHttpError(HTTPStatus.BAD_REQUEST, "bad-json", f"invalid JSON: {error}") from None
 
 
 def _to_utf8(text: str) -> str:
@@ -233,7 +237,7 @@ def _check_host(request: Request, names: Collection[str]) -> None:
     name = _split(f"//{request.headers.get('host', '')}")[0]
     if not (_is_address(name) or name in names or name in ("localhost", platform.node().lower())):
         message = f"unknown host name {name!r}: the program that serves this must list it"
-        raise _HttpError(HTTPStatus.MISDIRECTED_REQUEST, "unknown-host", message)
+        raise _SchedulerHttpError(HTTPStatus.MISDIRECTED_REQUEST, "unknown-host", message)
 
 
 def _check_origin(request: Request, names: Collection[str]) -> None:
@@ -242,7 +246,7 @@ def _check_origin(request: Request, names: Collection[str]) -> None:
     name, place = _split(origin or "")
     is_same = origin is None or place == request.headers.get("host", "").lower() or name in names
     if site not in ("same-origin", "none") or not is_same:
-        raise _HttpError(HTTPStatus.FORBIDDEN, "other-site", "a page of another site has sent this request")
+        raise _SchedulerHttpError(HTTPStatus.FORBIDDEN, "other-site", "a page of another site has sent this request")
 
 
 def _split(url: str) -> tuple[str, str]:

@@ -11,7 +11,7 @@ import pytest
 from clusterkit.errors import StateError
 from clusterkit.locks import one_machine
 from clusterkit.locks.one_machine import OneMachine
-from clusterkit.locks.registers import Seen
+from clusterkit.locks.registers import Versioned
 from clusterkit.runtime import Threads
 
 SAMPLE = Path(__file__).parent / "samples" / "locks-1.sqlite"
@@ -30,17 +30,17 @@ async def registers(tmp_path: Path) -> AsyncIterator[OneMachine]:
 
 async def test_a_change_needs_the_version_that_is_there(registers: OneMachine) -> None:
     free = await registers.read("x")
-    assert free == Seen(0, None)
-    assert await registers.change("x", free, b"one", durable=True) == (True, Seen(1, b"one"))
-    assert await registers.change("x", free, b"two", durable=False) == (False, Seen(1, b"one"))
-    assert await registers.read("x") == Seen(1, b"one")
+    assert free == Versioned(0, None)
+    assert await registers.change("x", free, b"one", durable=True) == (True, Versioned(1, b"one"))
+    assert await registers.change("x", free, b"two", durable=False) == (False, Versioned(1, b"one"))
+    assert await registers.read("x") == Versioned(1, b"one")
 
 
 async def test_two_processes_share_it(registers: OneMachine, tmp_path: Path) -> None:
     other = await open_at(tmp_path / "locks")
     try:
         assert other.id == registers.id
-        _, seen = await other.change("x", Seen(0, None), b"one", durable=True)
+        _, seen = await other.change("x", Versioned(0, None), b"one", durable=True)
         assert await registers.read("x") == seen
     finally:
         await other.aclose()
@@ -50,7 +50,7 @@ async def test_versions_do_not_go_back_when_free_registers_are_removed(
     registers: OneMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(one_machine, "_MOST_FREE", 4)
-    seen = Seen(0, None)
+    seen = Versioned(0, None)
     for value in (b"one", None):
         _, seen = await registers.change("old", seen, value, durable=False)
     for number in range(12):
@@ -65,7 +65,7 @@ async def test_versions_do_not_go_back_when_a_power_failure_undoes_changes(
 ) -> None:
     monkeypatch.setattr(one_machine, "_find_boot", lambda: b"one")
     before = await open_at(tmp_path / "locks")
-    _, kept = await before.change("x", Seen(0, None), b"kept", durable=True)
+    _, kept = await before.change("x", Versioned(0, None), b"kept", durable=True)
     await before.aclose()
     shutil.copytree(tmp_path / "locks", tmp_path / "on disk")
     again = await open_at(tmp_path / "locks")
@@ -85,7 +85,7 @@ async def test_versions_do_not_go_back_when_a_power_failure_undoes_changes(
 
 async def test_registers_with_a_value_are_listed(registers: OneMachine) -> None:
     for key, value in {"a/1": b"", "a/2": None, "b/1": b"", "a/3": b""}.items():
-        await registers.change(key, Seen(0, None), value, durable=False)
+        await registers.change(key, Versioned(0, None), value, durable=False)
     assert (await registers.keys("a/", 9), await registers.keys("a/", 1)) == (["a/1", "a/3"], ["a/1"])
 
 
@@ -112,7 +112,7 @@ async def test_a_process_that_has_ended_is_known(registers: OneMachine, tmp_path
 
 async def test_sessions_of_ended_processes_are_freed_at_the_start(registers: OneMachine, tmp_path: Path) -> None:
     await registers.begin("a/1")
-    await registers.change("session/a/1", Seen(0, None), b"lease", durable=False)
+    await registers.change("session/a/1", Versioned(0, None), b"lease", durable=False)
     registers._sessions["a/1"].close()
     await (await open_at(tmp_path / "locks")).aclose()
     assert (await registers.read("session/a/1")).value is None
@@ -131,8 +131,8 @@ async def test_todays_format_can_be_read(tmp_path: Path) -> None:
     registers = await open_at(tmp_path / "locks")
     try:
         assert registers.id == "5a"
-        assert await registers.read("lock/shop/report") == Seen(3, b"sample")
-        assert await registers.read("lock/shop/other") == Seen(2, None)
+        assert await registers.read("lock/shop/report") == Versioned(3, b"sample")
+        assert await registers.read("lock/shop/other") == Versioned(2, None)
     finally:
         await registers.aclose()
 

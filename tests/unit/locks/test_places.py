@@ -9,10 +9,10 @@ from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError
 from clusterkit.gossip.members import Member
-from clusterkit.locks.places import META_KEY, Place
+from clusterkit.locks.places import META_KEY, LockPlace
 
 
-def place(*addresses: str, ring: str = "shop", **files: str) -> Place:
+def place(*addresses: str, ring: str = "shop", **files: str) -> LockPlace:
     """The place of node a in a ring of some members, and the files of those that have one."""
     nodes = [NodeId.parse(address) for address in addresses]
     members = {
@@ -22,7 +22,7 @@ def place(*addresses: str, ring: str = "shop", **files: str) -> Place:
         kernel=SimpleNamespace(id=nodes[0], config=Config()),
         ring=SimpleNamespace(id=ring, members=list(members.values()), member=members.get),
     )
-    found = Place(host)
+    found = LockPlace(host)
     found._id = files.get("a")
     return found
 

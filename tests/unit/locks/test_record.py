@@ -3,18 +3,18 @@
 import pytest
 
 from clusterkit.errors import ConfigError, LockTimeout, StateError
-from clusterkit.locks.record import MOST_ENTRIES, Entry, LockRecord
+from clusterkit.locks.record import MOST_ENTRIES, LockRecord, LockRequest
 
 
 def record(*sessions: str, size: int = 1) -> LockRecord:
     """A record to which requests were added in order, at second 1."""
     found = LockRecord()
     for token, session in enumerate(sessions, 1):
-        found = found.join(Entry(token, session, 1, 1.0), size)
+        found = found.join(LockRequest(token, session, 1, 1.0), size)
     return found
 
 
-def nodes(entries: tuple[Entry, ...]) -> list[str]:
+def nodes(entries: tuple[LockRequest, ...]) -> list[str]:
     return [entry.node for entry in entries]
 
 
@@ -26,7 +26,7 @@ def test_the_first_ones_hold_it_and_the_others_wait() -> None:
 
 def test_leaving_hands_it_to_the_next_one_who_holds_it_since_then() -> None:
     after = record("a/1", "b/1", "c/1").leave("a/1", 1, 5.0)
-    assert after.entries == (Entry(2, "b/1", 1, 5.0), Entry(3, "c/1", 1, 1.0))
+    assert after.entries == (LockRequest(2, "b/1", 1, 5.0), LockRequest(3, "c/1", 1, 1.0))
 
 
 def test_whoever_holds_it_already_keeps_its_time() -> None:
@@ -66,20 +66,20 @@ def test_other_formats_are_refused(value: bytes) -> None:
 
 def test_the_stored_format_is_todays() -> None:
     stored = b"\x94\x01\x01\x91\x94\x07\xa4a/5f\x02\xcb?\xf0\x00\x00\x00\x00\x00\x00\xc0"
-    assert LockRecord.unpack(stored) == LockRecord(1, (Entry(7, "a/5f", 2, 1.0),))
+    assert LockRecord.unpack(stored) == LockRecord(1, (LockRequest(7, "a/5f", 2, 1.0),))
     assert LockRecord.unpack(stored).pack() == stored
 
 
 def test_the_size_changes_only_while_nobody_uses_it() -> None:
     with pytest.raises(ConfigError, match="in use with 2 holders at once, not 3"):
-        record("a/1", size=2).join(Entry(9, "b/1", 1, 0.0), 3)
-    assert record("a/1", size=2).leave("a/1", 1, 0.0).join(Entry(9, "b/1", 1, 0.0), 3).size == 3
+        record("a/1", size=2).join(LockRequest(9, "b/1", 1, 0.0), 3)
+    assert record("a/1", size=2).leave("a/1", 1, 0.0).join(LockRequest(9, "b/1", 1, 0.0), 3).size == 3
 
 
 def test_the_queue_has_a_limit() -> None:
-    full = LockRecord(1, tuple(Entry(number, "a/1", number, 0.0) for number in range(MOST_ENTRIES)))
+    full = LockRecord(1, tuple(LockRequest(number, "a/1", number, 0.0) for number in range(MOST_ENTRIES)))
     with pytest.raises(LockTimeout, match="1,000 requests"):
-        full.join(Entry(9, "b/1", 1, 0.0), 1)
+        full.join(LockRequest(9, "b/1", 1, 0.0), 1)
 
 
 def test_a_job_that_is_done_is_remembered() -> None:

@@ -6,8 +6,8 @@ from math import inf
 import pytest
 
 from clusterkit.locks.lease import HOLD, RENEW
-from clusterkit.locks.registers import Seen
-from clusterkit.locks.session import Session
+from clusterkit.locks.registers import Versioned
+from clusterkit.locks.session import LockSession
 from clusterkit.runtime import Tasks, now
 
 LEASE = 10.0
@@ -20,17 +20,17 @@ class SlowRegister:
     def __init__(self, delay: float) -> None:
         self.delay = delay
         self.silent_from = inf
-        self.seen = Seen(0, None)
+        self.seen = Versioned(0, None)
         self.renewed: list[float] = []  # when each change was sent
 
-    async def read(self, key: str) -> Seen:
+    async def read(self, key: str) -> Versioned:
         return self.seen
 
-    async def change(self, key: str, seen: Seen, value: bytes | None, *, durable: bool) -> tuple[bool, Seen]:
+    async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:
         if now() >= self.silent_from:
             await asyncio.Event().wait()
         self.renewed.append(now())
-        self.seen = Seen(seen.version + 1, value)
+        self.seen = Versioned(seen.version + 1, value)
         await asyncio.sleep(self.delay)
         return True, self.seen
 
@@ -53,7 +53,7 @@ class SlowRegister:
 @pytest.mark.parametrize("delay", [0.0, 0.2 * LEASE])
 async def test_the_time_of_an_answer_does_not_count(delay: float) -> None:
     register, tasks, ended = SlowRegister(delay), Tasks("test"), asyncio.Event()
-    session = Session("a", register, LEASE, lambda _: ended.set())
+    session = LockSession("a", register, LEASE, lambda _: ended.set())
     await session.begin(tasks)
     session.use()
     await asyncio.sleep(5 * LEASE)
@@ -67,11 +67,11 @@ async def test_the_time_of_an_answer_does_not_count(delay: float) -> None:
 
 async def test_a_session_that_another_node_has_ended_is_lost() -> None:
     register, tasks, ended = SlowRegister(0.0), Tasks("test"), asyncio.Event()
-    session = Session("a", register, LEASE, lambda _: ended.set())
+    session = LockSession("a", register, LEASE, lambda _: ended.set())
     await session.begin(tasks)
 
-    async def change(*_: object, **__: object) -> tuple[bool, Seen]:
-        return False, Seen(99, None)
+    async def change(*_: object, **__: object) -> tuple[bool, Versioned]:
+        return False, Versioned(99, None)
 
     register.change = change  # type: ignore[method-assign]
     await ended.wait()
@@ -82,7 +82,7 @@ async def test_a_session_that_another_node_has_ended_is_lost() -> None:
 
 async def test_an_unused_session_ends() -> None:
     register, tasks, ended = SlowRegister(0.0), Tasks("test"), asyncio.Event()
-    session = Session("a", register, LEASE, lambda _: ended.set())
+    session = LockSession("a", register, LEASE, lambda _: ended.set())
     await session.begin(tasks)
     await ended.wait()
     assert now() < 3 * LEASE

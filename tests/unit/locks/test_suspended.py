@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from clusterkit.locks.session import Session
+from clusterkit.locks.session import LockSession
 from clusterkit.runtime import Tasks
 from tests.support.registers import MemoryRegisters
 
@@ -16,7 +16,7 @@ HOUR = 3_600.0
 @pytest.mark.skipif(sys.platform != "linux", reason="the clocks of Linux")
 async def test_a_session_is_over_when_the_machine_wakes_up(monkeypatch: pytest.MonkeyPatch) -> None:
     tasks, real = Tasks("test"), time.clock_gettime
-    session = Session("a", MemoryRegisters(), 600.0, lambda _: None)
+    session = LockSession("a", MemoryRegisters(), 600.0, lambda _: None)
     await session.begin(tasks)
     assert session.is_valid
     # During a sleep CLOCK_MONOTONIC stands still, and CLOCK_BOOTTIME goes on.
@@ -36,7 +36,7 @@ class LoopAhead(asyncio.SelectorEventLoop):
 def test_a_session_that_is_cut_off_ends_on_any_loop() -> None:
     async def wait_for_the_end() -> None:
         tasks, ended, registers = Tasks("test"), asyncio.Event(), MemoryRegisters()
-        session = Session("a", registers, 0.5, lambda _: ended.set())
+        session = LockSession("a", registers, 0.5, lambda _: ended.set())
         await session.begin(tasks)
         session.use()
         registers.is_silent = True

@@ -7,18 +7,18 @@ import pytest
 
 from clusterkit.errors import StateError
 from clusterkit.locks import voter_file
-from clusterkit.locks.registers import Seen
+from clusterkit.locks.registers import Versioned
 from clusterkit.locks.voter_file import VoterFile
 from clusterkit.locks.voting import Ballot, Slot
 
 SAMPLE = Path(__file__).parent / "samples" / "locks-voter-1.sqlite"
-FREE = Seen(0, None)
+FREE = Versioned(0, None)
 
 
 def test_promises_and_states_survive_a_restart(tmp_path: Path) -> None:
     first = VoterFile.open(tmp_path, "5a")
     assert first.answer("promise", "x", Ballot(0, 1, "a"), FREE) == (True, Slot(Ballot(0, 1, "a")))
-    agrees, slot = first.answer("accept", "x", Ballot(0, 1, "a"), Seen(1, b"one"))
+    agrees, slot = first.answer("accept", "x", Ballot(0, 1, "a"), Versioned(1, b"one"))
     assert agrees
     first.enter(1, {"a": "5a"})
     first.close()
@@ -35,7 +35,7 @@ def test_promises_and_states_survive_a_restart(tmp_path: Path) -> None:
 def test_registers_with_a_value_are_listed(tmp_path: Path) -> None:
     file = VoterFile.open(tmp_path, "5a")
     for key, value in {"a/1": b"", "a/2": None, "b/1": b"", "a/3": b""}.items():
-        file.answer("accept", key, Ballot(1, 1, "a"), Seen(1, value))
+        file.answer("accept", key, Ballot(1, 1, "a"), Versioned(1, value))
     assert (file.keys("a/", 9), file.keys("a/", 1)) == (["a/1", "a/3"], ["a/1"])
     file.close()
 
@@ -46,8 +46,8 @@ def test_another_file_takes_the_newest_of_each_register(tmp_path: Path, monkeypa
     (tmp_path / "new").mkdir()
     old, new = VoterFile.open(tmp_path / "old", "1"), VoterFile.open(tmp_path / "new", "2")
     for number in range(5):
-        old.answer("accept", f"{number}", Ballot(1, 1, "a"), Seen(1, b"old"))
-    new.answer("accept", "0", Ballot(1, 2, "a"), Seen(2, b"new"))
+        old.answer("accept", f"{number}", Ballot(1, 1, "a"), Versioned(1, b"old"))
+    new.answer("accept", "0", Ballot(1, 2, "a"), Versioned(2, b"new"))
     rows = old.rows("")
     while page := old.rows(rows[-1][0]):
         assert len(page) <= 2
@@ -68,6 +68,6 @@ def test_todays_format_can_be_read(tmp_path: Path) -> None:
     assert (file.id, file.epoch, file.files) == ("5a", 1, {"a": "5a", "b": "5b", "c": "5c"})
     assert file.answer("peek", "lock/shop/report", Ballot(), FREE) == (
         True,
-        Slot(Ballot(1, 3, "a/1"), Ballot(1, 2, "a/1"), Seen(4, b"sample")),
+        Slot(Ballot(1, 3, "a/1"), Ballot(1, 2, "a/1"), Versioned(4, b"sample")),
     )
     file.close()

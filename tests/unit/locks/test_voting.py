@@ -1,10 +1,10 @@
 """What one voter promises and accepts, and what some answers prove."""
 
-from clusterkit.locks.registers import Seen
+from clusterkit.locks.registers import Versioned
 from clusterkit.locks.voting import Ballot, Slot, accept, is_chosen, newest, promise
 
 A1, B1, A2 = Ballot(1, 1, "a"), Ballot(1, 1, "b"), Ballot(1, 2, "a")
-STATE = Seen(1, b"state")
+STATE = Versioned(1, b"state")
 
 
 def test_a_ballot_is_promised_once() -> None:
@@ -33,7 +33,7 @@ def test_a_later_epoch_is_above_all_earlier_ballots() -> None:
 
 
 def test_the_newest_state_is_that_of_the_highest_accepted_ballot() -> None:
-    slots = [Slot(A2, A1, Seen(9, None)), Slot(A2, A2, STATE), Slot(A2)]
+    slots = [Slot(A2, A1, Versioned(9, None)), Slot(A2, A2, STATE), Slot(A2)]
     assert newest(slots).seen == STATE
     assert not is_chosen(slots)
     assert is_chosen([slots[1], slots[1]._replace(promised=B1)])

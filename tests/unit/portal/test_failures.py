@@ -14,7 +14,7 @@ from clusterkit.errors import (
     UsageError,
 )
 from clusterkit.portal.failures import CLOSING, error_of, response_of
-from clusterkit.portal.items import Item
+from clusterkit.portal.items import PortalItem
 from clusterkit.store.limits import unpack
 from clusterkit.store.table import Item as StoreItem
 
@@ -41,7 +41,7 @@ def test_an_error_arrives_as_its_own_class(error: Exception) -> None:
 def test_a_conflict_has_what_is_there() -> None:
     there = error_of(response_of(Conflict("changed", StoreItem("up", "7", 2.5)), 7, "ada"))
     assert isinstance(there, Conflict)
-    assert there.current == Item("ada", "up", "7", 2.5)
+    assert there.current == PortalItem("ada", "up", "7", 2.5)
     missing = error_of(response_of(Conflict("gone", StoreItem(None, "", exists=False)), 7, "ada"))
     assert isinstance(missing, Conflict)
     assert missing.current is None

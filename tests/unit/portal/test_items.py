@@ -3,7 +3,7 @@
 import pytest
 
 from clusterkit.errors import ConfigError, Conflict
-from clusterkit.portal.items import Item, check_value, conflict_of, item_of, text_of
+from clusterkit.portal.items import PortalItem, check_value, conflict_of, item_of, text_of
 from clusterkit.store.table import Item as StoreItem
 
 
@@ -20,12 +20,12 @@ def test_values_of_other_programs_are_json() -> None:
 
 
 def test_a_missing_key_has_no_item() -> None:
-    assert item_of("ada", StoreItem("up", "7", 2.5)) == Item("ada", "up", "7", 2.5)
+    assert item_of("ada", StoreItem("up", "7", 2.5)) == PortalItem("ada", "up", "7", 2.5)
     assert item_of("ada", StoreItem(None, "", exists=False)) is None
 
 
 def test_a_conflict_has_the_item_that_is_there() -> None:
     there = conflict_of("ada", Conflict("changed", StoreItem("up", "7")))
-    assert (str(there), there.current) == ("changed", Item("ada", "up", "7"))
+    assert (str(there), there.current) == ("changed", PortalItem("ada", "up", "7"))
     assert conflict_of("ada", Conflict("changed", StoreItem(None, "", exists=False))).current is None
     assert conflict_of("ada", Conflict("changed elsewhere")).current is None

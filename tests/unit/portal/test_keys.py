@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from clusterkit.errors import ConfigError, Conflict
-from clusterkit.portal.items import Item
+from clusterkit.portal.items import PortalItem
 from clusterkit.portal.keys import StoreKeys
 from clusterkit.store.changes import KeyDeleted, KeyPut, Synced
 from clusterkit.store.local import LocalStore
@@ -23,7 +23,7 @@ async def test_a_key_is_written_read_and_deleted(store: LocalStore) -> None:
     version = await keys.set("ada", "up", ttl=100)
     item = await keys.get("ada")
     assert item is not None
-    assert item == Item("ada", "up", version, item.ttl)
+    assert item == PortalItem("ada", "up", version, item.ttl)
     assert item.ttl is not None
     assert 0 < item.ttl <= 100
     await keys.delete("ada", version=version)
@@ -36,7 +36,7 @@ async def test_a_conflict_has_what_is_there(store: LocalStore) -> None:
     version = await keys.set("ada", "1", version="")
     with pytest.raises(Conflict) as caught:
         await keys.set("ada", "2", version="")
-    assert caught.value.current == Item("ada", "1", version)
+    assert caught.value.current == PortalItem("ada", "1", version)
     with pytest.raises(Conflict) as caught:
         await keys.delete("bob", version=version)
     assert caught.value.current is None

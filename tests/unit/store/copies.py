@@ -3,16 +3,18 @@
 from collections.abc import Iterable
 from typing import Any
 
-from clusterkit.store.copy import Change, Copy, Entry, Reign
+from clusterkit.store.copy import Copy, CopyChange, Reign, StoreEntry
 from clusterkit.store.limits import pack
 
 REIGN = Reign(1, "a/1", "1.a/1")
 
 
-def put(copy: Copy, stamp: int, key: str, value: Any, reign: Reign = REIGN, siblings: Iterable[Entry] = ()) -> Entry:
+def put(
+    copy: Copy, stamp: int, key: str, value: Any, reign: Reign = REIGN, siblings: Iterable[StoreEntry] = ()
+) -> StoreEntry:
     """Write a value."""
-    entry = Entry(pack(value), reign, stamp, None, tuple(siblings))
-    copy.apply(Change(key, entry, reign, stamp))
+    entry = StoreEntry(pack(value), reign, stamp, None, tuple(siblings))
+    copy.apply(CopyChange(key, entry, reign, stamp))
     return entry
 
 

@@ -1,27 +1,27 @@
 """What a watcher of a ring's store gets, quick or slow."""
 
-from clusterkit.store.backlog import RESYNCED, SYNCED, Backlog
-from clusterkit.store.pages import Page, Position, Update
+from clusterkit.store.backlog import RESYNCED, SYNCED, WatchBacklog
+from clusterkit.store.pages import KeyUpdate, Page, Position
 from tests.unit.store.copies import REIGN
 
 PART = 768
 
 
-def change(key: str, stamp: int, size: int = 1) -> Update:
-    return Update(PART, key, b"x" * size, stamp=stamp)
+def change(key: str, stamp: int, size: int = 1) -> KeyUpdate:
+    return KeyUpdate(PART, key, b"x" * size, stamp=stamp)
 
 
 def page(*keys: str, stamp: int = 0, last: str = "") -> Page:
     """A page that was read after a change."""
-    return Page([Update(PART, key, b"state") for key in keys], {PART: Position(REIGN, stamp)}, last)
+    return Page([KeyUpdate(PART, key, b"state") for key in keys], {PART: Position(REIGN, stamp)}, last)
 
 
-def put(backlog: Backlog, *updates: Update) -> None:
+def put(backlog: WatchBacklog, *updates: KeyUpdate) -> None:
     for update in updates:
         backlog.put(update)
 
 
-def read(backlog: Backlog) -> list[str | int]:
+def read(backlog: WatchBacklog) -> list[str | int]:
     """Take all that is there: keys of the state, stamps of changes."""
     names = {SYNCED: "synced", RESYNCED: "resynced"}
     found: list[str | int] = []
@@ -30,8 +30,8 @@ def read(backlog: Backlog) -> list[str | int]:
     return found
 
 
-def synced(limit: int = 100, size: int = 10_000) -> Backlog:
-    backlog = Backlog(limit, size)
+def synced(limit: int = 100, size: int = 10_000) -> WatchBacklog:
+    backlog = WatchBacklog(limit, size)
     backlog.begin_page()
     backlog.end_page(page())
     assert read(backlog) == ["synced"]
@@ -39,7 +39,7 @@ def synced(limit: int = 100, size: int = 10_000) -> Backlog:
 
 
 def test_first_comes_what_is_there_then_synced_then_each_change() -> None:
-    backlog = Backlog()
+    backlog = WatchBacklog()
     assert backlog.needs_page
     assert backlog.begin_page() == ""
     backlog.end_page(page("a", "b", last="b"))
@@ -56,20 +56,20 @@ def test_first_comes_what_is_there_then_synced_then_each_change() -> None:
 
 
 def test_changes_during_the_state_come_once() -> None:
-    backlog = Backlog()
+    backlog = WatchBacklog()
     put(backlog, change("a", 1))  # in the first page
     backlog.begin_page()
     put(backlog, change("a", 2), change("a", 4), change("x", 3))
     backlog.end_page(page("a", "m", stamp=3, last="m"))
     put(backlog, change("b", 5), change("y", 6))
     backlog.begin_page()
-    put(backlog, Update(PART + 1, "z", b"x", stamp=1))  # a partition that did not exist when the page was read
+    put(backlog, KeyUpdate(PART + 1, "z", b"x", stamp=1))  # a partition that did not exist when the page was read
     backlog.end_page(page("x", "y", stamp=6))
     assert read(backlog) == ["a", "m", "x", "y", "synced", 4, 5, 1]
 
 
 def test_a_page_that_was_given_up_is_asked_for_again() -> None:
-    backlog = Backlog()
+    backlog = WatchBacklog()
     backlog.begin_page()
     put(backlog, change("a", 1))
     backlog.cancel_page()
@@ -104,7 +104,7 @@ def test_when_too_much_waits_the_state_comes_again() -> None:
 
 
 def test_a_reader_that_loses_changes_reads_on_to_the_end_of_the_state() -> None:
-    backlog = Backlog()
+    backlog = WatchBacklog()
     backlog.begin_page()
     backlog.end_page(page("a", last="a"))
     backlog.lose()

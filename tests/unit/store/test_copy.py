@@ -1,15 +1,15 @@
 from clusterkit.clocks.vector import VectorClock
-from clusterkit.store.copy import MAX_LOG, NO_REIGN, Change, Copy, Entry, Reign, Tip, version_of
+from clusterkit.store.copy import MAX_LOG, NO_REIGN, Copy, CopyChange, Reign, StoreEntry, Tip, version_of
 
 FIRST = Reign(1, "a/1", "x")
 SECOND = Reign(2, "b/1", "x")
 
 
-def write(copy: Copy, key: str, value: bytes | None, stamp: int, reign: Reign = FIRST, **rest: object) -> Change:
+def write(copy: Copy, key: str, value: bytes | None, stamp: int, reign: Reign = FIRST, **rest: object) -> CopyChange:
     """Apply a change of a key."""
     expires = rest.pop("expires", None)
-    entry = None if value is None else Entry(value, reign, stamp, expires)  # type: ignore[arg-type]
-    change = Change(key, entry, reign, stamp, **rest)  # type: ignore[arg-type]
+    entry = None if value is None else StoreEntry(value, reign, stamp, expires)  # type: ignore[arg-type]
+    change = CopyChange(key, entry, reign, stamp, **rest)  # type: ignore[arg-type]
     copy.apply(change)
     return change
 
@@ -72,7 +72,7 @@ def test_a_missing_key_is_deleted_without_effect() -> None:
 
 def test_a_change_without_a_key_moves_the_copies() -> None:
     copy = Copy()
-    copy.apply(Change("", None, FIRST, 1, sets=(("a/1",),), clock=VectorClock({"y": 4})))
+    copy.apply(CopyChange("", None, FIRST, 1, sets=(("a/1",),), clock=VectorClock({"y": 4})))
     assert copy.sets == (("a/1",),)
     assert copy.standing.history == VectorClock({"x": 1, "y": 4})
 
@@ -99,7 +99,7 @@ def test_a_copy_becomes_equal_to_another_and_remembers_its_last_writes() -> None
 def test_a_cleared_copy_still_knows_who_holds_the_partition() -> None:
     copy = Copy()
     copy.adopt(FIRST)
-    copy.apply(Change("", None, FIRST, 1, sets=(("b/1",),)))
+    copy.apply(CopyChange("", None, FIRST, 1, sets=(("b/1",),)))
     write(copy, "ada", b"1", 2, expires=5.0)
     copy.clear()
     assert (copy.sets, copy.tip, len(copy.entries)) == ((("b/1",),), Tip(NO_REIGN, 0), 0)
@@ -107,7 +107,7 @@ def test_a_cleared_copy_still_knows_who_holds_the_partition() -> None:
 
 
 def test_versions_differ_between_leaders() -> None:
-    entries = [Entry(b"", reign, stamp) for reign in (FIRST, SECOND) for stamp in (1, 2)]
+    entries = [StoreEntry(b"", reign, stamp) for reign in (FIRST, SECOND) for stamp in (1, 2)]
     assert len({version_of(each) for each in entries}) == 4
     merged = entries[0]._replace(siblings=(entries[1],))
     assert version_of(merged) not in map(version_of, entries)  # who writes over it must have seen both

@@ -9,7 +9,7 @@ import pytest
 
 from clusterkit.errors import StoreError
 from clusterkit.runtime import Tasks, now
-from clusterkit.store.copy import Change, Copy, Entry, Reign, Tip
+from clusterkit.store.copy import Copy, CopyChange, Reign, StoreEntry, Tip
 from clusterkit.store.journal import Header, Journal
 
 FIRST = Reign(1, "a/5f", "1.a/5f")
@@ -22,7 +22,7 @@ class FakeDisk:
     clock = 100.0
 
     def __init__(self) -> None:
-        self.written: list[tuple[dict[tuple[int, str], Entry | None], dict[int, Header]]] = []
+        self.written: list[tuple[dict[tuple[int, str], StoreEntry | None], dict[int, Header]]] = []
         self.error: Exception | None = None
         self.copies: dict[int, Copy] = {}
         self.is_closed = False
@@ -30,7 +30,7 @@ class FakeDisk:
     def load(self) -> dict[int, Copy]:
         return self.copies
 
-    def write(self, entries: dict[tuple[int, str], Entry | None], headers: dict[int, Header], _: float) -> None:
+    def write(self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], _: float) -> None:
         if self.error is not None:
             raise self.error
         self.written.append((entries, headers))
@@ -42,8 +42,8 @@ class FakeDisk:
         self.is_closed = True
 
 
-def put(copy: Copy, key: str, stamp: int) -> Change:
-    change = Change(key, Entry(b"x", FIRST, stamp), FIRST, stamp, b"%d" % stamp)
+def put(copy: Copy, key: str, stamp: int) -> CopyChange:
+    change = CopyChange(key, StoreEntry(b"x", FIRST, stamp), FIRST, stamp, b"%d" % stamp)
     copy.apply(change)
     return change
 

@@ -6,9 +6,9 @@ from hypothesis import strategies as st
 
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.errors import ConfigError, UsageError
-from clusterkit.store.copy import Copy, Entry, Reign
+from clusterkit.store.copy import Copy, Reign, StoreEntry
 from clusterkit.store.merging import check_merge, fitting, meet, merged
-from clusterkit.store.operations import Operation, decide
+from clusterkit.store.operations import KeyOperation, decide
 
 COMMON = Reign(1, "a/1", "x")
 OURS = Reign(2, "b/1", "x")
@@ -21,7 +21,7 @@ def play(copy: Copy, reign: Reign, each: list[tuple[str, bytes | None]], odd: in
     for key, value in each:
         stamp = (copy.tip.stamp // 2 + 1) * 2 + odd
         kind = "put" if value is not None else "delete"
-        _, change = decide(copy, Operation(kind, 3, key, value), reign, stamp, 0.0)
+        _, change = decide(copy, KeyOperation(kind, 3, key, value), reign, stamp, 0.0)
         if change is not None:
             copy.apply(change)
 
@@ -120,7 +120,7 @@ def test_clocks_know_what_a_branch_began_with() -> None:
 
 
 def test_siblings_that_fit_stay_with_the_value() -> None:
-    small, large = Entry(b"1", THEIRS, 2), Entry(bytes(40_000), THEIRS, 1)
-    assert fitting(Entry(b"3", OURS, 3, None, (small, large))).siblings == (small,)
-    assert fitting(Entry(b"3", OURS, 3, None, (small,))).siblings == (small,)
-    assert fitting(Entry(bytes(40_000), OURS, 3, None, (small,))).siblings == ()
+    small, large = StoreEntry(b"1", THEIRS, 2), StoreEntry(bytes(40_000), THEIRS, 1)
+    assert fitting(StoreEntry(b"3", OURS, 3, None, (small, large))).siblings == (small,)
+    assert fitting(StoreEntry(b"3", OURS, 3, None, (small,))).siblings == (small,)
+    assert fitting(StoreEntry(bytes(40_000), OURS, 3, None, (small,))).siblings == ()

@@ -2,22 +2,22 @@
 
 from typing import Any
 
-from clusterkit.store.copy import MAX_LOG, Change, Copy, Reign
-from clusterkit.store.news import Answer, News, Progress, covering, news_in, pack_news
-from clusterkit.store.pages import Position, Update
+from clusterkit.store.copy import MAX_LOG, Copy, CopyChange, Reign
+from clusterkit.store.news import NewsBuilder, Progress, StoreNews, covering, news_in, pack_news
+from clusterkit.store.pages import KeyUpdate, Position
 from tests.unit.store.copies import REIGN, copy_of, put
 
 PART = 768
 ROOM = 1 << 20
 
 
-def ask(copy: Copy, since: int = 0, settled: int = 100, prefix: str = "", room: int = ROOM) -> Answer:
-    answer = Answer((prefix,), [PART, since], room)
+def ask(copy: Copy, since: int = 0, settled: int = 100, prefix: str = "", room: int = ROOM) -> NewsBuilder:
+    answer = NewsBuilder((prefix,), [PART, since], room)
     answer.add(PART, copy, REIGN, settled, 0.0)
     return answer
 
 
-def keys(answer: Answer) -> list[str]:
+def keys(answer: NewsBuilder) -> list[str]:
     return list((answer.news[PART].updates or [])[1::7])
 
 
@@ -28,14 +28,16 @@ def test_an_answer_has_the_changes_that_a_majority_has() -> None:
     answer = ask(copy, since=1, settled=2)
     assert (keys(answer), answer.news[PART].position) == (["bob"], Position(REIGN, 2))
     assert ask(copy, since=3, settled=3).news == {}
-    copy.apply(Change("ada", None, REIGN, 4, expired=True))
-    assert Update(*ask(copy, since=3).news[PART].updates or ()) == Update(PART, "ada", None, stamp=4, expired=True)
+    copy.apply(CopyChange("ada", None, REIGN, 4, expired=True))
+    assert KeyUpdate(*ask(copy, since=3).news[PART].updates or ()) == KeyUpdate(
+        PART, "ada", None, stamp=4, expired=True
+    )
 
 
 def test_other_changes_only_move_the_reader_on() -> None:
     copy = copy_of(ada=1, bob=2)
     answer = ask(copy, prefix="x")
-    assert (answer.news, answer.is_urgent) == ({PART: News(PART, 0, Position(REIGN, 2), [])}, False)
+    assert (answer.news, answer.is_urgent) == ({PART: StoreNews(PART, 0, Position(REIGN, 2), [])}, False)
     put(copy, 3, "xenia", 3)
     answer.add(PART, copy, REIGN, 3, 0.0)
     assert (keys(answer), answer.is_urgent, answer.news[PART].since) == (["xenia"], True, 0)
@@ -55,7 +57,7 @@ def test_a_leader_says_when_it_does_not_remember() -> None:
         put(copy, stamp, "bob", stamp)
     settled = MAX_LOG + 2
     answer = ask(copy, since=1, settled=settled)
-    assert (answer.news[PART], answer.is_urgent) == (News(PART, 1, Position(REIGN, settled), None), True)
+    assert (answer.news[PART], answer.is_urgent) == (StoreNews(PART, 1, Position(REIGN, settled), None), True)
     assert len(keys(ask(copy, since=2, settled=settled))) == MAX_LOG
 
 
@@ -64,13 +66,13 @@ def test_many_prefixes_become_one() -> None:
     assert covering([f"cart:{number}:" for number in range(10, 50)]) == ("cart:",)
 
 
-def news(since: int, stamp: int, *stamps: int, reign: Reign = REIGN, **rest: Any) -> News:
+def news(since: int, stamp: int, *stamps: int, reign: Reign = REIGN, **rest: Any) -> StoreNews:
     """News with a change of a key for each of some stamps."""
-    updates = [field for each in stamps for field in Update(PART, "ada", b"x", stamp=each)]
-    return News(PART, since, Position(reign, stamp), rest.get("updates", updates))
+    updates = [field for each in stamps for field in KeyUpdate(PART, "ada", b"x", stamp=each)]
+    return StoreNews(PART, since, Position(reign, stamp), rest.get("updates", updates))
 
 
-def stamps(updates: list[Update] | None) -> list[int] | None:
+def stamps(updates: list[KeyUpdate] | None) -> list[int] | None:
     return None if updates is None else [update.stamp for update in updates]
 
 

@@ -1,5 +1,5 @@
-from clusterkit.store.copy import Copy, Entry, Reign, version_of
-from clusterkit.store.operations import CONFLICT, MOVED, OK, Operation, Outcome, decide, limited, outcome_of
+from clusterkit.store.copy import Copy, Reign, StoreEntry, version_of
+from clusterkit.store.operations import CONFLICT, MOVED, OK, KeyOperation, Outcome, decide, limited, outcome_of
 
 FIRST = Reign(1, "a/1", "x")
 NEXT = Reign(2, "b/1", "y")
@@ -17,13 +17,13 @@ class Leader:
     def do(self, kind: str, *rest: object, now: float = 0.0) -> Outcome:
         """Do an operation on one key."""
         self.stamp += 1
-        outcome, change = decide(self.copy, Operation(kind, 3, "ada", *rest), self.reign, self.stamp, now)  # type: ignore[arg-type]
+        outcome, change = decide(self.copy, KeyOperation(kind, 3, "ada", *rest), self.reign, self.stamp, now)  # type: ignore[arg-type]
         if change is not None:
             self.copy.apply(change)
         return outcome
 
     @property
-    def entry(self) -> Entry:
+    def entry(self) -> StoreEntry:
         """What the key has."""
         return self.copy.entries["ada"]
 
@@ -89,8 +89,8 @@ def test_the_first_write_of_a_branch_keeps_what_the_branch_began_with() -> None:
 
 
 def test_siblings_come_with_the_value() -> None:
-    earlier = Entry(b"1", FIRST, 1)
-    outcome = outcome_of(Entry(b"2", NEXT, 2, None, (earlier,)), 0.0)
+    earlier = StoreEntry(b"1", FIRST, 1)
+    outcome = outcome_of(StoreEntry(b"2", NEXT, 2, None, (earlier,)), 0.0)
     assert outcome[1] == b"2"
     assert [each[0] for each in outcome[4] or ()] == [b"2", b"1"]
 

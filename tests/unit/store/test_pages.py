@@ -5,14 +5,14 @@ from typing import Any
 from clusterkit.store import pages
 from clusterkit.store.copy import Reign
 from clusterkit.store.limits import unpack
-from clusterkit.store.pages import Gathering, MemberPage, Position, Update, page_of, update_of, updates_in
+from clusterkit.store.pages import Gathering, KeyUpdate, MemberPage, Position, page_of, update_of, updates_in
 from tests.unit.store.copies import REIGN, copy_of, put
 
 ROOM = 1 << 20
 HOLDERS = ("a/1", "b/1", "c/1")
 
 
-def keys(found: list[Update]) -> list[str]:
+def keys(found: list[KeyUpdate]) -> list[str]:
     return [update.key for update in found]
 
 
@@ -61,7 +61,7 @@ class Cluster:
         self, holder: str, read: dict[int, Position], last: str = "", known: tuple[int, ...] = (), **values: int
     ) -> Any:
         """Add the page of a member; ``values`` are keys with the partitions that they are in."""
-        fields = [field for key, part in values.items() for field in Update(part, key, b"x", holder)]
+        fields = [field for key, part in values.items() for field in KeyUpdate(part, key, b"x", holder)]
         positions = [field for part, (reign, stamp) in read.items() for field in (part, *reign, stamp)]
         return self.gathering.add([MemberPage(holder, known, positions, fields, last)])
 
@@ -102,5 +102,5 @@ def test_a_partition_that_was_read_at_two_leaders_counts_at_the_later_one() -> N
 
 
 def test_updates_cross_as_one_list() -> None:
-    updates = [Update(7, "ada", b"x", "1"), Update(8, "bob", None, stamp=5, expired=True)]
+    updates = [KeyUpdate(7, "ada", b"x", "1"), KeyUpdate(8, "bob", None, stamp=5, expired=True)]
     assert list(updates_in([field for update in updates for field in update])) == updates

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.store.copy import Reign, Standing, Tip
-from clusterkit.store.quorum import Verdict, have_majority, judge, name_of, newest
+from clusterkit.store.quorum import ElectionResult, have_majority, judge, name_of, newest
 
 HOLDERS = ("a/1", "b/1", "c/1", "d/1", "e/1")
 a_set = st.lists(st.sampled_from(HOLDERS), min_size=1, unique=True).map(tuple)
@@ -30,11 +30,11 @@ def test_while_copies_move_both_sets_need_a_majority(
 
 def test_a_leader_needs_a_majority_or_all_that_are_left() -> None:
     sets = (("a/1", "b/1", "c/1"),)
-    assert judge(sets, {"a/1"}, frozenset()) == Verdict(False, False, ("b/1", "c/1"))
-    assert judge(sets, {"a/1"}, {"b/1"}) == Verdict(False, False, ("c/1",))
-    assert judge(sets, {"a/1", "c/1"}, {"b/1"}) == Verdict(True, False, ())
-    assert judge(sets, {"a/1"}, {"b/1", "c/1"}) == Verdict(True, True, ())
-    assert judge(sets, frozenset(), {"b/1", "c/1"}) == Verdict(False, True, ("a/1",))
+    assert judge(sets, {"a/1"}, frozenset()) == ElectionResult(False, False, ("b/1", "c/1"))
+    assert judge(sets, {"a/1"}, {"b/1"}) == ElectionResult(False, False, ("c/1",))
+    assert judge(sets, {"a/1", "c/1"}, {"b/1"}) == ElectionResult(True, False, ())
+    assert judge(sets, {"a/1"}, {"b/1", "c/1"}) == ElectionResult(True, True, ())
+    assert judge(sets, frozenset(), {"b/1", "c/1"}) == ElectionResult(False, True, ("a/1",))
 
 
 def test_the_newest_copy_of_each_branch() -> None:

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit.clocks.vector import VectorClock
-from clusterkit.store.copy import Change, Entry, Reign, Standing, Tip
+from clusterkit.store.copy import CopyChange, Reign, Standing, StoreEntry, Tip
 from clusterkit.store.records import (
     change_of,
     join_rows,
@@ -23,8 +23,13 @@ from clusterkit.wire.signatures import UNTYPED
 FIRST, SECOND = Reign(1, "a/1", "x"), Reign(2, "b/2", "y")
 reigns = st.sampled_from([FIRST, SECOND])
 stamps = st.sampled_from([1, 7, 1 << 62])
-OLD = Entry(b"old", FIRST, 1, 150.0)
-ENTRIES = [None, OLD, Entry(b"", SECOND, 7), Entry(b"new", SECOND, 7, None, (OLD, OLD._replace(expires=None)), OLD)]
+OLD = StoreEntry(b"old", FIRST, 1, 150.0)
+ENTRIES = [
+    None,
+    OLD,
+    StoreEntry(b"", SECOND, 7),
+    StoreEntry(b"new", SECOND, 7, None, (OLD, OLD._replace(expires=None)), OLD),
+]
 clocks = st.sampled_from([VectorClock(), VectorClock({"x": 1, "y": 7})])
 sets = st.sampled_from([(), (("a/1",),), (("a/1", "b/2"), ("b/2",))])
 
@@ -48,21 +53,23 @@ def moved(entry: Any, by: float) -> Any:
     )
 
 
-def sent(part: int, change: Change, reign: Reign) -> Change:
+def sent(part: int, change: CopyChange, reign: Reign) -> CopyChange:
     """What another member gets."""
     record = decode(encode(record_of(part, 7, change, reign, Now.sender), "x", UNTYPED.result), "x", UNTYPED.result)
     return change_of(record, reign, Now.receiver)
 
 
 @given(st.sampled_from(ENTRIES), reigns, reigns, stamps, st.booleans())
-def test_a_change_of_a_key_arrives(entry: Entry | None, its: Reign, reign: Reign, stamp: int, expired: bool) -> None:
-    change = Change("ada", entry, its, stamp, b"r", expired and entry is None)
+def test_a_change_of_a_key_arrives(
+    entry: StoreEntry | None, its: Reign, reign: Reign, stamp: int, expired: bool
+) -> None:
+    change = CopyChange("ada", entry, its, stamp, b"r", expired and entry is None)
     assert sent(3, change, reign) == change._replace(entry=moved(entry, Now.receiver - Now.sender))
 
 
 @given(reigns, stamps, st.sampled_from([None, 150.0]))
 def test_a_plain_write_has_no_rare_fields(reign: Reign, stamp: int, expires: float | None) -> None:
-    change = Change("ada", Entry(b"1", reign, stamp, expires), reign, stamp)
+    change = CopyChange("ada", StoreEntry(b"1", reign, stamp, expires), reign, stamp)
     assert record_of(3, 7, change, reign, Now.sender)[-1] is None
     assert sent(3, change, reign) == change._replace(entry=moved(change.entry, Now.receiver - Now.sender))
 
@@ -71,7 +78,7 @@ def test_a_plain_write_has_no_rare_fields(reign: Reign, stamp: int, expires: flo
 def test_a_change_of_the_holders_arrives(
     reign: Reign, stamp: int, each: tuple[tuple[str, ...], ...], clock: VectorClock
 ) -> None:
-    change = Change("", None, reign, stamp, sets=each, clock=clock)
+    change = CopyChange("", None, reign, stamp, sets=each, clock=clock)
     assert sent(3, change, reign) == change
 
 

@@ -11,33 +11,33 @@ import pytest
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.errors import StoreError
 from clusterkit.store import replica_file
-from clusterkit.store.copy import NO_CLOCK, Change, Copy, Entry, Reign, Standing, Tip
+from clusterkit.store.copy import NO_CLOCK, Copy, CopyChange, Reign, Standing, StoreEntry, Tip
 from clusterkit.store.file import StoreFile
 from clusterkit.store.journal import Header
 from clusterkit.store.replica_file import FILE, ReplicaFile
 
 SAMPLE = Path(__file__).parent / "samples" / "replicas_1.sqlite"
 FIRST, LATER = Reign(1, "a/5f", "1.a/5f"), Reign(4, "b/77", "4.b/77")
-OLD = Entry(b"old", FIRST, 3, 20.0)
+OLD = StoreEntry(b"old", FIRST, 3, 20.0)
 SETS = (("a/5f", "b/77"), ("a/5f", "c/01"))
 
 
-def change(key: str, entry: Entry | None, stamp: int, reign: Reign = FIRST, request: bytes = b"") -> Change:
-    return Change(key, entry, reign, stamp, request)
+def change(key: str, entry: StoreEntry | None, stamp: int, reign: Reign = FIRST, request: bytes = b"") -> CopyChange:
+    return CopyChange(key, entry, reign, stamp, request)
 
 
-def header(before: Tip, reign: Reign, *changes: Change, clock: VectorClock = NO_CLOCK) -> Header:
+def header(before: Tip, reign: Reign, *changes: CopyChange, clock: VectorClock = NO_CLOCK) -> Header:
     tip = Tip(changes[-1].reign, changes[-1].stamp)
     return Header((reign.number, reign.leader), Standing(reign, tip, SETS, clock), before, changes)
 
 
-ADA = change("carts\0ada", Entry(b"ada", FIRST, 1, 9.0), 1, request=b"first")
+ADA = change("carts\0ada", StoreEntry(b"ada", FIRST, 1, 9.0), 1, request=b"first")
 BOB = change("carts\0bob", OLD, 3)
 CLOCK = VectorClock({"1.a/5f": 3})
-MOVED = Change("", None, LATER, 8, sets=SETS, clock=CLOCK)
-RICH = change("carts\0käse", Entry(b"new", LATER, 9, 30.0, (OLD, Entry(b"other", FIRST, 2)), OLD), 9, LATER)
+MOVED = CopyChange("", None, LATER, 8, sets=SETS, clock=CLOCK)
+RICH = change("carts\0käse", StoreEntry(b"new", LATER, 9, 30.0, (OLD, StoreEntry(b"other", FIRST, 2)), OLD), 9, LATER)
 GONE = change("carts\0ada", None, 10, LATER, b"last")
-START, X = Tip(FIRST, 0), change("x", Entry(b"", FIRST, 1), 1)
+START, X = Tip(FIRST, 0), change("x", StoreEntry(b"", FIRST, 1), 1)
 PROMISED = Header((7, "c/01"), Copy().standing, Copy().tip, ())
 
 
@@ -105,14 +105,14 @@ def test_changes_move_from_the_log_to_the_tables_and_none_is_lost(
             assert list(copy.log) == list(copies[part].log)[len(copies[part].log) - len(copy.log) :]
             remembered += len(copy.log)
         for _ in range(40):
-            entries: dict[tuple[int, str], Entry | None] = {}
+            entries: dict[tuple[int, str], StoreEntry | None] = {}
             headers: dict[int, Header] = {}
             for part in chance.sample(range(20), 3):
                 before, changes = copies[part].tip, []
                 for _ in range(chance.randrange(1, 4)):
                     stamp += 1
                     reign = Reign(1 + stamp // 300, "a/5f", "1.a/5f")
-                    entry = Entry(bytes(chance.randrange(99)), reign, stamp) if chance.random() < 0.7 else None
+                    entry = StoreEntry(bytes(chance.randrange(99)), reign, stamp) if chance.random() < 0.7 else None
                     changes.append(change(str(chance.randrange(30)), entry, stamp, reign, str(stamp).encode()))
                     copies[part].apply(changes[-1])
                     copies[part].adopt(reign)
@@ -171,7 +171,7 @@ def test_a_full_disk_is_reported(tmp_path: Path) -> None:
     file = ReplicaFile.open(tmp_path, "0badcafe")
     file._database._db.execute("PRAGMA max_page_count = 1")
     with pytest.raises(StoreError, match="free some space, and start the node again") as caught:
-        file.write({(1, "large"): Entry(bytes(1 << 16), FIRST, 1)}, {1: PROMISED}, 1.0)
+        file.write({(1, "large"): StoreEntry(bytes(1 << 16), FIRST, 1)}, {1: PROMISED}, 1.0)
     assert caught.value.reason == "full"
     file.close()
     assert read(tmp_path) == ("0badcafe", 0.0, {})

@@ -8,7 +8,7 @@ from clusterkit.store.copy import Copy, Reign
 from clusterkit.store.journal import Journal
 from clusterkit.store.leadership import Leadership
 from clusterkit.store.led import Led
-from clusterkit.store.operations import OK, SILENT, Operation
+from clusterkit.store.operations import OK, SILENT, KeyOperation
 
 
 class Placement:
@@ -35,7 +35,7 @@ async def test_a_change_that_no_majority_has_is_not_reported_when_the_leader_is_
         leadership.lead(part, copy, Reign(1, "a/1", "1.a/1"), {})
     led = leadership.led[769]
     writing = asyncio.ensure_future(
-        leadership.work([Operation("put", part, "x\0ada", b"x", request=b"1") for part in (768, 769)], now() + 5.0)
+        leadership.work([KeyOperation("put", part, "x\0ada", b"x", request=b"1") for part in (768, 769)], now() + 5.0)
     )
     await asyncio.sleep(0)
     assert settled == []

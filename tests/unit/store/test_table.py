@@ -6,7 +6,7 @@ import pytest
 
 from clusterkit.errors import Conflict
 from clusterkit.store.limits import pack
-from clusterkit.store.table import MAX_EXPIRED, Batch, Change, Item, Record, Table, item_of
+from clusterkit.store.table import MAX_EXPIRED, Batch, Item, Record, Table, TableChange, item_of
 
 
 def put(table: Table, key: str, value: Any, *, now: float = 0.0, ttl: float | None = None) -> str:
@@ -25,8 +25,8 @@ def test_writes_are_visible_once_they_are_applied() -> None:
     table.apply(batch)
     assert table.get("ada") == Record(pack(2), 2)
     assert batch.changes == [
-        Change("ada", None, Record(pack(1), 1)),
-        Change("ada", Record(pack(1), 1), Record(pack(2), 2)),
+        TableChange("ada", None, Record(pack(1), 1)),
+        TableChange("ada", Record(pack(1), 1), Record(pack(2), 2)),
     ]
 
 
@@ -80,7 +80,7 @@ def test_a_value_expires_in_the_first_batch_after_its_time() -> None:
     assert table.next_expiry == 15.0
     assert table.begin(14.9).changes == []
     batch = table.begin(15.0)
-    assert batch.changes == [Change("ada", Record(pack(1), 1, 15.0), None, expired=True)]
+    assert batch.changes == [TableChange("ada", Record(pack(1), 1, 15.0), None, expired=True)]
     assert table.get("ada") is not None  # until it is on disk that it is gone
     table.apply(batch)
     assert table.get("ada") is None

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit.topics.batch import pack_batch, pack_message, unpack_batch
-from clusterkit.topics.outbox import Batch, Message
+from clusterkit.topics.outbox import OutgoingMessage, TopicBatch
 from clusterkit.wire.payload import decode, encode
 
 NUMBERS = st.integers(0, 2**63)
@@ -21,8 +21,8 @@ def test_a_batch_is_one_flat_array(
     messages: list[tuple[str, int, int, bytes]],
     complete: bool,
 ) -> None:
-    packed = [Message(each[0], pack_message(*each)) for each in messages]
-    data = pack_batch(7, Batch(9, changes, 0, complete, lost, packed))
+    packed = [OutgoingMessage(each[0], pack_message(*each)) for each in messages]
+    data = pack_batch(7, TopicBatch(9, changes, 0, complete, lost, packed))
     flat = [part for group in (changes, lost.items(), messages) for each in group for part in each]
     assert decode(data) == [7, 9, complete, len(changes), len(lost), *flat]
     fields = [part for each in messages for part in each]

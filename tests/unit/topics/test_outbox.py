@@ -5,7 +5,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.topics.outbox import Batch, Message, Outbox
+from clusterkit.topics.outbox import OutgoingMessage, TopicBatch, TopicOutbox
 
 ACTIONS = st.lists(
     st.one_of(
@@ -28,11 +28,11 @@ class Heard:
         self.taken.append(taken)
 
 
-def message(topic: str, place: int, size: int = 0, receipt: Heard | None = None) -> Message:
-    return Message(topic, place.to_bytes(4, "big") + bytes(size), receipt)
+def message(topic: str, place: int, size: int = 0, receipt: Heard | None = None) -> OutgoingMessage:
+    return OutgoingMessage(topic, place.to_bytes(4, "big") + bytes(size), receipt)
 
 
-def places(batch: Batch | None) -> list[int]:
+def places(batch: TopicBatch | None) -> list[int]:
     assert batch is not None
     return [int.from_bytes(each.packed[:4], "big") for each in batch.messages]
 
@@ -45,7 +45,7 @@ class Receiver:
         self.places: Counter[str] = Counter()
         self.subscribers: dict[tuple[str, int], str | None] = {}
 
-    def take(self, batch: Batch) -> None:
+    def take(self, batch: TopicBatch) -> None:
         if batch.number == self.number:
             return
         assert batch.number == self.number + 1
@@ -63,7 +63,7 @@ class Receiver:
 
 @given(ACTIONS)
 def test_each_message_arrives_in_order_or_is_counted(actions: list[tuple[str, str, int]]) -> None:
-    outbox = Outbox(1, "b", max_messages=6, max_size=1_500, max_batch=400, max_items=3)
+    outbox = TopicOutbox(1, "b", max_messages=6, max_size=1_500, max_batch=400, max_items=3)
     receiver, sent, mine = Receiver(), Counter[str](), dict[tuple[str, int], str | None]()
     waiting: list[Heard] = []
     was_sent = False
@@ -105,7 +105,7 @@ def test_each_message_arrives_in_order_or_is_counted(actions: list[tuple[str, st
 
 
 def test_an_answer_names_the_messages_that_no_subscriber_got() -> None:
-    outbox, heard = Outbox(1, "b"), Heard()
+    outbox, heard = TopicOutbox(1, "b"), Heard()
     for number in range(3):
         outbox.put(message("x", number, receipt=heard))
     outbox.next()
@@ -118,7 +118,7 @@ def test_an_answer_names_the_messages_that_no_subscriber_got() -> None:
 
 
 def test_a_callback_runs_when_all_changes_before_it_have_arrived_or_the_node_is_given_up() -> None:
-    outbox, heard = Outbox(1, "b", max_items=1), list[str]()
+    outbox, heard = TopicOutbox(1, "b", max_items=1), list[str]()
     outbox.change("x", 1, "ada", subscribes=True)
     outbox.change("x", 2, None, subscribes=True)
     outbox.when_changed(lambda: heard.append("both"))
@@ -137,7 +137,7 @@ def test_a_callback_runs_when_all_changes_before_it_have_arrived_or_the_node_is_
 
 
 def test_a_subscriber_that_ends_before_it_was_sent_leaves_nothing_to_send() -> None:
-    outbox = Outbox(1, "b")
+    outbox = TopicOutbox(1, "b")
     for number in range(1_000):
         outbox.change("x", number, None, subscribes=True)
         outbox.change("x", number, None, subscribes=False)
@@ -147,7 +147,7 @@ def test_a_subscriber_that_ends_before_it_was_sent_leaves_nothing_to_send() -> N
 
 
 def test_a_message_larger_than_a_batch_goes_alone() -> None:
-    outbox = Outbox(1, "b", max_batch=100)
+    outbox = TopicOutbox(1, "b", max_batch=100)
     outbox.change("x", 1, None, subscribes=True)
     outbox.put(message("x", 1, 500))
     outbox.put(message("x", 2))
@@ -159,7 +159,7 @@ def test_a_message_larger_than_a_batch_goes_alone() -> None:
 
 
 def test_a_full_outbox_drops_the_oldest_and_says_of_which_topics_first() -> None:
-    outbox, heard = Outbox(1, "b", max_messages=1, max_items=1), Heard()
+    outbox, heard = TopicOutbox(1, "b", max_messages=1, max_items=1), Heard()
     for topic in "xyz":
         outbox.put(message(topic, 1, receipt=heard))
     assert heard.taken == [None, None]
@@ -171,7 +171,7 @@ def test_a_full_outbox_drops_the_oldest_and_says_of_which_topics_first() -> None
 
 
 def test_messages_that_a_node_does_not_accept_count_as_dropped_at_their_place() -> None:
-    outbox = Outbox(1, "b")
+    outbox = TopicOutbox(1, "b")
     for place, size in enumerate([10, 900, 10, 900, 900, 10], 1):
         outbox.put(message("x", place, size))
     assert places(outbox.next()) == [1, 2, 3, 4, 5, 6]
@@ -185,7 +185,7 @@ def test_messages_that_a_node_does_not_accept_count_as_dropped_at_their_place() 
 
 
 def test_long_names_are_divided_among_batches() -> None:
-    outbox = Outbox(1, "b", max_messages=1, max_batch=3_000)
+    outbox = TopicOutbox(1, "b", max_messages=1, max_batch=3_000)
     for number in range(5):
         outbox.change("é" * 500, number, "name" * 100, subscribes=True)
     for place in range(4):

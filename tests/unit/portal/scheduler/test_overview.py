@@ -3,14 +3,14 @@
 from typing import Any
 
 from clusterkit.portal.scheduler.overview import describe_hosts, describe_workers
-from clusterkit.portal.scheduler.records import Host, Worker
+from clusterkit.portal.scheduler.records import AgentHost, Worker
 
 REPORTS: dict[str, dict[str, Any]] = {
     "a-2": {"task": "a", "state": "running", "pid": 7, "cpu": 1.5, "why": "", "restarts": 0},
     "a-3": {"task": "a", "state": "failed", "why": "exit code 1"},
     "a-9": {"task": "a", "state": "stopping", "pid": 9},
 }
-HOSTS = {"one": Host("x", frozenset({"a"}), 2, REPORTS, {"cpu": 3.0, "name": "else"}), "host-10": Host("y")}
+HOSTS = {"one": AgentHost("x", frozenset({"a"}), 2, REPORTS, {"cpu": 3.0, "name": "else"}), "host-10": AgentHost("y")}
 WORKERS = {
     "a-10": Worker("a"),
     "a-1": Worker("a", "one"),

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit.portal.scheduler.placement import may_leave, place
-from clusterkit.portal.scheduler.records import Host, Worker
+from clusterkit.portal.scheduler.records import AgentHost, Worker
 
 HOSTS = ("one", "two", "three")
 TASKS = ("a", "b")
@@ -15,15 +15,15 @@ WORKERS = st.dictionaries(
     st.builds(Worker, st.sampled_from(TASKS), st.sampled_from([*HOSTS, "gone", ""]), done=st.booleans()),
 )
 LIVE = st.dictionaries(
-    st.sampled_from(HOSTS), st.builds(Host, st.just("x"), st.frozensets(st.sampled_from(TASKS)), st.integers(1, 4))
+    st.sampled_from(HOSTS), st.builds(AgentHost, st.just("x"), st.frozensets(st.sampled_from(TASKS)), st.integers(1, 4))
 )
 
 
-def host(*tasks: str, cores: int = 1, workers: tuple[str, ...] = ()) -> Host:
-    return Host("x", frozenset(tasks), cores, {key: {} for key in workers})
+def host(*tasks: str, cores: int = 1, workers: tuple[str, ...] = ()) -> AgentHost:
+    return AgentHost("x", frozenset(tasks), cores, {key: {} for key in workers})
 
 
-def after(workers: dict[str, Worker], hosts: dict[str, Host]) -> dict[str, Worker]:
+def after(workers: dict[str, Worker], hosts: dict[str, AgentHost]) -> dict[str, Worker]:
     moves = place(workers, hosts)
     return {name: Worker(each.task, moves.get(name, each.host), done=each.done) for name, each in workers.items()}
 
@@ -38,7 +38,7 @@ def test_a_worker_leaves_a_host_that_is_gone_or_has_given_it_up() -> None:
 
 @given(WORKERS, LIVE)
 def test_only_workers_without_a_fitting_host_move_and_only_once(
-    workers: dict[str, Worker], hosts: dict[str, Host]
+    workers: dict[str, Worker], hosts: dict[str, AgentHost]
 ) -> None:
     def fits(worker: Worker) -> bool:
         return worker.host in hosts and worker.task in hosts[worker.host].tasks

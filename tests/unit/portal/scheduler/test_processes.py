@@ -13,7 +13,7 @@ import pytest
 from clusterkit.errors import StateError
 from clusterkit.portal.scheduler import processes as module
 from clusterkit.portal.scheduler.guard import is_running, read_state, signal_group, started_at
-from clusterkit.portal.scheduler.processes import Processes
+from clusterkit.portal.scheduler.processes import WorkerProcesses
 from clusterkit.portal.scheduler.tasks import Task
 
 PATIENCE = 60.0
@@ -29,12 +29,12 @@ def until(condition: Callable[[], object]) -> None:
 
 
 @pytest.fixture
-def opened(tmp_path: Path) -> Iterator[Callable[[], Processes]]:
+def opened(tmp_path: Path) -> Iterator[Callable[[], WorkerProcesses]]:
     """Open the processes of one agent after the other; all end with the test."""
-    made: list[Processes] = []
+    made: list[WorkerProcesses] = []
 
-    def open_next() -> Processes:
-        made.append(Processes(tmp_path / "one"))
+    def open_next() -> WorkerProcesses:
+        made.append(WorkerProcesses(tmp_path / "one"))
         made[-1].open()
         made[-1].extend(f"agent {len(made)}", time.monotonic() + FAR)
         return made[-1]
@@ -46,11 +46,11 @@ def opened(tmp_path: Path) -> Iterator[Callable[[], Processes]]:
     made[-1].close()
 
 
-def start(processes: Processes, **tasks: Task) -> dict[str, str]:
+def start(processes: WorkerProcesses, **tasks: Task) -> dict[str, str]:
     return processes.start({name: ("task", task) for name, task in tasks.items()}, {"HOST": "one"}, 1.0)
 
 
-def child_of(processes: Processes, name: str) -> int:
+def child_of(processes: WorkerProcesses, name: str) -> int:
     """The process that a worker of `FAMILY` has started."""
     log = processes.folder / "logs" / f"{name}.log"
     until(lambda: log.read_text().endswith("\n"))
@@ -59,7 +59,7 @@ def child_of(processes: Processes, name: str) -> int:
     return int(pid)
 
 
-def test_signals_reach_the_children_too(opened: Callable[[], Processes]) -> None:
+def test_signals_reach_the_children_too(opened: Callable[[], WorkerProcesses]) -> None:
     processes = opened()
     assert start(processes, a=FAMILY, b=FAMILY) == {}
     child, other = child_of(processes, "a"), child_of(processes, "b")
@@ -71,7 +71,7 @@ def test_signals_reach_the_children_too(opened: Callable[[], Processes]) -> None
     until(lambda: not is_running(other, started_at(other) or ""))
 
 
-def test_the_next_agent_finds_the_workers(opened: Callable[[], Processes]) -> None:
+def test_the_next_agent_finds_the_workers(opened: Callable[[], WorkerProcesses]) -> None:
     first = opened()
     start(first, a=FAMILY, b=Task(("sleep", "600")))
     with pytest.raises(StateError, match="another agent uses the folder"):
@@ -98,7 +98,7 @@ def test_a_number_that_was_used_again_is_not_signalled() -> None:
     assert started_at(stranger.pid) is None
 
 
-def test_the_guard_kills_all_when_the_lease_ends(opened: Callable[[], Processes]) -> None:
+def test_the_guard_kills_all_when_the_lease_ends(opened: Callable[[], WorkerProcesses]) -> None:
     processes = opened()
     start(processes, a=FAMILY)
     child = child_of(processes, "a")
@@ -114,9 +114,9 @@ def test_the_guard_outlives_the_agent(tmp_path: Path) -> None:
     program = f"""
 import os, sys, time
 from pathlib import Path
-from clusterkit.portal.scheduler.processes import Processes
+from clusterkit.portal.scheduler.processes import WorkerProcesses
 from clusterkit.portal.scheduler.tasks import Task
-processes = Processes(Path({str(tmp_path)!r}))
+processes = WorkerProcesses(Path({str(tmp_path)!r}))
 processes.open()
 processes.extend("agent", time.monotonic() + 2)
 processes.start({{"a": ("a", Task(("sleep", "600")))}}, {{}}, 1.0)
@@ -129,7 +129,7 @@ os.kill(os.getpid(), 9)
     until(lambda: not is_running(*state["guard"]))
 
 
-def test_a_guard_that_was_killed_is_replaced(opened: Callable[[], Processes]) -> None:
+def test_a_guard_that_was_killed_is_replaced(opened: Callable[[], WorkerProcesses]) -> None:
     processes = opened()
     pid, started = read_state(str(processes.folder / "workers.json"))["guard"]
     os.kill(pid, signal.SIGKILL)
@@ -142,7 +142,7 @@ def test_a_guard_that_was_killed_is_replaced(opened: Callable[[], Processes]) ->
     until(is_replaced)
 
 
-def test_what_cannot_start_says_why(opened: Callable[[], Processes]) -> None:
+def test_what_cannot_start_says_why(opened: Callable[[], WorkerProcesses]) -> None:
     processes = opened()
     errors = start(processes, a=Task(("true",), "/nowhere"), b=Task(("no-such-program",)))
     assert errors == {"a": "/nowhere: No such file or directory"}
@@ -151,7 +151,7 @@ def test_what_cannot_start_says_why(opened: Callable[[], Processes]) -> None:
 
 
 def test_nothing_starts_that_the_next_agent_could_not_find(
-    opened: Callable[[], Processes], monkeypatch: pytest.MonkeyPatch
+    opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     processes = opened()
     (processes.folder / "workers.new").mkdir()  # stands for a full disk
@@ -168,7 +168,7 @@ def test_nothing_starts_that_the_next_agent_could_not_find(
 
 
 def test_workers_are_measured_and_their_logs_stay_short(
-    opened: Callable[[], Processes], monkeypatch: pytest.MonkeyPatch
+    opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "_PAUSE", 0.0)
     monkeypatch.setattr(module, "LOG_SIZE", 100)

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.portal.scheduler.records import Host, Worker, read_object
+from clusterkit.portal.scheduler.records import AgentHost, Worker, read_object
 
 TEXT = st.text(max_size=5)
 JSON = st.none() | st.booleans() | st.integers() | TEXT | st.lists(TEXT, max_size=2)
@@ -17,7 +17,7 @@ def test_a_worker_is_read_as_it_was_packed(worker: Worker) -> None:
 
 @given(
     st.builds(
-        Host,
+        AgentHost,
         TEXT,
         st.frozensets(TEXT),
         st.integers(1, 256),
@@ -25,8 +25,8 @@ def test_a_worker_is_read_as_it_was_packed(worker: Worker) -> None:
         st.dictionaries(st.sampled_from(["cpu", "memory"]), JSON),
     )
 )
-def test_a_host_is_read_as_it_was_packed(host: Host) -> None:
-    assert Host.read(host.pack()) == host
+def test_a_host_is_read_as_it_was_packed(host: AgentHost) -> None:
+    assert AgentHost.read(host.pack()) == host
 
 
 @pytest.mark.parametrize(
@@ -59,10 +59,10 @@ def test_what_is_no_worker_is_ignored(text: str) -> None:
     ],
 )
 def test_what_is_no_host_is_ignored(text: str) -> None:
-    assert Host.read(text) is None
+    assert AgentHost.read(text) is None
 
 
 def test_what_is_wrong_within_a_host_is_left_out() -> None:
-    host = Host.read('{"agent":"a","tasks":["b",1],"workers":{"b-1":1,"b-2":{}}}')
-    assert host == Host("a", frozenset({"b"}), 1, {"b-2": {}})
+    host = AgentHost.read('{"agent":"a","tasks":["b",1],"workers":{"b-1":1,"b-2":{}}}')
+    assert host == AgentHost("a", frozenset({"b"}), 1, {"b-2": {}})
     assert read_object("1") == {}

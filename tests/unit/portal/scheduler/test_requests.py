@@ -5,15 +5,15 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from clusterkit.errors import ConfigError
-from clusterkit.portal.scheduler.requests import MAX_WORKERS, Progress, Request, progress_of, read_request
+from clusterkit.portal.scheduler.requests import MAX_WORKERS, RequestProgress, WorkerRequest, progress_of, read_request
 
 TASKS = st.text("ab1.-_", min_size=1, max_size=6)
-REQUESTS = st.builds(Request, TASKS, st.integers(1, 12), st.text("ab1 ", max_size=3) | st.text(max_size=20))
+REQUESTS = st.builds(WorkerRequest, TASKS, st.integers(1, 12), st.text("ab1 ", max_size=3) | st.text(max_size=20))
 
 
 @pytest.mark.parametrize("count", [222, "222", " 222 ", 222.0])
 def test_a_number_may_come_as_text(count: object) -> None:
-    assert read_request({"taskName": "testTask", "threadCount": count}) == Request("testTask", 222)
+    assert read_request({"taskName": "testTask", "threadCount": count}) == WorkerRequest("testTask", 222)
 
 
 @pytest.mark.parametrize(
@@ -43,21 +43,21 @@ def test_a_mistake_is_named(data: object, message: str) -> None:
 
 
 @given(REQUESTS, REQUESTS)
-def test_requests_for_other_sets_have_no_worker_in_common(one: Request, other: Request) -> None:
+def test_requests_for_other_sets_have_no_worker_in_common(one: WorkerRequest, other: WorkerRequest) -> None:
     assume((one.task, one.key) != (other.task, other.key))
     assert not set(one.workers) & set(other.workers)
 
 
 @given(REQUESTS)
-def test_a_request_has_as_many_workers_as_it_says(request: Request) -> None:
+def test_a_request_has_as_many_workers_as_it_says(request: WorkerRequest) -> None:
     assert len(set(request.workers)) == request.count
     assert all(len(each) <= 6 + 1 + 12 + 1 + 4 for each in request.workers)
 
 
 def test_the_record_under_a_key_says_what_is_left_to_do() -> None:
-    request = Request("resize", 3, "monday")
-    assert progress_of(request, None) is Progress.NEW
-    assert progress_of(request, request.pack(done=False)) is Progress.BEGUN
-    assert progress_of(request, request.pack(done=True)) is Progress.DONE
-    assert progress_of(Request("resize", 4, "monday"), request.pack(done=True)) is Progress.OTHER
-    assert progress_of(request, "nonsense") is Progress.OTHER
+    request = WorkerRequest("resize", 3, "monday")
+    assert progress_of(request, None) is RequestProgress.NEW
+    assert progress_of(request, request.pack(done=False)) is RequestProgress.BEGUN
+    assert progress_of(request, request.pack(done=True)) is RequestProgress.DONE
+    assert progress_of(WorkerRequest("resize", 4, "monday"), request.pack(done=True)) is RequestProgress.OTHER
+    assert progress_of(request, "nonsense") is RequestProgress.OTHER

@@ -11,7 +11,7 @@ import pytest
 from fastapi.openapi.models import OpenAPI
 
 from clusterkit.portal.keys import StoreKeys
-from clusterkit.portal.scheduler.records import Host
+from clusterkit.portal.scheduler.records import AgentHost
 from clusterkit.portal.scheduler.transfer import CREATE_WORKER, Transfer
 from clusterkit.portal.scheduler.web import transfer_app
 from clusterkit.store.local import LocalStore
@@ -26,7 +26,7 @@ async def service(*tasks: str) -> AsyncIterator[tuple[httpx.AsyncClient, StoreKe
     async with LocalStore() as store:
         keys = StoreKeys(store)
         if tasks:
-            await keys.set("hosts/one", Host("x", frozenset(tasks), 2).pack())
+            await keys.set("hosts/one", AgentHost("x", frozenset(tasks), 2).pack())
         async with Transfer(keys) as transfer:
             app = httpx.ASGITransport(transfer_app(transfer, names=["ops.example"]))
             async with httpx.AsyncClient(transport=app, base_url=URL) as client:
@@ -84,7 +84,7 @@ async def test_workers_and_hosts_are_listed_and_stopped() -> None:
 async def test_a_worker_can_be_stopped_again_while_it_stops() -> None:
     async with service("resize") as (client, keys, transfer):
         stops = {"resize-1": {"task": "resize", "state": "stopping"}}
-        await keys.set("hosts/one", Host("x", frozenset({"resize"}), 2, stops).pack())
+        await keys.set("hosts/one", AgentHost("x", frozenset({"resize"}), 2, stops).pack())
         await eventually(lambda: [row["state"] for row in transfer.workers()] == ["stopping"])
         body = json.dumps({"workers": ["resize-1", "resize-77", "\ud800"]})
         answer = await client.post("/manage/stop", content=body, headers={"Content-Type": "application/json"})
