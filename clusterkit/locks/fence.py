@@ -13,9 +13,9 @@ from pathlib import Path
 
 from clusterkit.errors import StaleToken, UsageError
 from clusterkit.forks import give_up_in_children
-from clusterkit.locks.files import SharedFileKind, explained, open_file, transaction
+from clusterkit.locks.files import SharedFileKind, explained, open_file
 from clusterkit.locks.lock import Lock
-from clusterkit.storage.sqlite import never_close
+from clusterkit.storage.sqlite import never_close, transaction
 
 KIND = SharedFileKind(
     "a Fence",

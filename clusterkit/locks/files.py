@@ -1,17 +1,15 @@
 """How the sqlite files of locks are created and opened, by several processes at once, and what their errors mean."""
 
-import os
 import sqlite3
-import tempfile
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import StateError
 from clusterkit.forks import no_fork
-from clusterkit.storage.sqlite import connect, find_fault, sync_directory
+from clusterkit.storage.sqlite import connect, create_file, find_fault
 
 _PATIENCE = 4_000  # milliseconds to wait for other processes that write
 
@@ -30,7 +28,7 @@ class SharedFileKind:
 def open_file(path: Path, kind: SharedFileKind) -> sqlite3.Connection:
     """Open a file, or create it complete. All that is committed is on disk. Raises `StateError`."""
     if not path.exists():
-        _create(path, kind)
+        create_file(path, kind.application, kind.format, kind.schema, kind.first)
     db = connect(path)
     try:
         db.execute(f"PRAGMA busy_timeout = {_PATIENCE}")
@@ -46,35 +44,6 @@ def open_file(path: Path, kind: SharedFileKind) -> sqlite3.Connection:
         db.close()
         raise
     return db
-
-
-def _create(path: Path, kind: SharedFileKind) -> None:
-    descriptor, name = tempfile.mkstemp(".new", f"{path.name}.", path.parent)  # mode 0600
-    os.close(descriptor)
-    try:
-        with closing(connect(Path(name))) as db:
-            db.execute("PRAGMA journal_mode = WAL")
-            db.executescript(kind.schema)
-            db.execute(f"PRAGMA application_id = {kind.application}")
-            db.execute(f"PRAGMA user_version = {kind.format}")
-            db.execute(*kind.first)
-        with suppress(FileExistsError):  # another process was faster
-            os.link(name, path)
-    finally:
-        Path(name).unlink(missing_ok=True)
-    sync_directory(path.parent)
-
-
-@contextmanager
-def transaction(db: sqlite3.Connection) -> Iterator[None]:
-    """Keep other processes from writing, and write all that the block does, or nothing."""
-    db.execute("BEGIN IMMEDIATE")
-    try:
-        yield
-    except BaseException:
-        db.execute("ROLLBACK")
-        raise
-    db.execute("COMMIT")
 
 
 @contextmanager

@@ -28,11 +28,11 @@ from typing import Self, TypeVar
 
 from clusterkit.errors import StateError
 from clusterkit.forks import give_up_in_children, keep_from_children, no_fork
-from clusterkit.locks.files import SharedFileKind, explained, open_file, transaction
+from clusterkit.locks.files import SharedFileKind, explained, open_file
 from clusterkit.locks.registers import Versioned
 from clusterkit.runtime import Threads, entropy
 from clusterkit.storage.local_group import LockedFile, own_folder
-from clusterkit.storage.sqlite import never_close
+from clusterkit.storage.sqlite import never_close, transaction
 
 T = TypeVar("T")
 FILE = "locks.sqlite"

@@ -18,10 +18,10 @@ from typing import Any, Self
 
 from clusterkit.errors import StateError
 from clusterkit.forks import give_up_in_children
-from clusterkit.locks.files import SharedFileKind, explained, open_file, transaction
+from clusterkit.locks.files import SharedFileKind, explained, open_file
 from clusterkit.locks.registers import Versioned
 from clusterkit.locks.voting import Ballot, Slot, accept, promise
-from clusterkit.storage.sqlite import never_close
+from clusterkit.storage.sqlite import never_close, transaction
 
 FILE = "locks-voter.sqlite"
 KIND = SharedFileKind(

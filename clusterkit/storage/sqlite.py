@@ -3,8 +3,11 @@
 import ctypes
 import os
 import sqlite3
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 Fault = Literal["in use", "full", "unusable", "damaged"]
 
@@ -24,6 +27,42 @@ _FAULTS: dict[int, Fault] = {  # by primary error code; all others are about the
 def connect(file: Path) -> sqlite3.Connection:
     """Open a file for any thread, one at a time, with transactions that begin only where the caller begins them."""
     return sqlite3.connect(file, timeout=_LOCK_TIMEOUT, isolation_level=None, check_same_thread=False)
+
+
+def create_file(path: Path, application: int, version: int, schema: str, first: tuple[str, Sequence[Any]]) -> None:
+    """Create a file in WAL mode, with mode 0600 and the row that ``first`` inserts. Keep a file that exists.
+
+    The file is complete when it appears, so several processes may create it at once.
+    """
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
+        db.executescript(f"PRAGMA application_id = {application}; PRAGMA user_version = {version}; {schema}")
+        db.execute(*first)
+        content = bytearray(db.serialize())
+    content[18:20] = 2, 2  # the header's mark for WAL mode, which a database in memory cannot be given
+    descriptor, new = tempfile.mkstemp(".new", f"{path.name}.", path.parent)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        with suppress(FileExistsError):  # another process was faster
+            os.link(new, path)
+    finally:
+        Path(new).unlink(missing_ok=True)
+    sync_directory(path.parent)
+
+
+@contextmanager
+def transaction(db: sqlite3.Connection) -> Iterator[None]:
+    """Keep other processes from writing, and write all that the block does, or nothing."""
+    db.execute("BEGIN IMMEDIATE")
+    try:
+        yield
+        db.execute("COMMIT")
+    except BaseException:
+        with suppress(sqlite3.Error):  # sqlite has rolled back already if the disk is full
+            db.execute("ROLLBACK")
+        raise
 
 
 def find_fault(error: sqlite3.Error) -> Fault:

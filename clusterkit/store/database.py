@@ -13,9 +13,8 @@ All functions block. Any thread may call them, one at a time.
 
 import os
 import sqlite3
-import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Self, TypeVar
 from zlib import crc32
@@ -23,7 +22,7 @@ from zlib import crc32
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import StoreError, UsageError
 from clusterkit.forks import give_up_in_children, no_fork
-from clusterkit.storage.sqlite import connect, find_fault, never_close, sync_directory
+from clusterkit.storage.sqlite import connect, create_file, find_fault, never_close, transaction
 from clusterkit.wire.messages import pack
 
 T = TypeVar("T")
@@ -105,16 +104,9 @@ class Database:
                 [(statement, [row])] = needed
                 self._db.execute(statement, row)  # a transaction by itself, for which a thread waits less often
                 return
-            try:
-                self._db.execute("BEGIN IMMEDIATE")
+            with transaction(self._db):
                 for statement, rows in needed:
                     self._db.executemany(statement, rows)
-                self._db.execute("COMMIT")
-            except BaseException:
-                if self._db.in_transaction:
-                    with suppress(sqlite3.Error):
-                        self._db.execute("ROLLBACK")
-                raise
 
     def close(self) -> None:
         """Release the file. Writes nothing new. May be called twice."""
@@ -167,24 +159,7 @@ def _prepare(path: Path, kind: DatabaseKind, first: tuple[str, Sequence[Any]]) -
             f"{path} is gone, and {path.name}-wal, which has its last writes, is there: put the file back, or remove both",
             reason="damaged",
         )
-    with closing(sqlite3.connect(":memory:")) as db:
-        db.executescript(kind.schema)
-        db.execute(f"PRAGMA application_id = {kind.application}")
-        db.execute(f"PRAGMA user_version = {kind.format}")
-        db.execute(*first)
-        db.commit()
-        content = db.serialize()
-    descriptor, new = tempfile.mkstemp(".new", f"{path.name}.", path.parent)  # mode 0600, and of this call alone
-    try:
-        with open(descriptor, "wb") as file:  # noqa: PTH123 - a descriptor
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-        with suppress(FileExistsError):  # another process was faster
-            os.link(new, path)
-    finally:
-        Path(new).unlink(missing_ok=True)
-    sync_directory(path.parent)
+    create_file(path, kind.application, kind.format, kind.schema, first)
 
 
 # -- errors
