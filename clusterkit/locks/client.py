@@ -10,24 +10,27 @@ A request is added at the end of the lock's `LockRecord`, and holds the lock as 
 - **Whoever removes a request notifies the next one.** That only saves time: a node that waits also looks for itself.
 - **Whoever waits for a lock also waits for its place.** An attempt is repeated with the same request, so a change that is made
   late adds no second one.
+- **The requests of one node take turns at a register**, and each begins with the state that the last one left. So they keep
+  their order, and do not make each other's changes fail.
 """
 
 import asyncio
 import logging
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from enum import Enum, auto
 from functools import partial
 from itertools import count
 from math import inf
 from typing import TypeVar
 
-from clusterkit.errors import LockTimeout, NoQuorum
+from clusterkit.errors import LockTimeout, NoQuorum, StateError
 from clusterkit.locks.lease import Observer
 from clusterkit.locks.record import LockRecord, LockRequest, node_of
 from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.locks.session import FAILURES, LockSession, lease_of, register_of
+from clusterkit.locks.ticket import Ticket
 from clusterkit.runtime import Tasks, now, until, wall_time
 
 T = TypeVar("T")
@@ -38,44 +41,6 @@ _END = 1.0  # seconds
 _MOST_FREE = 1_000  # locks of which the version is remembered
 _SILENT = 5.0  # seconds until a warning that the locks cannot be reached
 logger = logging.getLogger("clusterkit.locks")
-
-
-class Ticket:
-    """One request for a lock, which holds it from when `LockClient.enter` returns it."""
-
-    def __init__(self, key: str, number: int, session: LockSession) -> None:
-        self.key = key
-        self.number = number
-        self.session = session
-        self.token = 0
-        """Higher than the token of each earlier holder."""
-        self.lost = ""
-        """Why the lock was lost; empty while it is held."""
-        self.on_loss: Callable[[], object] | None = None
-        """Called when the lock is lost."""
-        self.seen = Versioned(0, None)  # the latest that is known of the register
-        self.news = asyncio.Event()
-        self.is_recorded = False  # it may be in the record
-        self.is_waiting = True
-
-    @property
-    def is_held(self) -> bool:
-        """Whether no other node can have taken the lock over yet."""
-        return not self.lost and self.session.is_valid
-
-    def look(self, seen: Versioned) -> None:
-        """Take in what the register had at some time."""
-        if seen.version > self.seen.version:
-            self.seen = seen
-            self.news.set()
-
-    def lose(self, reason: str) -> None:
-        """Lose the lock, or the place in the queue."""
-        if not self.lost:
-            self.lost = reason
-            self.news.set()
-            if self.on_loss is not None:
-                self.on_loss()
 
 
 class _Outcome(Enum):
@@ -124,9 +89,7 @@ class LockClient:
         the place of the locks does not answer then.
         """
         while True:
-            ticket = Ticket(key, next(self._numbers), await self._repeat(self._begin_session, deadline))
-            self._tickets.setdefault(key, {})[ticket.number] = ticket
-            ticket.session.use()
+            ticket = self._new_ticket(key, await self._repeat(self._begin_session, deadline))
             try:
                 outcome = await self._repeat(partial(self._wait, ticket, size, deadline, once=once), deadline)
                 self._warn_at = None
@@ -142,6 +105,13 @@ class LockClient:
             self._give_up(ticket)
             if outcome is _Outcome.DONE:
                 return None
+
+    def _new_ticket(self, key: str, session: LockSession) -> Ticket:
+        same = self._tickets.setdefault(key, {})
+        ticket = Ticket(key, next(self._numbers), session, next(iter(same.values()), None))
+        same[ticket.number] = ticket
+        session.use()
+        return ticket
 
     def _give_up(self, ticket: Ticket) -> asyncio.Task[None]:
         return self._tasks.spawn(self._remove(ticket), "give up")
@@ -161,7 +131,6 @@ class LockClient:
             except FAILURES:
                 await asyncio.sleep(min(self._lease * _RETRY, _LOOK_MOST))
                 continue
-            ticket.look(seen)
             if done:
                 ticket.is_recorded = False
                 self._report(ticket.key, seen, record.queue)
@@ -187,28 +156,35 @@ class LockClient:
                 if self._is_closed:
                     raise
 
-    async def _wait(self, ticket: Ticket, size: int, deadline: float, *, once: bool) -> _Outcome:
-        known = None if once else self._free.pop(ticket.key, None)
-        ticket.seen = known or await self._read(ticket.key)
+    async def _join(self, ticket: Ticket, size: int, deadline: float, *, once: bool) -> bool:
+        """Add a request to its record, unless its session ends first. Return False if its job is done."""
+        ticket.look(self._free.pop(ticket.key, ticket.seen))
+        may_refuse = once or (ticket.seen.value is not None and now() >= deadline)  # never because of an old state
+        if may_refuse or not ticket.seen.version:
+            ticket.look(await self._read(ticket.key))
         while ticket.is_held:
             record = LockRecord.unpack(ticket.seen.value)
             if (place := record.place(ticket.session.id, ticket.number)) is not None:
                 ticket.token = record.entries[place].token  # the change that added it seemed to fail
                 break
             if once and record.done is not None:
-                return _Outcome.DONE
+                return False
             if len(record.entries) >= size and now() >= deadline:
                 if not await self._clear(ticket):
                     raise _timeout(record, ticket)
                 continue  # others have changed it too: the job may be done by now
             ticket.token = ticket.seen.version + 1
-            entry = LockRequest(ticket.token, ticket.session.id, ticket.number, wall_time())
-            joined = record.join(entry, size)
+            joined = record.join(LockRequest(ticket.token, ticket.session.id, ticket.number, wall_time()), size)
             ticket.is_recorded = True
-            changed, seen = await self._change(ticket.key, ticket.seen, joined, durable=False)
-            ticket.look(seen)
+            changed, _ = await self._change(ticket.key, ticket.seen, joined, durable=False)
             if changed:
                 break
+        return True
+
+    async def _wait(self, ticket: Ticket, size: int, deadline: float, *, once: bool) -> _Outcome:
+        async with self._turn(ticket):
+            if not await self._join(ticket, size, deadline, once=once):
+                return _Outcome.DONE
         while ticket.is_held:
             record = LockRecord.unpack(ticket.seen.value)
             place = record.place(ticket.session.id, ticket.number)
@@ -255,8 +231,6 @@ class LockClient:
             return False
         left = record.drop(ended, wall_time())
         changed, now_seen = await self._change(ticket.key, seen, left, durable=False)
-        ticket.look(now_seen)
-        self.look(ticket.key, now_seen)
         if changed:
             self._report(ticket.key, now_seen, _new_holders(record, left))
         return True
@@ -282,17 +256,10 @@ class LockClient:
         try:
             while ticket.is_recorded and ticket.session.is_valid:
                 try:
-                    record = LockRecord.unpack(ticket.seen.value)
-                    left = record.leave(ticket.session.id, ticket.number, wall_time())
-                    changed, seen = await self._change(ticket.key, ticket.seen, left, durable=False)
+                    async with self._turn(ticket):
+                        await self._erase(ticket)
                 except FAILURES:
                     await asyncio.sleep(min(self._lease * _RETRY, _LOOK_MOST))
-                    continue
-                ticket.look(seen)
-                if changed:
-                    self._keep_free(ticket.key, seen)
-                    self._report(ticket.key, seen, _new_holders(record, left))
-                    break
         finally:
             same = self._tickets[ticket.key]
             del same[ticket.number]
@@ -301,6 +268,16 @@ class LockClient:
             ticket.session.unuse()
         if ticket.session.lost and not ticket.session.uses:
             self._tasks.spawn(self._release(ticket.session), "release")
+
+    async def _erase(self, ticket: Ticket) -> None:
+        while ticket.is_recorded and ticket.session.is_valid:
+            record = LockRecord.unpack(ticket.seen.value)
+            left = record.leave(ticket.session.id, ticket.number, wall_time())
+            changed, seen = await self._change(ticket.key, ticket.seen, left, durable=False)
+            if changed:
+                ticket.is_recorded = False
+                self._keep_free(ticket.key, seen)
+                self._report(ticket.key, seen, _new_holders(record, left))
 
     async def _release(self, session: LockSession) -> None:
         """Let others know that a session has ended, also when they answer again later: else they wait for its lease."""
@@ -317,17 +294,16 @@ class LockClient:
                 self._free.popitem(last=False)
 
     def _report(self, key: str, seen: Versioned, entries: tuple[LockRequest, ...]) -> None:
-        """Notify the nodes of some requests."""
+        """Notify the other nodes that have some requests."""
         for node in dict.fromkeys(node_of(each.session) for each in entries):
-            if node == self._node:
-                self.look(key, seen)
-            else:
+            if node != self._node:
                 self._notify(node, key, seen)
 
     def look(self, key: str, seen: Versioned) -> None:
         """Take in what a register had at some time, from this node or another one."""
+        queued = _queued(seen)
         for ticket in self._tickets.get(key, {}).values():
-            ticket.look(seen)
+            ticket.look(seen, is_queued=(ticket.session.id, ticket.number) in queued)
         if seen.value is not None:
             self._free.pop(key, None)
 
@@ -337,7 +313,17 @@ class LockClient:
         return await self._within(self.registers.read(key))
 
     async def _change(self, key: str, seen: Versioned, record: LockRecord, *, durable: bool) -> tuple[bool, Versioned]:
-        return await self._within(self.registers.change(key, seen, record.pack(), durable=durable))
+        changed, seen = await self._within(self.registers.change(key, seen, record.pack(), durable=durable))
+        self.look(key, seen)
+        return changed, seen
+
+    @asynccontextmanager
+    async def _turn(self, ticket: Ticket) -> AsyncIterator[None]:
+        await self._within(ticket.turn.acquire())
+        try:
+            yield
+        finally:
+            ticket.turn.release()
 
     async def _within(self, operation: Awaitable[T]) -> T:
         try:
@@ -399,6 +385,14 @@ class LockClient:
                     await session.release()
         await self._tasks.aclose()
         await self.registers.aclose()
+
+
+def _queued(seen: Versioned) -> set[tuple[str, int]]:
+    """Return the session and number of each request that waits."""
+    try:
+        return {(each.session, each.number) for each in LockRecord.unpack(seen.value).queue}
+    except StateError:  # each request raises it in its own task
+        return set()
 
 
 def _new_holders(before: LockRecord, after: LockRecord) -> tuple[LockRequest, ...]:

@@ -11,7 +11,8 @@ from types import TracebackType
 from typing import Any, Protocol, Self
 
 from clusterkit.errors import ConfigError, LockLost, LockTimeout, UsageError
-from clusterkit.locks.client import LockClient, Ticket
+from clusterkit.locks.client import LockClient
+from clusterkit.locks.ticket import Ticket
 from clusterkit.runtime import now
 
 

@@ -48,6 +48,7 @@ class VoterRegisters:
         self._tasks = Tasks(f"voters/{node}")
         self._chance = rng(f"voters:{node}")
         self._promised: OrderedDict[str, tuple[Ballot, Versioned]] = OrderedDict()  # to this node, with its last change
+        self._highest = Ballot()  # that a voter has promised for any register: a lower one might be refused
         self._reasons: dict[str, str] = {}  # why a voter that answered last did not vote
 
     async def read(self, key: str) -> Versioned:
@@ -63,13 +64,13 @@ class VoterRegisters:
 
     async def _propose(self, key: str, expected: Versioned | None, value: bytes | None) -> tuple[bool, Versioned]:
         """Change a register, or only make sure that a majority has what it has."""
-        highest, pause = Ballot(), _PAUSE
+        pause = _PAUSE
         ballot, current = self._promised.pop(key, (None, Versioned(0, None)))
         if expected is None or current.version != expected.version:
             ballot = None
         while True:
             if ballot is None:
-                ballot = highest.above(f"{self._name}/{next(self._numbers)}")
+                ballot = self._highest.above(f"{self._name}/{next(self._numbers)}")
                 agreed, slots = await self._question("promise", key, ballot, Versioned(0, None))
                 current = newest(slots).seen
                 if agreed and is_chosen(slots) and (expected is None or current.version != expected.version):
@@ -83,7 +84,7 @@ class VoterRegisters:
                 if agreed:
                     self._remember(key, ballot.above(ballot.proposer), new)
                     return is_expected, new
-            highest, ballot = max(slot.promised for slot in slots), None
+            ballot = None
             await asyncio.sleep(self._chance.uniform(0, pause))
             pause = min(2 * pause, _MOST_PAUSE)
 
@@ -128,7 +129,9 @@ class VoterRegisters:
     async def _try(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> Vote | None:
         self._reasons.pop(voter, None)
         try:
-            return await self._ask(voter, kind, key, ballot, seen)
+            vote = await self._ask(voter, kind, key, ballot, seen)
+            self._highest = max(self._highest, vote.slot.promised)
+            return vote
         except StateError as error:
             self._reasons[voter] = str(error)
         except FAILURES:

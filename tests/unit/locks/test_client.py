@@ -8,7 +8,8 @@ import pytest
 from clusterkit.errors import LockTimeout, NoQuorum
 from clusterkit.locks.client import LockClient
 from clusterkit.locks.record import LockRecord
-from clusterkit.runtime import now
+from clusterkit.locks.registers import Versioned
+from clusterkit.runtime import now, rng
 from tests.support.registers import MemoryRegisters
 
 pytestmark = pytest.mark.simulation
@@ -118,3 +119,31 @@ async def test_after_a_timeout_the_next_attempt_does_not_find_the_request_of_the
     assert [each.node for each in LockRecord.unpack(registers.state["nightly"].value).entries] == ["a"]
     for each in (a, b):
         await each.aclose()
+
+
+async def test_requests_of_one_node_keep_their_order_and_need_two_changes_each() -> None:
+    changes: list[bool] = []
+    entered: list[int] = []
+    chance = rng("delays")
+
+    class Distant(MemoryRegisters):
+        async def change(
+            self, key: str, seen: Versioned, value: bytes | None, *, durable: bool
+        ) -> tuple[bool, Versioned]:
+            await asyncio.sleep(chance.uniform(0.001, 0.01))
+            changed, seen = await super().change(key, seen, value, durable=durable)
+            if key == "busy":
+                changes.append(changed)
+            return changed, seen
+
+    async def use(number: int) -> None:
+        ticket = await client.enter("busy", 1, inf)
+        assert ticket is not None
+        entered.append(number)
+        await client.leave(ticket)
+
+    client = client_of("a", Distant())
+    await asyncio.gather(*map(use, range(17)))
+    await client.aclose()
+    assert entered == [*range(17)]
+    assert changes == [True] * 34

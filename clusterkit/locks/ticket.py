@@ -1,0 +1,52 @@
+"""`Ticket`: what a node knows of one of its own requests for a lock."""
+
+import asyncio
+from collections.abc import Callable
+
+from clusterkit.locks.registers import Versioned
+from clusterkit.locks.session import LockSession
+
+
+class Ticket:
+    """One request for a lock, which holds it from when `LockClient.enter` returns it.
+
+    ``earlier`` is another request of this node for the same lock.
+    """
+
+    def __init__(self, key: str, number: int, session: LockSession, earlier: "Ticket | None" = None) -> None:
+        self.key = key
+        self.number = number
+        self.session = session
+        self.token = 0
+        """Higher than the token of each earlier holder."""
+        self.lost = ""
+        """Why the lock was lost; empty while it is held."""
+        self.on_loss: Callable[[], object] | None = None
+        """Called when the lock is lost."""
+        self.seen: Versioned = earlier.seen if earlier else Versioned(0, None)
+        """The latest known state of the register."""
+        self.turn: asyncio.Lock = earlier.turn if earlier else asyncio.Lock()
+        """Held while a request of this node is added to the record, or removed."""
+        self.news = asyncio.Event()
+        self.is_recorded = False  # it may be in the record
+        self.is_waiting = True
+
+    @property
+    def is_held(self) -> bool:
+        """Whether no other node can have taken the lock over yet."""
+        return not self.lost and self.session.is_valid
+
+    def look(self, seen: Versioned, *, is_queued: bool = False) -> None:
+        """Take in what the register had at some time. Wake the request, unless it is still in the queue."""
+        if seen.version > self.seen.version:
+            self.seen = seen
+            if not is_queued:
+                self.news.set()
+
+    def lose(self, reason: str) -> None:
+        """Lose the lock, or the place in the queue."""
+        if not self.lost:
+            self.lost = reason
+            self.news.set()
+            if self.on_loss is not None:
+                self.on_loss()
