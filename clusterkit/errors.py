@@ -157,7 +157,7 @@ class LockTimeout(ClusterError, TimeoutError):
 
 
 class StaleToken(ClusterError):
-    """A `Fence` has seen a higher token: a later holder of the lock has written already. Nothing was written."""
+    """A `Fence` or a store has seen a higher token: a later holder of the lock has written already. Nothing was written."""
 
 
 class ProtocolError(ClusterError, ConnectionError):

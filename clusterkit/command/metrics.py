@@ -16,7 +16,7 @@ from clusterkit.gossip.members import State
 from clusterkit.kernel.telemetry import LOOP_LAG
 from clusterkit.locks.locks import Locks
 from clusterkit.runtime import memory, processor_time
-from clusterkit.store.operations import CONFLICT, OK, SILENT
+from clusterkit.store.operations import CONFLICT, OK, SILENT, STALE
 from clusterkit.store.stores import Stores
 from clusterkit.topics.topics import Topics
 from clusterkit.wire.proof import Role
@@ -26,7 +26,12 @@ Sample = list[Any]
 
 _MOST_HANDLERS = 500  # with metrics of their own
 _OTHERS = ("other", "other")  # the labels of all further ones
-_OUTCOMES: Final = {OK: "ok", CONFLICT: "conflict", SILENT: "no_quorum"}  # of operations of a store
+_OUTCOMES: Final = {
+    OK: "ok",
+    CONFLICT: "conflict",
+    STALE: "stale_token",
+    SILENT: "no_quorum",
+}  # of operations of a store
 _COUNTERS: Final = {  # by their names in `Host.stats`
     "handled": "clusterkit_messages_handled_total",
     "expired": "clusterkit_calls_expired_total",
@@ -165,7 +170,7 @@ class Metrics:
         yield "clusterkit_store_partitions", "held", holding.partitions
         yield "clusterkit_store_partitions", "led", holding.partitions_led
         yield "clusterkit_store_under_replicated_partitions", holding.under_replicated
-        for operation in ("get", "put", "delete"):
+        for operation in ("get", "put", "delete", "fence"):
             for code, outcome in _OUTCOMES.items():
                 count = self._node.store.operations[operation, code]
                 yield "clusterkit_store_operations_total", operation, outcome, count

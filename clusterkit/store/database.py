@@ -70,9 +70,10 @@ class Database:
         self._db.execute("PRAGMA locking_mode = EXCLUSIVE")  # before all else: then sqlite needs no shared memory
         if (application := self._one("PRAGMA application_id")) != kind.application:
             raise StoreError(f"{path} is not a store (application {application:#x}): choose another path")
-        if (version := self._one("PRAGMA user_version")) != kind.format:
+        self.format: int = self._one("PRAGMA user_version")
+        if not 1 <= self.format <= kind.format:
             raise StoreError(
-                f"{path} has format {version}, and this clusterkit reads format {kind.format}: upgrade clusterkit",
+                f"{path} has format {self.format}, and this clusterkit reads format {kind.format}: upgrade clusterkit",
                 reason="format",
             )
         self._db.execute("PRAGMA journal_mode = WAL")
@@ -107,6 +108,13 @@ class Database:
             with transaction(self._db):
                 for statement, rows in needed:
                     self._db.executemany(statement, rows)
+
+    def upgrade(self, statement: str) -> None:
+        """Change a file to the next format, as a whole or not at all."""
+        with _explained(self.path, self._kind), transaction(self._db):
+            self._db.execute(statement)
+            self._db.execute(f"PRAGMA user_version = {self.format + 1}")
+        self.format += 1
 
     def close(self) -> None:
         """Release the file. Writes nothing new. May be called twice."""

@@ -14,6 +14,7 @@ from clusterkit.clocks.vector import VectorClock
 from clusterkit.errors import StoreError
 from clusterkit.runtime import Tasks, environment
 from clusterkit.store.copy import Copy, CopyChange, Reign, Sets, StoreEntry, Tip
+from clusterkit.store.fencing import raise_mark
 from clusterkit.store.journal import Journal
 from clusterkit.store.led import Led, QuorumGroup
 from clusterkit.store.operations import MOVED, SILENT, KeyOperation, Outcome, decide
@@ -196,6 +197,9 @@ class Leadership:
                 continue
             touched[led] = None
             stamp = max(earliest, led.copy.tip.stamp + 1)
+            if operation.fence and (raised := raise_mark(led.copy, *operation.fence, led.reign, stamp)):
+                self._apply(led, raised, now)
+                stamp += 1
             outcome, change = decide(led.copy, operation, led.reign, stamp, now)
             outcomes.append(outcome)
             if change is not None:

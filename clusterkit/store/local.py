@@ -21,6 +21,7 @@ from clusterkit.errors import StoreError, UsageError
 from clusterkit.kernel.listeners import EventStream, Listeners
 from clusterkit.runtime import Tasks, Threads, now, wall_time
 from clusterkit.store.changes import WatchQueue
+from clusterkit.store.fencing import Fencing, NamedToken, check_fence
 from clusterkit.store.file import StoreFile
 from clusterkit.store.limits import check_key, check_prefix, check_ttl, check_version, pack, unpack
 from clusterkit.store.table import Batch, Item, Table, TableChange, item_of
@@ -150,15 +151,26 @@ class LocalStore:
 
     # -- writing
 
-    async def put(self, key: str, value: Any, *, version: str | None = None, ttl: float | None = None) -> str:
+    async def put(
+        self,
+        key: str,
+        value: Any,
+        *,
+        version: str | None = None,
+        ttl: float | None = None,
+        fence: Fencing | None = None,
+    ) -> str:
         """Write a value and return its version.
 
         With the ``version`` of an `Item`, it writes only if the key still has it, and else raises `Conflict`. The value
         expires after ``ttl`` seconds; without one it stays, whatever the former value had. Time counts only while the store is
         open, and up to a minute before a crash may not count: so a value may live longer, and never shorter.
+
+        With a `Lock` as ``fence``, or its name and token, it raises `StaleToken` if a later holder has written to this store. A
+        lock that is known to be lost raises `LockLost`.
         """
         key, packed, ttl, version = check_key(key), pack(value), check_ttl(ttl), check_version(version)
-        return await self._write(lambda batch: batch.put(key, packed, ttl, version))
+        return await self._write(lambda batch: batch.put(key, packed, ttl, version), fence)
 
     def put_now(self, key: str, value: Any) -> None:
         """Write a value in memory, from a function that cannot wait. Raises `UsageError` for a store with a file."""
@@ -169,26 +181,32 @@ class LocalStore:
         if self._listeners.wants(TableChange):
             self._listeners.notify(TableChange(key, before, self._table.get(key)))
 
-    async def update(self, key: str, function: Callable[[Any], Any], *, ttl: float | None = None) -> Any:
+    async def update(
+        self, key: str, function: Callable[[Any], Any], *, ttl: float | None = None, fence: Fencing | None = None
+    ) -> Any:
         """Replace a value by what ``function`` returns for it, and return the new value.
 
         The function gets None for a missing key. No other write comes between. It must not block or be async, and should
         have no other effects: a store of several nodes may call it again. The value keeps its time of expiry, unless you give
-        a ``ttl``.
+        a ``ttl``. ``fence`` is as in `put`.
         """
         if iscoroutinefunction(function):
             raise UsageError("update needs a plain function, not an async one: await what it needs before")
         key, ttl = check_key(key), check_ttl(ttl)
         context = copy_context()  # of the caller, not of the writer
-        return await self._write(lambda batch: batch.update(key, lambda value: context.run(function, value), ttl))
+        return await self._write(
+            lambda batch: batch.update(key, lambda value: context.run(function, value), ttl), fence
+        )
 
-    async def delete(self, key: str, *, version: str | None = None) -> None:
-        """Delete a key; a missing one is no error. With a ``version`` it raises `Conflict` as `put` does."""
+    async def delete(self, key: str, *, version: str | None = None, fence: Fencing | None = None) -> None:
+        """Delete a key; a missing one is no error. ``version`` and ``fence`` are as in `put`."""
         key, version = check_key(key), check_version(version)
-        await self._write(lambda batch: batch.delete(key, version))
+        await self._write(lambda batch: batch.delete(key, version), fence)
 
-    async def _write(self, write: Callable[[Batch], T]) -> T:
+    async def _write(self, write: Callable[[Batch], T], fence: Fencing | None) -> T:
         self._check()
+        if fence is not None:
+            write = partial(_fenced, write, check_fence(fence))
         done: asyncio.Future[_Outcome] = asyncio.get_running_loop().create_future()
         self._waiting.append((done, write))
         self._wake.set()
@@ -261,7 +279,8 @@ class LocalStore:
             if not done.done():  # else its caller was cancelled
                 answers.append((done, _try(write, batch)))
         try:
-            if batch.changes or (not answers and self._table.next_expiry is not None):  # else nothing needs the clock
+            needs_clock = not answers and self._table.next_expiry is not None
+            if batch.changes or batch.marks or needs_clock:
                 await self._save(batch)
         except BaseException as error:
             failure = self._fail(error)
@@ -277,7 +296,9 @@ class LocalStore:
 
     async def _save(self, batch: Batch) -> None:
         if self._file is not None:
-            await self._threads.run(partial(self._file.write, batch.latest, batch.revision, batch.now))
+            await self._threads.run(
+                partial(self._file.write, batch.latest, batch.revision, batch.now, batch.marks.items())
+            )
             self._saved_at = batch.now
 
     def _fail(self, error: BaseException) -> StoreError:
@@ -298,14 +319,19 @@ class LocalStore:
 
 def _open(path: Path) -> tuple[StoreFile, Table]:
     file = StoreFile.open(path)
-    table = Table(file.records, file.revision)
-    file.records = []
+    table = Table(file.records, file.revision, file.marks)
+    file.records, file.marks = [], []
     return file, table
 
 
 def _again(failure: StoreError) -> StoreError:
     """Return the error for a call that came after the one that failed: it has done nothing."""
     return StoreError(str(failure), reason=failure.reason)
+
+
+def _fenced(write: Callable[[Batch], T], fence: NamedToken, batch: Batch) -> T:
+    batch.admit(*fence)
+    return write(batch)
 
 
 def _try(write: Callable[[Batch], Any], batch: Batch) -> _Outcome:

@@ -15,6 +15,7 @@ from clusterkit.runtime import Tasks, entropy, now
 from clusterkit.store.copy import Copy, Sets, Standing, StoreEntry
 from clusterkit.store.election import Elections
 from clusterkit.store.fast_path import FastPath
+from clusterkit.store.fencing import count_keys
 from clusterkit.store.journal import Disk, Journal
 from clusterkit.store.leadership import Decision, Leadership
 from clusterkit.store.operations import KeyOperation, limited
@@ -207,8 +208,8 @@ class StoreMember:
         held = [copy for copy in self.replicas.copies.values() if copy.sets and self.me in holders_of(copy.sets)]
         led = self.leadership.led.values()
         return Holding(
-            sum(len(copy.entries) for copy in held),
-            sum(len(each.copy.entries) for each in led),
+            sum(count_keys(copy) for copy in held),
+            sum(count_keys(each.copy) for each in led),
             len(held),
             len(led),
             sum(1 + len(each.followers) < len(self.placement.wanted(each.part)) for each in led),

@@ -13,6 +13,7 @@ from typing import Any, Literal, TypeAlias
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.store.copy import Reign, StoreEntry
+from clusterkit.store.fencing import MARK, token_of
 
 _MAX_TOGETHER = 32 << 10  # bytes of a value and its siblings: half of the smallest `Config.message_limit`
 
@@ -30,7 +31,9 @@ def meet(
     changes: dict[str, StoreEntry | None] = {}
     for key in ours.keys() | theirs.keys():
         our, their = ours.get(key), theirs.get(key)
-        merged = _join(our, their, our_history, their_history)
+        merged = (
+            max(our, their, key=token_of) if key.startswith(MARK) else _join(our, their, our_history, their_history)
+        )
         if merged != our:
             changes[key] = merged
     return changes

@@ -7,19 +7,21 @@ None or the entry's siblings.
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from clusterkit.store.copy import Copy, CopyChange, Reign, StoreEntry, version_at, version_of
+from clusterkit.store.fencing import NamedToken, token_of
 from clusterkit.store.records import pack_entry
 
 OK: Final = 0
 CONFLICT: Final = 1  # the key has not the version that the write was for; the rest is what it has
-MOVED: Final = 2  # this member does not lead the partition; the version is the name of the one that may
-SILENT: Final = 3  # no majority answered; the version has the names of those that did not, and the value is None
+STALE: Final = 2  # a later holder of the lock has written; the version is its token
+MOVED: Final = 3  # this member does not lead the partition; the version is the name of the one that may
+SILENT: Final = 4  # no majority answered; the version has the names of those that did not, and the value is None
 _MAX_BASE = 1_024  # bytes
 
 Outcome: TypeAlias = tuple[int, bytes | None, str, float | None, list[Any] | None]
 
 
 class KeyOperation(NamedTuple):
-    """A read (``kind`` is "get") or a write ("put", "delete") of one key."""
+    """A read (``kind`` is "get") or a write ("put", "delete") of one key. "fence" only presents a token."""
 
     kind: str
     part: int
@@ -29,6 +31,8 @@ class KeyOperation(NamedTuple):
     """Seconds; with -1 a new value expires when the former one would have."""
     version: str | None = None
     request: bytes = b""
+    fence: NamedToken | None = None
+    """The key of a mark, and the token of the writer: see `clusterkit.store.fencing`."""
 
 
 def outcome_of(entry: StoreEntry | None, now: float, code: int = OK) -> Outcome:
@@ -48,7 +52,7 @@ def limited(outcomes: list[Outcome], limit: int) -> list[Outcome]:
     The largest values stay, so that each one is sent in the end.
 
     >>> limited([(OK, b"a", "1", None, None), (OK, b"bcd", "2", None, None), (OK, None, "3", None, None)], limit=3)
-    [(2, None, '', None, None), (0, b'bcd', '2', None, None), (0, None, '3', None, None)]
+    [(3, None, '', None, None), (0, b'bcd', '2', None, None), (0, None, '3', None, None)]
     """
     sizes = {
         place: len(packed) + sum(len(each[0]) for each in siblings or ())
@@ -71,7 +75,7 @@ def decide(
 
     A write that was decided before, with the same request, has the same outcome again.
     """
-    kind, _, key, packed, ttl, version, request = operation
+    kind, _, key, packed, ttl, version, request, fence = operation
     entry: StoreEntry | None = copy.entries.get(key)
     late = None
     if entry is not None and entry.expires is not None and entry.expires <= now:
@@ -80,6 +84,10 @@ def decide(
         return outcome_of(entry, now), late
     if (before := copy.requests.get(request)) is not None:
         return (OK, None, "" if kind == "delete" else version_at(*before), None, None), None
+    if fence is not None and (highest := token_of(copy.entries.get(fence[0]))) > fence[1]:
+        return (STALE, None, str(highest), None, None), late
+    if kind == "fence":
+        return (OK, None, "", None, None), late
     if version is not None and version != version_of(entry):
         return outcome_of(entry, now, CONFLICT), late
     if kind == "delete":

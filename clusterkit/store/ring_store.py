@@ -1,6 +1,6 @@
 """`Store`: values by key, shared by the members of a ring."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, Protocol
@@ -10,9 +10,10 @@ from clusterkit.errors import Conflict, NoQuorum, UsageError
 from clusterkit.store.changes import KeyDeleted, KeyPut, StoreEvent
 from clusterkit.store.copy import Copy, StoreEntry
 from clusterkit.store.feed import Reader
+from clusterkit.store.fencing import MARK, Fencing, check_fence, stale_token
 from clusterkit.store.limits import check_key, check_prefix, check_ttl, check_version, pack, unpack
 from clusterkit.store.merging import Merge, merged
-from clusterkit.store.operations import CONFLICT, OK, KeyOperation, Outcome, outcome_of
+from clusterkit.store.operations import CONFLICT, OK, STALE, KeyOperation, Outcome, outcome_of
 from clusterkit.store.pages import KeyUpdate, Scope
 from clusterkit.store.placement import PARTITIONS, partition_of
 from clusterkit.store.readers import Readers
@@ -189,11 +190,16 @@ class Store:
         version: str | None = None,
         ttl: float | None = None,
         retry: NoQuorum | None = None,
+        fence: Fencing | None = None,
     ) -> str:
         """Write a value and return its version, when a majority of the key's copies has it.
 
         With the ``version`` of an `Item`, it writes only if the key still has it, and else raises `Conflict`. The value
         expires after ``ttl`` seconds; without one it stays until it is deleted, whatever the former value had.
+
+        With a `Lock` as ``fence``, or its name and token, it raises `StaleToken` if a later holder had written to this store
+        before the call, or writes to this key first. That costs a second question to a majority. A lock that is known to be lost
+        raises `LockLost`.
 
         Raises `NoQuorum`. With that error as ``retry`` the same write is done once, whether or not it had happened. Do it soon:
         the copies remember the last 1,000 writes of each partition, or fewer large ones.
@@ -201,19 +207,24 @@ class Store:
         request = self._request(retry)
         packed = pack(value, self._stores.max_value)
         operation = self._operation("put", key, packed, check_ttl(ttl), check_version(version), request)
-        return self._written(key, await self._stores.do(operation, self._timeout))
+        return self._written(key, await self._write(operation, fence, retry))
 
-    async def delete(self, key: str, *, version: str | None = None, retry: NoQuorum | None = None) -> None:
-        """Delete a key; a missing one is no error. ``version`` and ``retry`` are as in `put`."""
+    async def delete(
+        self, key: str, *, version: str | None = None, retry: NoQuorum | None = None, fence: Fencing | None = None
+    ) -> None:
+        """Delete a key; a missing one is no error. ``version``, ``retry`` and ``fence`` are as in `put`."""
         operation = self._operation("delete", key, None, None, check_version(version), self._request(retry))
-        self._written(key, await self._stores.do(operation, self._timeout))
+        self._written(key, await self._write(operation, fence, retry))
 
-    async def update(self, key: str, function: Callable[[Any], Any], *, ttl: float | None = None) -> Any:
+    async def update(
+        self, key: str, function: Callable[[Any], Any], *, ttl: float | None = None, fence: Fencing | None = None
+    ) -> Any:
         """Replace a value by what ``function`` returns for it, and return the new value.
 
         The function gets None for a missing key. It is called again when another write came between, so it should have no
         other effects. What it raises, this raises, and nothing is written. The value keeps its time of expiry, unless you give a
-        ``ttl``. After `NoQuorum` the write may have happened: read the value before you repeat it.
+        ``ttl``. After `NoQuorum` the write may have happened: read the value before you repeat it. ``fence`` is
+        as in `put`.
         """
         if iscoroutinefunction(function):
             raise UsageError("update needs a plain function, not an async one: await what it needs before")
@@ -223,11 +234,30 @@ class Store:
             value = function(item.value)
             packed = pack(value, self._stores.max_value)
             operation = self._operation("put", key, packed, left, item.version, self._stores.new_request())
-            outcome = await self._stores.do(operation, self._timeout)
+            outcome = await self._write(operation, fence)
             if outcome[0] != CONFLICT:
                 return value
             item = self._item(outcome)
         raise Conflict(f"{key!r:.80} changed {_MAX_UPDATES} times while it was updated: try again later", item)
+
+    def _write(
+        self, operation: KeyOperation, fence: Fencing | None, retry: NoQuorum | None = None
+    ) -> Awaitable[Outcome]:
+        if fence is None:
+            return self._stores.do(operation, self._timeout)
+        return self._write_fenced(operation, *check_fence(fence), is_repeated=retry is not None and bool(retry.request))
+
+    async def _write_fenced(self, operation: KeyOperation, name: str, token: int, *, is_repeated: bool) -> Outcome:
+        """Present a token to the partition of its name, which sees those of all keys, and then with the write.
+
+        A repeated write has passed the first step, and only its own partition knows whether it happened.
+        """
+        first = self._operation("fence", name)
+        for step in (operation,) if is_repeated or first.part == operation.part else (first, operation):
+            outcome = await self._stores.do(step._replace(fence=(MARK + first.key, token)), self._timeout)
+            if outcome[0] == STALE:
+                raise stale_token(name, token, int(outcome[2]))
+        return outcome
 
     def _request(self, retry: NoQuorum | None) -> bytes:
         return retry.request if retry is not None and retry.request else self._stores.new_request()

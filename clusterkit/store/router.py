@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 from clusterkit.core.backoff import Backoff
 from clusterkit.errors import ClusterError, NoQuorum
 from clusterkit.runtime import Tasks, clock, rng, until
-from clusterkit.store.operations import CONFLICT, MOVED, SILENT, KeyOperation, Outcome
+from clusterkit.store.operations import MOVED, SILENT, KeyOperation, Outcome
 
 _MAX_BATCH = 1_000  # operations in one message
 _PATIENCE = 0.01  # seconds to wait for an answer before the next message is sent
@@ -105,6 +105,8 @@ class Courier:
         while self._waiting and len(batch) < _MAX_BATCH:
             operation, _, done = self._waiting[0]
             size += _OPERATION + len(operation.key) + len(operation.packed or b"")
+            if operation.fence:
+                size += len(operation.fence[0].encode())
             if size > self._limit and batch:
                 break
             each = self._waiting.popleft()
@@ -156,7 +158,7 @@ class StoreRouter:
         name = self._leaders.get(operation.part)
         if name is not None:
             outcome = await self._courier(name).do(operation, deadline)
-            if outcome[0] <= CONFLICT:
+            if outcome[0] < MOVED:
                 return outcome
             return await self._try_again(operation, deadline, outcome)
         return await self._try_again(operation, deadline, None)
@@ -183,7 +185,7 @@ class StoreRouter:
                 if (name := self._leaders.get(operation.part)) is not None:
                     is_sent = True
                     outcome = await self._courier(name).do(operation, deadline)
-                    if outcome[0] <= CONFLICT:
+                    if outcome[0] < MOVED:
                         return outcome
         raise _no_quorum(operation, silent or self._absent(operation.part), is_sent=is_sent)
 
@@ -231,7 +233,7 @@ class StoreRouter:
 
 def _no_quorum(operation: KeyOperation, silent: tuple[str, ...], *, is_sent: bool) -> NoQuorum:
     who = f"{', '.join(silent)} did not answer" if silent else "their members have no leader yet"
-    is_write = operation.kind != "get"
+    is_write = operation.kind in ("put", "delete")
     key = operation.key.partition("\0")[2]
     what = (
         "the write may have happened: `retry=error` repeats it without a second version"

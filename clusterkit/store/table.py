@@ -18,6 +18,7 @@ from sortedcontainers import SortedDict, SortedSet
 
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import Conflict
+from clusterkit.store.fencing import stale_token
 from clusterkit.store.limits import pack, unpack
 
 MAX_EXPIRED = 1_000  # values that expire in one batch; the next batch has more
@@ -87,13 +88,24 @@ class Batch:
     1
     """
 
-    def __init__(self, records: Mapping[str, Record], revision: int, now: float) -> None:
+    def __init__(self, records: Mapping[str, Record], marks: Mapping[str, int], revision: int, now: float) -> None:
         self.changes: list[TableChange] = []
         self.latest: dict[str, Record | None] = {}
         """What each changed key has after the batch; None for a deleted one."""
         self.revision = revision
         self.now = now
+        self.marks: dict[str, int] = {}
+        """The fencing tokens that this batch has raised, by the name of their lock."""
         self._records = records
+        self._marks = marks
+
+    def admit(self, name: str, token: int) -> None:
+        """Remember the token of a writer; raises `StaleToken` if a higher one came before."""
+        highest = self.marks.get(name) or self._marks.get(name, 0)
+        if token < highest:
+            raise stale_token(name, token, highest)
+        if token > highest:
+            self.marks[name] = token
 
     def get(self, key: str) -> Record | None:
         """Return what a key has after the writes so far."""
@@ -151,12 +163,15 @@ class Batch:
 class Table:
     """All records by key, in the order of the keys."""
 
-    def __init__(self, records: Iterable[tuple[str, Record]] = (), revision: int = 0) -> None:
+    def __init__(
+        self, records: Iterable[tuple[str, Record]] = (), revision: int = 0, marks: Iterable[tuple[str, int]] = ()
+    ) -> None:
         self._records: SortedDict[str, Record] = SortedDict(records)
         self._expiries: SortedSet[tuple[float, str]] = SortedSet(
             (record.expires, key) for key, record in self._records.items() if record.expires is not None
         )
         self._revision = revision
+        self._marks = dict(marks)
 
     def __len__(self) -> int:
         return len(self._records)
@@ -187,7 +202,7 @@ class Table:
 
     def begin(self, now: float) -> Batch:
         """Begin a batch, first with the deletes of what has expired."""
-        batch = Batch(self._records, self._revision, now)
+        batch = Batch(self._records, self._marks, self._revision, now)
         for _, key in takewhile(lambda each: each[0] <= now, islice(self._expiries, MAX_EXPIRED)):
             batch.expire(key)
         return batch
@@ -195,6 +210,7 @@ class Table:
     def apply(self, batch: Batch) -> None:
         """Make the writes of the last batch visible."""
         self._revision = batch.revision
+        self._marks.update(batch.marks)
         for key, record in batch.latest.items():
             before = self._records.get(key)
             if before is not None and before.expires is not None:

@@ -17,6 +17,7 @@ from clusterkit.errors import ClusterError, NodeDown
 from clusterkit.kernel.mailbox import Mailbox
 from clusterkit.runtime import Tasks, now, until
 from clusterkit.store.copy import Copy
+from clusterkit.store.fencing import count_keys
 from clusterkit.store.leadership import Leadership
 from clusterkit.store.led import Led
 from clusterkit.store.news import NewsBuilder, pack_news
@@ -181,6 +182,6 @@ class Views(GenServer):
 def _count(copy: Copy, prefix: str) -> int:
     """Count the keys that begin with the name of a store, or all without one. O(log n)."""
     if not prefix:
-        return len(copy.entries)
+        return count_keys(copy)
     first, after = copy.entries.bisect_left(prefix), copy.entries.bisect_left(f"{prefix[:-1]}\1")
     return int(after - first)

@@ -6,14 +6,15 @@ import re
 import time
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from clusterkit import Config, Lock, LockLost, LockTimeout, Node, UsageError
+from clusterkit import Config, Lock, LockLost, LockTimeout, Node, StaleToken, UsageError
 from clusterkit.errors import ConfigError
 from clusterkit.testing import Processes
-from tests.conftest import eventually
+from tests.conftest import COOKIE, eventually
 from tests.integration.web_servers import own_group
 
 own_group = pytest.fixture(autouse=True)(own_group)
@@ -312,3 +313,18 @@ async def test_a_closed_node_takes_none() -> None:
         with pytest.raises(UsageError, match="clos"):
             async with work:
                 pass
+
+
+async def test_a_store_refuses_a_former_holder_also_after_a_restart_from_disk(tmp_path: Path) -> None:
+    config, tokens = Config(lock_lease=600.0, call_timeout=HUNG, watchdog=None), []
+    async with Node("a@127.0.0.1:0", cookie=COOKIE, config=config, state_dir=tmp_path / "a") as node:
+        await node.ring.join("test")
+        for _ in range(2):
+            async with node.lock("report") as lock:
+                await node.store("reports").put("today", "text", fence=lock)
+                tokens.append(lock.token)
+        await node.store("reports").delete("today")
+    async with Node("a@127.0.0.1:0", cookie=COOKIE, config=config, state_dir=tmp_path / "a") as node:
+        with pytest.raises(StaleToken):
+            await node.store("reports").put("today", "old", fence=("report", tokens[0]))
+        assert await node.store("reports").get("today") is None

@@ -80,6 +80,25 @@ def test_files_of_format_1_stay_readable(path: Path) -> None:
     file.close()
 
 
+def test_a_file_of_format_1_keeps_tokens_from_now_on(path: Path) -> None:
+    shutil.copy(SAMPLE, path)
+    file = StoreFile.open(path)
+    file.write({}, file.revision, file.clock, [("report", 7)])
+    file.close()
+    again = StoreFile.open(path)
+    assert (again.records, again.marks) == (file.records, [("report", 7)])
+    again.close()
+
+
+def test_files_of_format_2_stay_readable_and_their_tokens_are_checked(path: Path) -> None:
+    shutil.copy(SAMPLE.with_name("format_2.sqlite"), path)
+    file = StoreFile.open(path)
+    assert (file.records, file.marks) == ([("ada", ADA)], [("report", 7)])
+    file.close()
+    path.write_bytes(path.read_bytes().replace(b"report", b"resort"))
+    assert refused(path).reason == "damaged"
+
+
 def test_one_process_has_the_file(path: Path) -> None:
     file = StoreFile.open(path)
     with pytest.raises(StoreError, match="is open already"):
@@ -120,11 +139,11 @@ def test_a_damaged_file_is_refused(path: Path) -> None:
 
 def test_a_file_of_a_later_format_is_refused(path: Path) -> None:
     with sqlite3.connect(filled(path)) as db:
-        db.execute("PRAGMA user_version = 2")
+        db.execute("PRAGMA user_version = 3")
     db.close()
     error = refused(path)
     assert error.reason == "format"
-    assert str(error).endswith("has format 2, and this clusterkit reads format 1: upgrade clusterkit")
+    assert str(error).endswith("has format 3, and this clusterkit reads format 2: upgrade clusterkit")
 
 
 def test_other_files_are_no_stores(path: Path) -> None:
