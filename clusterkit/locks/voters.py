@@ -10,9 +10,11 @@ from clusterkit.errors import NoQuorum, StateError
 from clusterkit.locks.registers import Versioned
 from clusterkit.locks.session import FAILURES
 from clusterkit.locks.voting import Ballot, Slot, is_chosen, newest
-from clusterkit.runtime import Tasks, entropy, rng
+from clusterkit.runtime import Tasks, entropy, now, rng
 
-_PAUSE = 0.002  # seconds, at most, after the first refusal; it doubles
+_PAUSE = 0.001  # seconds; the longest pause doubles with each refusal
+_ROUNDS = 8  # the longest pause is at least as long as so many questions
+_LEAD = 1_000  # ballots
 _MOST_PAUSE = 0.2
 _PATIENCE = 0.05  # seconds to wait for a majority before all are asked
 _MOST_PROMISED = 1_000  # registers whose next ballot is remembered
@@ -63,30 +65,40 @@ class VoterRegisters:
         return await self._propose(key, seen, value)
 
     async def _propose(self, key: str, expected: Versioned | None, value: bytes | None) -> tuple[bool, Versioned]:
-        """Change a register, or only make sure that a majority has what it has."""
-        pause = _PAUSE
+        """Change a register, or only make sure that a majority has what it has.
+
+        A node that changes a register all the time must not keep others out. So a new ballot leads by more than that node can
+        catch up, a promise is kept for the caller's next attempt, and the node whose state is refused pauses for some rounds.
+        """
         ballot, current = self._promised.pop(key, (None, Versioned(0, None)))
         if expected is None or current.version != expected.version:
             ballot = None
+        pause = _PAUSE
         while True:
             if ballot is None:
-                ballot = self._highest.above(f"{self._name}/{next(self._numbers)}")
-                agreed, slots = await self._question("promise", key, ballot, Versioned(0, None))
+                ballot, slots = await self._prepare(key)
                 current = newest(slots).seen
-                if agreed and is_chosen(slots) and (expected is None or current.version != expected.version):
+                if is_chosen(slots) and (expected is None or current.version != expected.version):
+                    self._remember(key, ballot, current)
                     return False, current
-            else:
-                agreed = True
+            is_expected = expected is not None and current.version == expected.version
+            new, sent = Versioned(current.version + 1, value) if is_expected else current, now()
+            agreed, _ = await self._question("accept", key, ballot, new)
             if agreed:
-                is_expected = expected is not None and current.version == expected.version
-                new = Versioned(current.version + 1, value) if is_expected else current
-                agreed, slots = await self._question("accept", key, ballot, new)
-                if agreed:
-                    self._remember(key, ballot.above(ballot.proposer), new)
-                    return is_expected, new
-            ballot = None
+                self._remember(key, ballot.above(ballot.proposer), new)
+                return is_expected, new
+            ballot, pause = None, min(max(2 * pause, _ROUNDS * (now() - sent)), _MOST_PAUSE)
             await asyncio.sleep(self._chance.uniform(0, pause))
-            pause = min(2 * pause, _MOST_PAUSE)
+
+    async def _prepare(self, key: str) -> tuple[Ballot, list[Slot]]:
+        """Return a new ballot that a majority has promised, and the slots of that majority."""
+        lead = _LEAD
+        while True:
+            ballot = self._highest.above(f"{self._name}/{next(self._numbers)}", self._chance.randint(1, lead))
+            agreed, slots = await self._question("promise", key, ballot, Versioned(0, None))
+            if agreed:
+                return ballot, slots
+            lead += _LEAD
 
     def _remember(self, key: str, ballot: Ballot, seen: Versioned) -> None:
         self._promised[key] = ballot, seen

@@ -29,13 +29,13 @@ class Ballot(NamedTuple):
     number: int = 0
     proposer: str = ""
 
-    def above(self, proposer: str) -> Self:
+    def above(self, proposer: str, lead: int = 1) -> Self:
         """Return a higher ballot for a proposer.
 
         >>> Ballot(1, 5, "b").above("a")
         Ballot(epoch=1, number=6, proposer='a')
         """
-        return self._replace(number=self.number + 1, proposer=proposer)
+        return self._replace(number=self.number + lead, proposer=proposer)
 
 
 class Slot(NamedTuple):
