@@ -1,6 +1,6 @@
 """Chooses where the registers of a node's locks are, and refuses a cluster in which no place keeps the promise."""
 
-from functools import lru_cache
+from functools import lru_cache, partial
 from ipaddress import ip_address
 from typing import Any
 
@@ -13,7 +13,7 @@ from clusterkit.locks.voter import SERVER as VOTER
 from clusterkit.locks.voter import Voter, answer_of
 from clusterkit.locks.voters import Vote, VoterRegisters
 from clusterkit.locks.voting import Ballot
-from clusterkit.runtime import Threads
+from clusterkit.runtime import Threads, in_thread
 
 META_KEY = "clusterkit.locks"
 _MEND = """. On several machines, name three or five members, each with a state_dir, or an etcd, in the Config of all members:
@@ -65,11 +65,7 @@ class LockPlace:
         """Open the registers. Raises `StateError`."""
         config, me = self._node.kernel.config, self._node.kernel.id.name
         if config.etcd:
-            try:
-                from clusterkit.locks.etcd import EtcdRegisters  # noqa: PLC0415 - needs the extra [etcd]
-            except ModuleNotFoundError as error:
-                raise ConfigError(f"Config(etcd=...) needs {error.name}: pip install {error.name}") from error
-            return EtcdRegisters(config.etcd)
+            return await in_thread(partial(_open_etcd, config.etcd))
         if config.voters:
             return VoterRegisters(me, config.voters, self._vote, self._keys)
         registers = await OneMachine.open(Threads(1, f"clusterkit/locks/{me}", idle=1.0))
@@ -102,6 +98,15 @@ class LockPlace:
             raise ConfigError(f"{voter} is not a voter; Config.voters has {', '.join(config.voters) or 'none'}")
         admitted: bool = await self._ask_voter(voter, "admit")
         return admitted
+
+
+def _open_etcd(address: str) -> Registers:
+    """Import httpx and load its certificates, which would block the loop for too long."""
+    try:
+        from clusterkit.locks.etcd import EtcdRegisters  # noqa: PLC0415 - needs the extra [etcd]
+    except ModuleNotFoundError as error:
+        raise ConfigError(f"Config(etcd=...) needs {error.name}: pip install {error.name}") from error
+    return EtcdRegisters(address)
 
 
 @lru_cache(1_024)
