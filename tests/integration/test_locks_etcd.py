@@ -1,6 +1,5 @@
 """Locks in an etcd, which the test starts."""
 
-import asyncio
 import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -13,6 +12,7 @@ from clusterkit.locks.etcd import EtcdRegisters
 from clusterkit.locks.registers import Versioned
 from clusterkit.testing.ports import hold_port
 from tests.conftest import COOKIE
+from tests.support.etcd import run_etcd
 
 pytestmark = pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd")
 PATIENCE = 60.0  # seconds
@@ -20,34 +20,8 @@ PATIENCE = 60.0  # seconds
 
 @pytest.fixture
 async def etcd(tmp_path: Path) -> AsyncIterator[str]:
-    """Run an etcd on loopback, and return its address."""
-    ports = [hold_port() for _ in range(2)]
-    address, peer = (f"http://127.0.0.1:{port.getsockname()[1]}" for port in ports)
-    options = {
-        "data-dir": tmp_path / "etcd",
-        "listen-client-urls": address,
-        "advertise-client-urls": address,
-        "listen-peer-urls": peer,
-        "initial-advertise-peer-urls": peer,
-        "initial-cluster": f"default={peer}",
-        "log-level": "error",
-    }
-    command = [part for name, value in options.items() for part in (f"--{name}", str(value))]
-    process = await asyncio.create_subprocess_exec("etcd", *command)
-    try:
-        async with httpx.AsyncClient(trust_env=False) as client, asyncio.timeout(PATIENCE):
-            while True:
-                try:
-                    if (await client.get(f"{address}/health")).json()["health"] == "true":
-                        break
-                except httpx.HTTPError:
-                    await asyncio.sleep(0.05)
+    async with run_etcd(tmp_path) as address:
         yield address
-    finally:
-        process.kill()
-        await process.wait()
-        for port in ports:
-            port.close()
 
 
 async def test_registers(etcd: str, monkeypatch: pytest.MonkeyPatch) -> None:

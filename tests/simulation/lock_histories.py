@@ -1,30 +1,30 @@
-"""Histories of locks under faults, and a checker that knows nothing of how locks work.
+"""Histories of locks under faults, for `tests.support.lock_checker`.
 
-Some nodes take locks in registers that lose requests and answers, and deliver others late. The clock of each node has its own
-speed. Nodes are stopped for up to three leases, and crash and start again. The code of the nodes is the product's, from
-`Lock` down to the records; only the registers and the clocks are simulated.
-
-The checker reads the history in the order in which it really happened: when a block began, when it wrote after its lock said
-that it is held, and which writes a fence let in.
+Some nodes take locks in registers that lose requests and answers, and deliver others late. The clock of each life of a node has
+its own speed and origin. Nodes are stopped for up to three leases, are cut off, and crash and start again. The code of the nodes
+is the product's, from `Lock` down to the registers of each place: see `lock_places` and `lock_voters`.
 """
 
 import asyncio
 import random
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from contextvars import Context
 from dataclasses import dataclass, field
+from itertools import count
 from math import inf
 from types import TracebackType
-from typing import Any, NamedTuple, TypeVar, TypeVarTuple
+from typing import Any, TypeVar, TypeVarTuple
 
 from clusterkit.errors import ClusterError, LockLost, NoQuorum, StaleToken
 from clusterkit.locks.client import LockClient
 from clusterkit.locks.fence import Fence
 from clusterkit.locks.lock import Lock
-from clusterkit.locks.registers import Registers, Versioned
+from clusterkit.locks.registers import Versioned
 from clusterkit.testing.loop import SimulationLoop
 from clusterkit.testing.machine import Machine, here
+from tests.support.lock_checker import SIZES, Access, Event, Recorded
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -32,24 +32,14 @@ LEASE = 1.0
 TIMEOUT = 0.4  # seconds for one operation on a register
 SECONDS = 15.0  # with faults
 QUIET = 15.0  # seconds without faults, in which each node must get each lock
-SIZES = {"report": 1, "gpu": 2}
 JOBS = 6
-
-
-class Event(NamedTuple):
-    """What happened: ``enter``, ``write``, ``fenced``, ``made``, ``done`` or ``skipped``, in a block of a token."""
-
-    what: str
-    lock: str
-    token: int
-    node: str
 
 
 class DriftingLoop(SimulationLoop):
     """A simulated loop on which the clock of each machine has its own speed. It also runs what servers do."""
 
     def __init__(self, seed: int) -> None:
-        self._speeds: dict[str, float] = {}
+        self._clocks: dict[Machine | None, tuple[float, float]] = {None: (1.0, 0.0)}
         super().__init__(seed)
         self._served: set[asyncio.Task[None]] = set()
 
@@ -62,21 +52,24 @@ class DriftingLoop(SimulationLoop):
         if self._served:
             await asyncio.wait(self._served)
 
-    def speed(self) -> float:
+    def _clock(self) -> tuple[float, float]:
+        """Return the speed and the origin of the clock of the machine that runs now."""
         machine = here()
-        if machine is None:
-            return 1.0
-        if machine.name not in self._speeds:
-            self._speeds[machine.name] = random.Random(f"{self.seed}:{machine.name}").uniform(0.9, 1.1)
-        return self._speeds[machine.name]
+        if machine not in self._clocks:
+            chance = random.Random(f"{self.seed}:{len(self._clocks)}")
+            self._clocks[machine] = chance.choice([0.88, 1.0, 1.12]), chance.uniform(0, 100)
+        return self._clocks[machine]
 
     def time(self) -> float:
-        return self._now * self.speed()
+        speed, origin = self._clock()
+        return origin + self._now * speed
 
     def call_at(
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.TimerHandle:
-        return super().call_at(when / self.speed() + 1e-9, callback, *args, context=context)  # never early by rounding
+        speed, origin = self._clock()
+        due = (when - origin) / speed + 1e-9  # never early by rounding
+        return super().call_at(due, callback, *args, context=context)
 
 
 class Channel:
@@ -85,7 +78,7 @@ class Channel:
     def __init__(self, loop: DriftingLoop, chance: random.Random) -> None:
         self._loop = loop
         self._chance = chance
-        self.is_faulty = True
+        self.is_faulty = chance.random() < 0.6  # a node with a good network takes a lock over at the first moment
         self.is_cut_off = False
 
     async def send(self, work: Callable[[], Awaitable[T]]) -> T:
@@ -118,68 +111,6 @@ def _fate(chance: random.Random, *, faulty: bool) -> float:
     return inf if dice < 0.03 else 3 * LEASE * chance.random() ** 2 if dice < 0.13 else chance.uniform(0.001, 0.01)
 
 
-class OneServer:
-    """Registers on one server."""
-
-    seconds = SECONDS
-
-    def __init__(self, loop: DriftingLoop) -> None:
-        self.chance = random.Random(f"registers:{loop.seed}")
-        self.state: dict[str, Versioned] = defaultdict(lambda: Versioned(0, None))
-        self.is_faulty = True
-
-    def registers(self, node: str, channel: Channel, dead: set[str]) -> Registers:
-        return View(self, channel, dead)
-
-    async def read(self, key: str) -> Versioned:
-        return self.state[key]
-
-    async def change(self, key: str, seen: Versioned, value: bytes | None) -> tuple[bool, Versioned]:
-        current = self.state[key]
-        if current.version != seen.version:
-            return False, current
-        self.state[key] = Versioned(current.version + 1, value)
-        return not self.is_faulty or self.chance.random() > 0.02, self.state[
-            key
-        ]  # now and then it seems to have failed
-
-    async def trouble(self) -> None:
-        """Do nothing: this server does not fail."""
-
-    async def aclose(self) -> None:
-        pass
-
-
-class View:
-    """The registers of `OneServer` as one life of a node reaches them."""
-
-    def __init__(self, server: OneServer, channel: Channel, dead: set[str]) -> None:
-        self._server = server
-        self._channel = channel
-        self._dead = dead
-
-    async def read(self, key: str) -> Versioned:
-        return await self._channel.send(lambda: self._server.read(key))
-
-    async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:
-        return await self._channel.send(lambda: self._server.change(key, seen, value))
-
-    async def keys(self, prefix: str, most: int) -> list[str]:
-        return sorted(key for key, seen in self._server.state.items() if key.startswith(prefix) and seen.value)[:most]
-
-    def has_ended(self, session: str) -> bool:
-        return session in self._dead
-
-    async def begin(self, session: str) -> None:
-        pass
-
-    async def end(self, session: str) -> None:
-        pass
-
-    async def aclose(self) -> None:
-        pass
-
-
 @dataclass
 class Life:
     """One life of a node."""
@@ -188,6 +119,7 @@ class Life:
     machine: Machine
     channel: Channel
     client: LockClient | None = None
+    blocks: list[Lock] = field(default_factory=list)
     tasks: list[asyncio.Task[None]] = field(default_factory=list)
 
 
@@ -209,11 +141,14 @@ class Owner:
 class World:
     """Three nodes that take locks, and faults that the seed chooses."""
 
-    def __init__(self, loop: DriftingLoop, place: Callable[[DriftingLoop], Any] = OneServer) -> None:
+    def __init__(self, loop: DriftingLoop, place: Callable[[DriftingLoop], Any]) -> None:
         self.loop = loop
         self.chance = random.Random(f"faults:{loop.seed}")
         self.place = place(loop)
         self.history: list[Event] = []
+        self.accesses: list[Access] = []
+        self.tick = count().__next__
+        self._renewals: dict[str, asyncio.Event] = defaultdict(asyncio.Event)  # set when a node sends one
         self.faults: Counter[str] = Counter()
         self.fence = Fence()
         self.lives: dict[str, Life] = {}
@@ -221,10 +156,36 @@ class World:
         self.dead: set[str] = set()  # sessions of crashed nodes, if the system knows of them
         self.is_over = False
         self.has_ended = False
+        self.is_stuck = False
 
     def note(self, what: str, lock: str, token: int, node: str) -> None:
         if not self.has_ended:  # then crashed nodes run once more, only to be cleaned up
             self.history.append(Event(what, lock, token, node))
+
+    def note_access(self, access: Access) -> None:
+        if not self.has_ended:
+            self.accesses.append(access)
+        if access.key.startswith("session/") and access.value and access.returned == inf:
+            self._renewals[access.key.split("/")[1]].set()
+
+    @contextmanager
+    def _inside(self, node: str, lock: Lock) -> Iterator[None]:
+        """Note that a block begins. All others try to write now, also on stopped nodes: no overlap is too short to be seen."""
+        self.note("enter", lock.name, lock.token, node)
+        for life in self.lives.values():
+            for other in life.blocks:
+                life.machine.context().run(self._try_write, life.name, other)
+        blocks = self.lives[node].blocks
+        blocks.append(lock)
+        try:
+            yield
+        finally:
+            blocks.remove(lock)
+
+    def _try_write(self, node: str, lock: Lock) -> None:
+        with suppress(LockLost):
+            lock.check()
+            self.note("write", lock.name, lock.token, node)
 
     # -- nodes
 
@@ -234,6 +195,7 @@ class World:
 
     async def _live(self, life: Life) -> None:
         registers = self.place.registers(life.name, life.channel, self.dead)
+        registers = Recorded(registers, f"{life.name}{len(self.former)}", self.tick, self.note_access)
         client = life.client = LockClient(life.name, registers, self._notify, lease=LEASE, timeout=TIMEOUT)
         owner, chance = Owner(client), random.Random(f"{self.loop.seed}:{life.name}:{len(self.former)}")
         for lock, size in SIZES.items():
@@ -249,8 +211,10 @@ class World:
             wait = chance.choice([None, None, 0, 0.3])
             try:
                 async with Lock(owner, name, size, wait) as lock:
-                    self.note("enter", name, lock.token, node)
-                    await self._write(node, lock, chance)
+                    with self._inside(node, lock):
+                        await self._write(node, lock, chance)
+                        if self.lives[node].channel.is_cut_off and chance.random() < 0.5:
+                            await asyncio.sleep(2 * LEASE)  # until it is lost
             except (ClusterError, OSError):
                 pass
             await asyncio.sleep(chance.uniform(0, 0.2))
@@ -263,12 +227,7 @@ class World:
             except asyncio.CancelledError:
                 if not is_stubborn:
                     raise
-            try:
-                lock.check()
-            except LockLost:
-                pass
-            else:
-                self.note("write", lock.name, token, node)
+            self._try_write(node, lock)
             if SIZES.get(lock.name) == 1:
                 try:
                     with self.fence.admit(lock.name, token):
@@ -286,8 +245,8 @@ class World:
                         self.note("skipped", name, 0, node)
                         break
                     async with _Entered(lock):
-                        self.note("enter", name, lock.token, node)
-                        await asyncio.sleep(chance.uniform(0, 1.5 * LEASE))
+                        with self._inside(node, lock):
+                            await asyncio.sleep(chance.uniform(0, 1.5 * LEASE))
                         lock.check()
                         self.note("made", name, lock.token, node)
                         await lock.finish()
@@ -306,20 +265,26 @@ class World:
             while self.loop.time() < self.place.seconds:
                 await asyncio.sleep(self.chance.uniform(0.2, 2.0))
                 life = self.lives[self._victim()]
-                match self.chance.choice(["stop", "stop", "cut off", "cut off", "crash", "place"]):
+                match self.chance.choice(["stop", "stall", "cut off", "crash", "place", "place"]):
                     case "stop":
                         await self._during(life, self.loop.halt, self.loop.resume, life.machine)
                     case "cut off":
                         await self._during(life, self._cut, self._mend, life.channel)
+                    case "stall":
+                        await self._stall(life)
                     case "crash":
-                        self._crash(life)
+                        self.crash(self.chance.choice([life, *self.lives.values()]))
                     case "place":
-                        await self.place.trouble()
+                        await self.place.trouble(self)
+            for life in self.lives.values():
+                await life.machine.run(self._give_up(life))
             self.place.is_faulty = False
             for life in self.lives.values():
                 life.channel.is_faulty = False
             self.is_over = True
             await self._check_that_all_is_free()
+        except TimeoutError:
+            self.is_stuck = True
         finally:
             await self._end()
 
@@ -334,6 +299,18 @@ class World:
         await asyncio.sleep(self.chance.uniform(0, 3 * LEASE))
         end(what)
 
+    async def _stall(self, life: Life) -> None:
+        """Stop a node while its renewal is on its way, so that it reads the answer late, and then cut it off."""
+        self._renewals[life.name].clear()
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._renewals[life.name].wait(), LEASE)
+        self.loop.halt(life.machine)
+        await asyncio.sleep(self.chance.uniform(0.3, 0.6) * LEASE)
+        if self.chance.random() < 0.3:  # a node that has begun to count its silence
+            self.crash(self.chance.choice([each for each in self.lives.values() if each is not life]))
+        self.loop.resume(life.machine)
+        await self._during(life, self._cut, self._mend, life.channel)
+
     @staticmethod
     def _cut(channel: Channel) -> None:
         channel.is_cut_off = True
@@ -342,7 +319,7 @@ class World:
     def _mend(channel: Channel) -> None:
         channel.is_cut_off = False
 
-    def _crash(self, life: Life) -> None:
+    def crash(self, life: Life) -> None:
         self.faults["crash"] += 1
         self.loop.halt(life.machine)
         self.former.append(life)
@@ -350,10 +327,17 @@ class World:
             self.dead.add(life.client._session.id)
         self.start(life.name)
 
+    async def _give_up(self, life: Life) -> None:
+        """Cancel a request for a lock that nobody else changes, perhaps while it is on its way."""
+        assert life.client is not None
+        with suppress(ClusterError, OSError):
+            async with asyncio.timeout(self.chance.uniform(0.01, 0.03)), Lock(Owner(life.client), f"of {life.name}"):
+                pass
+
     async def _check_that_all_is_free(self) -> None:
         """Take each lock on each node, now that nothing fails: whoever gave up must have left no trace."""
         for life in self.lives.values():
-            for name, size in SIZES.items():
+            for name, size in (*SIZES.items(), (f"of {life.name}", 1)):
                 await life.machine.run(self._take(life, name, size))
 
     async def _take(self, life: Life, name: str, size: int) -> None:
@@ -369,8 +353,8 @@ class World:
 
     async def _end(self) -> None:
         self.is_over = self.has_ended = True
-        for life in self.former:
-            life.channel.is_cut_off = True
+        for life in (*self.former, *self.lives.values()):
+            life.channel.is_cut_off = True  # so all sessions end, even with a rule taken out
             self.loop.resume(life.machine)
         for life in (*self.former, *self.lives.values()):
             self.loop.resume(life.machine)
@@ -398,52 +382,7 @@ class _Entered:
         await self._lock.__aexit__(kind, error, trace)
 
 
-def find_faults(history: list[Event]) -> Iterator[str]:
-    """Yield what is wrong with a history."""
-    yield from _find_double_jobs(history)
-    yield from _find_old_writes(history)
-    entered: dict[str, list[tuple[int, int]]] = defaultdict(list)  # by lock: tokens, and where their blocks began
-    last_write: dict[tuple[str, int], int] = {}
-    for place, (what, lock, token, _) in enumerate(history):
-        if what == "enter":
-            entered[lock].append((token, place))
-        elif what == "write":
-            last_write[lock, token] = place
-    for lock, blocks in entered.items():
-        tokens = [token for token, _ in blocks]
-        size = SIZES.get(lock, 1)
-        if len(set(tokens)) < len(tokens) or (size == 1 and tokens != sorted(tokens)):
-            yield f"tokens of {lock} went back: {tokens}"
-        for number, (token, began) in enumerate(blocks):
-            beside = [other for other, _ in blocks[:number] if last_write.get((lock, other), 0) > began]
-            if len(beside) >= size:
-                yield f"{lock} had token {token} beside {beside}"
-
-
-def _find_double_jobs(history: list[Event]) -> Iterator[str]:
-    made: set[str] = set()
-    done: set[str] = set()
-    for what, lock, _, node in history:
-        if what == "made":
-            made.add(lock)
-        elif what == "done":
-            done.add(lock)
-        elif what == "enter" and lock in done:
-            yield f"{node} did {lock} again"
-        elif what == "skipped" and lock not in made:
-            yield f"{node} did not do {lock}, which was not done"
-
-
-def _find_old_writes(history: list[Event]) -> Iterator[str]:
-    highest: Counter[str] = Counter()
-    for what, lock, token, _ in history:
-        if what == "fenced":
-            if token < highest[lock]:
-                yield f"the fence of {lock} let token {token} in after {highest[lock]}"
-            highest[lock] = token
-
-
-def simulate_locks(seed: int, place: Callable[[DriftingLoop], Any] = OneServer) -> World:
+def simulate_locks(seed: int, place: Callable[[DriftingLoop], Any]) -> World:
     """Run one history."""
     loop = DriftingLoop(seed)
     with asyncio.Runner(loop_factory=lambda: loop) as runner:

@@ -4,7 +4,8 @@ import asyncio
 import logging
 import random
 import sqlite3
-from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
@@ -17,7 +18,8 @@ from clusterkit.locks.voter import Voter, answer_of
 from clusterkit.locks.voter_file import VoterFile
 from clusterkit.locks.voters import Vote, VoterRegisters
 from clusterkit.locks.voting import Ballot
-from tests.simulation.lock_histories import LEASE, Channel, DriftingLoop
+from tests.simulation.lock_histories import LEASE, Channel, DriftingLoop, World
+from tests.support.lock_checker import Recorded
 
 NAMES = ("x", "y", "z")
 DOWN = 2 * LEASE
@@ -40,7 +42,6 @@ class Voters:
         self.loop = loop
         self.chance = random.Random(f"voters:{loop.seed}")
         self.is_faulty = True
-        self.faults: Counter[str] = Counter()
         self._channel = Channel(loop, self.chance)  # between voters
         self._files = {name: self._new_file(name, 0) for name in NAMES}
         self._running: dict[str, MemoryVoter] = {}
@@ -75,7 +76,7 @@ class Voters:
 
     # -- for nodes
 
-    def registers(self, node: str, channel: Channel, _dead: set[str]) -> Registers:
+    def registers(self, node: str, channel: Channel, _dead: set[str], order: Sequence[str] = NAMES) -> Registers:
         async def vote(voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> Vote:
             packed = await channel.send(partial(self._serve, voter, "vote", kind, key, list(ballot), *seen))
             return Vote(*answer_of(packed))
@@ -83,19 +84,44 @@ class Voters:
         async def keys(voter: str, prefix: str, most: int) -> list[str]:
             return cast("list[str]", await channel.send(partial(self._serve, voter, "keys", prefix, most)))
 
-        return VoterRegisters(node, NAMES, vote, keys)
+        return VoterRegisters(node, order, vote, keys)
 
     # -- faults
 
-    async def trouble(self) -> None:
-        """Let one voter crash and come back, now and then without its disk."""
-        name = self.chance.choice(NAMES)
+    async def trouble(self, world: World) -> None:
+        """Let one voter crash and come back, now and then without its disk.
+
+        Busy registers are written again at once, which hides a loss. So two proposers use a quiet one before and after, through
+        majorities that share only this voter.
+        """
+        name, *others = self.chance.sample(NAMES, 3)
+        key = f"quiet/{world.tick()}"
+        known: dict[Recorded, Versioned] = {}
+        channel = Channel(self.loop, self.chance)
+        channel.is_faulty = False
+        for order in ([name, *others], [name, *others[::-1]]):
+            registers = self.registers("p", channel, set(), order)
+            known[Recorded(registers, f"p{world.tick()}", world.tick, world.note_access)] = Versioned(0, None)
+
+        async def change(proposer: Recorded) -> None:
+            with suppress(ClusterError, TimeoutError):
+                async with asyncio.timeout(0.2):
+                    _, known[proposer] = await proposer.change(key, known[proposer], b"%d" % world.tick(), durable=True)
+
+        for proposer in [*known][: self.chance.randint(1, 2)]:
+            await change(proposer)
+        await self._restart(name, world)
+        for proposer in self.chance.sample([*known], 2):
+            await change(proposer)
+            await proposer.aclose()
+
+    async def _restart(self, name: str, world: World) -> None:
         self._stop(name)
         await asyncio.sleep(self.chance.uniform(0, DOWN))
         has_lost = self.chance.random() < 0.5 and all(file.epoch for file in self._files.values())
-        self.faults["lost disk" if has_lost else "restart"] += 1
+        world.faults["lost disk" if has_lost else "restart"] += 1
         if has_lost:
-            self._files[name] = self._new_file(name, self.faults["lost disk"])
+            self._files[name] = self._new_file(name, world.faults["lost disk"])
         self._start(name)
         while has_lost:
             await asyncio.sleep(self.chance.uniform(0, LEASE))

@@ -1,87 +1,82 @@
-"""Locks under faults: two holders at once, tokens that go back and jobs done twice are found, and there are none."""
+"""Locks under faults, in all three places: no two holders, no token that goes back, no job done twice.
 
-import inspect
-import textwrap
+The suite plays a few seeds and mistakes. ``-m long`` plays 1,000 seeds for each place, and the other mistakes.
+"""
+
 from collections import Counter
 from typing import Any
 
 import pytest
 
-from clusterkit.locks.client import LockClient
-from clusterkit.locks.lease import Observer
-from clusterkit.locks.session import LockSession
-from tests.simulation.lock_histories import Event, OneServer, find_faults, simulate_locks
+from tests.simulation.lock_histories import World, simulate_locks
+from tests.simulation.lock_mistakes import MISTAKES
+from tests.simulation.lock_places import Etcd, OneFile
 from tests.simulation.lock_voters import Voters
-
-FEW, MANY = range(5), range(1_000)
-
-
-def faults_of(seed: int, place: Any = OneServer) -> list[str]:
-    """Everything wrong in the history of a seed; a node that never gets a free lock is wrong too."""
-    try:
-        return list(find_faults(simulate_locks(seed, place).history))
-    except TimeoutError as error:
-        return [f"a lock stayed taken: {error}"]
+from tests.support.lock_checker import Access, Event, find_faults, find_unexplained
+from tests.support.seeds import found_within
 
 
-def check(seeds: range, place: Any = OneServer) -> Counter[str]:
+def faults_of(world: World) -> list[str]:
+    """List everything wrong in a history; a node that never gets a free lock is wrong too."""
+    stuck = ["a lock stayed taken"] if world.is_stuck else []
+    return [*find_faults(world.history), *find_unexplained(world.accesses), *stuck]
+
+
+def check(seeds: range, place: Any) -> Counter[str]:
     """Check histories; return how many events and faults they had."""
     seen: Counter[str] = Counter()
     for seed in seeds:
         world = simulate_locks(seed, place)
-        assert list(find_faults(world.history)) == [], f"seed {seed}"
+        assert faults_of(world) == [], f"seed {seed}"
         seen.update(event.what for event in world.history)
         seen += world.faults
-        seen.update(getattr(world.place, "faults", {}))
     return seen
 
 
-def test_no_two_blocks_hold_a_lock() -> None:
-    seen = check(FEW)
-    assert all(seen[each] for each in ("enter", "write", "fenced", "done", "halt", "_cut", "crash"))
-
-
-def test_nor_with_voters_that_crash_and_lose_their_disks() -> None:
-    seen = check(range(2, 3), Voters)
-    assert all(seen[each] for each in ("enter", "write", "fenced", "done", "lost disk"))
+@pytest.mark.parametrize(
+    ("place", "seeds", "faults"),
+    [
+        (OneFile, range(3), ["halt", "_cut", "crash", "power failure"]),
+        (Etcd, range(2), ["election"]),
+        (Voters, range(2, 3), ["lost disk"]),
+    ],
+)
+def test_no_two_blocks_hold_a_lock(place: Any, seeds: range, faults: list[str]) -> None:
+    assert check(seeds, place).keys() >= {"enter", "write", "fenced", "done", *faults}
 
 
 @pytest.mark.long
-@pytest.mark.timeout(7_200)
-@pytest.mark.parametrize("place", [OneServer, Voters])
-def test_nor_with_any_seed(place: Any) -> None:
-    print(check(MANY, place))
+@pytest.mark.timeout(3_600)
+@pytest.mark.parametrize("place", [OneFile, Etcd, Voters])
+@pytest.mark.parametrize("first", range(0, 1_000, 100))
+def test_nor_with_any_seed(place: Any, first: int) -> None:
+    print(check(range(first, first + 100), place))
 
 
-# -- with a rule taken out, the checker finds it
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=pytest.mark.long if each.place is Voters else ()) for name, each in MISTAKES.items()],
+)
+def test_each_mistake_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    mistake = MISTAKES[name]
+    mistake.plant(monkeypatch)
+    found_within(300, lambda seed: faults_of(simulate_locks(seed, mistake.place)), mistake.shows, mistake.seed)
 
 
-MISTAKES = {
-    "hold as long as others wait": (LockSession, "_renew", "began + self._lease * HOLD", "began + self._lease * 1.25"),
-    "count what was seen of earlier versions": (Observer, "is_silent", "seen != version", "seen == -1"),
-    "remove only a request that is seen": (
-        LockClient,
-        "_remove",
-        "changed, seen = await",
-        "changed, seen = (True, ticket.seen) if left == record else await",
-    ),
-}
+def test_the_checker_knows_what_one_register_can_answer() -> None:
+    def is_explained(*accesses: Access) -> bool:
+        return not list(find_unexplained(accesses))
 
-
-FIRST = {"hold as long as others wait": 6}
-"""Seeds with which a mistake is found at once."""
-
-
-@pytest.mark.parametrize("mistake", MISTAKES)
-def test_each_mistake_is_found(mistake: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    cls, name, right, wrong = MISTAKES[mistake]
-    method = getattr(cls, name)
-    source = textwrap.dedent(inspect.getsource(method))
-    assert right in source
-    changed: dict[str, Any] = {}
-    exec(source.replace(right, wrong), method.__globals__, changed)
-    monkeypatch.setattr(cls, name, changed[name])
-    assert any(faults_of(seed) for seed in (FIRST.get(mistake, 0), *range(300)))
+    begun = Access("a", "k", "change", called=1, expected=0, value="x")
+    made = begun._replace(returned=2, version=5)
+    new, old = Access("b", "k", "read", 3, 4, version=5, value="x"), Access("c", "k", "read", 5, 6)
+    assert is_explained(begun, made, new)
+    assert is_explained(begun, new)
+    assert is_explained(begun, old)
+    assert not is_explained(new), "invented"
+    assert not is_explained(made, old), "lost"
+    assert not is_explained(begun, new, old), "seen, and then lost"
+    assert not is_explained(made, made._replace(id="d", version=6)), "two changes of one version"
 
 
 def test_the_checker_knows_each_fault() -> None:

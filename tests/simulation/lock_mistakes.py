@@ -1,0 +1,86 @@
+"""The safety rules of locks, each with the edit of the product's source that takes it out."""
+
+import inspect
+import textwrap
+from typing import Any, NamedTuple
+
+import pytest
+
+from clusterkit.locks import fence, voting
+from clusterkit.locks.client import LockClient
+from clusterkit.locks.etcd import EtcdRegisters
+from clusterkit.locks.lease import Observer
+from clusterkit.locks.one_machine import OneMachine
+from clusterkit.locks.session import LockSession
+from clusterkit.locks.voter import Voter
+from clusterkit.locks.voter_file import VoterFile
+from clusterkit.locks.voters import VoterRegisters
+from tests.simulation.lock_places import Etcd, OneFile
+from tests.simulation.lock_voters import Voters
+
+OVERLAP, UNEXPLAINED = "beside", "not linearizable"
+
+
+class Mistake(NamedTuple):
+    """An edit of a function, what the checker says then, and a seed with which it says so."""
+
+    function: Any
+    right: str
+    wrong: str
+    shows: str
+    place: Any
+    seed: int = 0
+
+    def plant(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        source = textwrap.dedent(inspect.getsource(self.function))
+        assert self.right in source
+        changed: dict[str, Any] = {}
+        exec(source.replace(self.right, self.wrong), self.function.__globals__, changed)
+        monkeypatch.setattr(self.function, "__code__", changed[self.function.__name__].__code__)
+
+
+MISTAKES = {
+    # leases
+    "leave no margin for drift": Mistake(LockSession._renew, " * HOLD", "", OVERLAP, OneFile),
+    "count from the answer": Mistake(LockSession._renew, "began + ", "self._clock() + ", OVERLAP, OneFile),
+    "trust an age across a restart": Mistake(
+        LockClient.__init__,
+        "Observer()",
+        "vars(asyncio.get_running_loop()).setdefault(node, Observer())",
+        OVERLAP,
+        OneFile,
+    ),
+    "count what was seen of earlier versions": Mistake(
+        Observer.is_silent, "seen != version", "seen == -1", OVERLAP, OneFile
+    ),
+    # requests
+    "remove only a request that is seen": Mistake(
+        LockClient._erase, "= await", "= (True, ticket.seen) if left == record else await", "stayed taken", OneFile
+    ),
+    "count tokens on each node": Mistake(
+        LockClient._join, "ticket.seen.version + 1", "ticket.number", "went back", OneFile
+    ),
+    "let any token through the fence": Mistake(fence._compare, "token < highest", "False", "the fence", OneFile),
+    # one machine, and etcd
+    "change any version in the file": Mistake(
+        OneMachine._change, "current.version != seen.version", "False", UNEXPLAINED, OneFile
+    ),
+    "use versions again after a power failure": Mistake(
+        OneMachine._skip_lost_versions, "_SKIPPED", "0", "went back", OneFile
+    ),
+    "do not sync that a job is done": Mistake(LockClient.finish, "durable=True", "durable=False", "again", OneFile),
+    "change any version in etcd": Mistake(EtcdRegisters.change, '"compare"', '"ignored"', UNEXPLAINED, Etcd),
+    # voters
+    "take one voter for a majority": Mistake(VoterRegisters.__init__, "// 2 + 1", "// 2", UNEXPLAINED, Voters),
+    "promise any ballot": Mistake(voting.promise, "ballot > slot.promised", "True", UNEXPLAINED, Voters),
+    "accept below a promise": Mistake(voting.accept, ">= slot.promised", ">= slot.accepted", UNEXPLAINED, Voters),
+    "continue from an older state": Mistake(voting.newest, "max(", "min(", UNEXPLAINED, Voters),
+    "read what only one voter has": Mistake(voting.is_chosen, "== 1", ">= 1", UNEXPLAINED, Voters),
+    "vote after a lost disk": Mistake(
+        Voter.meet, "names.get(self._name) != self._file.id", "False", UNEXPLAINED, Voters
+    ),
+    "let a voter in without the state": Mistake(Voter.admit, "files, rows))", "files))", UNEXPLAINED, Voters),
+    "accept ballots of an earlier epoch": Mistake(
+        VoterFile._load, "Ballot(self.epoch)", "Ballot()", UNEXPLAINED, Voters
+    ),
+}

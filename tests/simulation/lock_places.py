@@ -1,0 +1,140 @@
+"""The product's registers of one machine and of an etcd, on a simulated disk and before a model of etcd's gateway."""
+
+import asyncio
+import json
+import random
+import sqlite3
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import patch
+
+from clusterkit.locks.etcd import EtcdRegisters
+from clusterkit.locks.one_machine import KIND, OneMachine
+from clusterkit.locks.registers import Registers, Versioned
+from clusterkit.runtime import Threads
+from tests.simulation.lock_histories import LEASE, SECONDS, Channel, DriftingLoop, World
+from tests.support.lock_checker import Access
+from tests.support.registers import MemoryRegisters
+
+FULL = 2  # sqlite syncs each commit
+
+
+class OneFile:
+    """The file of one machine. A power failure ends all nodes, and undoes all changes since the last sync."""
+
+    seconds = SECONDS
+
+    def __init__(self, loop: DriftingLoop) -> None:
+        self.chance = random.Random(f"registers:{loop.seed}")
+        self.is_faulty = True
+        self._files: list[OneMachine] = []  # one for each start of the machine
+        db = sqlite3.connect(":memory:", isolation_level=None)
+        db.executescript(f"{KIND.schema} INSERT INTO place VALUES ('simulated', 0);")
+        self._boot(db)
+
+    def _boot(self, db: sqlite3.Connection) -> None:
+        db.execute(f"PRAGMA synchronous = {FULL}")
+        file = OneMachine(Path("simulated"), db, Threads(1, "simulated"))
+        file._boot = b"start %d" % len(self._files)
+        file._skip_lost_versions()
+        self._files.append(file)
+        self.committed(file)
+
+    def committed(self, file: OneMachine) -> None:
+        if file is self._files[-1] and file._db.execute("PRAGMA synchronous").fetchone()[0] == FULL:
+            self._disk = file._db.serialize()
+
+    def registers(self, node: str, channel: Channel, dead: set[str]) -> Registers:
+        return FileView(self, self._files[-1], channel, dead)
+
+    async def trouble(self, world: World) -> None:
+        if self.chance.random() < 0.6:  # else few requests would live long
+            return
+        world.faults["power failure"] += 1
+        db = sqlite3.connect(":memory:", isolation_level=None)
+        db.deserialize(self._disk)
+        self._boot(db)
+        for key in dict.fromkeys(each.key for each in world.accesses):
+            (version, value), at = self._files[-1]._read(key), world.tick()
+            world.accesses.append(Access(str(at), key, "restore", at, at, 0, version, value.hex() if value else None))
+        for life in list(world.lives.values()):
+            world.crash(life)
+
+    async def aclose(self) -> None:
+        for file in self._files:
+            await file.aclose()
+
+
+class FileView(MemoryRegisters):
+    """The file as one life of a node reaches it."""
+
+    def __init__(self, place: OneFile, file: OneMachine, channel: Channel, dead: set[str]) -> None:
+        super().__init__()
+        self.ended = dead
+        self._place = place
+        self._file = file
+        self._channel = channel
+
+    async def read(self, key: str) -> Versioned:
+        return await self._channel.send(lambda: self._file.read(key))
+
+    async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:
+        async def change() -> tuple[bool, Versioned]:
+            changed, after = await self._file.change(key, seen, value, durable=durable)
+            if changed:
+                self._place.committed(self._file)
+            seems_to_fail = self._place.is_faulty and self._place.chance.random() < 0.02
+            return changed and not seems_to_fail, after
+
+        return await self._channel.send(change)
+
+
+class Etcd:
+    """An etcd, with one revision for all keys. During an election it answers 503, whether or not it did what was asked."""
+
+    seconds = SECONDS
+
+    def __init__(self, loop: DriftingLoop) -> None:
+        self.chance = random.Random(f"etcd:{loop.seed}")
+        self.is_faulty = True
+        self._has_leader = True
+        self._revision = 1
+        self._keys: dict[str, dict[str, str]] = {}
+
+    def registers(self, node: str, channel: Channel, dead: set[str]) -> Registers:
+        async def post(path: str, content: str) -> Any:
+            return await channel.send(lambda: self._serve(path, json.loads(content)))
+
+        with patch("httpx.AsyncClient", lambda **_: SimpleNamespace(post=post, aclose=self.aclose)):
+            return EtcdRegisters("simulated")
+
+    async def _serve(self, path: str, body: Any) -> Any:
+        method = {"/v3/kv/range": self._range, "/v3/kv/txn": self._txn, "/v3/lease/grant": self._grant}[path]
+        answer = method(body) if self._has_leader or self.chance.random() < 0.3 else {}
+        answer["header"] = {"revision": str(self._revision)}
+        return SimpleNamespace(status_code=200 if self._has_leader else 503, text="no leader", json=lambda: answer)
+
+    def _grant(self, body: Any) -> dict[str, Any]:
+        return {"ID": "1"}
+
+    def _range(self, body: Any) -> dict[str, Any]:
+        return {"kvs": [self._keys[body["key"]]]} if body["key"] in self._keys else {}
+
+    def _txn(self, body: Any) -> dict[str, Any]:
+        for each in body.get("compare", ()):
+            if self._keys.get(each["key"], {}).get("mod_revision", "0") != each["mod_revision"]:
+                return {"responses": [{"response_range": self._range(body["failure"][0]["request_range"])}]}
+        put = body["success"][0]["request_put"]
+        self._revision += 1
+        self._keys[put["key"]] = {"mod_revision": str(self._revision), "value": put["value"]}
+        return {"succeeded": True}
+
+    async def trouble(self, world: World) -> None:
+        world.faults["election"] += 1
+        self._has_leader = False
+        await asyncio.sleep(self.chance.uniform(0, LEASE))
+        self._has_leader = True
+
+    async def aclose(self) -> None:
+        pass

@@ -1,0 +1,162 @@
+"""Checks histories of locks, from simulations and from real processes. It shares no logic with the locks.
+
+`find_faults` reads what blocks did, in the order in which it happened. `find_unexplained` reads what the registers answered,
+and searches for an order in which one copy could have given these answers.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from itertools import count
+from math import inf
+from typing import Any, NamedTuple
+
+from clusterkit.locks.registers import Registers, Versioned
+from clusterkit.testing.history import Operation
+from clusterkit.testing.linearizability import IMPOSSIBLE, linearizable
+
+SIZES = {"report": 1, "gpu": 2}
+
+
+class Event(NamedTuple):
+    """What happened: ``enter``, ``write``, ``fenced``, ``made``, ``done`` or ``skipped``, in a block of a token."""
+
+    what: str
+    lock: str
+    token: int
+    node: str
+
+
+def find_faults(history: list[Event]) -> Iterator[str]:
+    """Yield what is wrong with a history."""
+    yield from _find_double_jobs(history)
+    yield from _find_old_writes(history)
+    entered: dict[str, list[tuple[int, int]]] = defaultdict(list)  # by lock: tokens, and where their blocks began
+    last_write: dict[tuple[str, int], int] = {}
+    for place, (what, lock, token, _) in enumerate(history):
+        if what == "enter":
+            entered[lock].append((token, place))
+        elif what == "write":
+            last_write[lock, token] = place
+    for lock, blocks in entered.items():
+        tokens = [token for token, _ in blocks]
+        size = SIZES.get(lock, 1)
+        if len(set(tokens)) < len(tokens) or (size == 1 and tokens != sorted(tokens)):
+            yield f"tokens of {lock} went back: {tokens}"
+        for number, (token, began) in enumerate(blocks):
+            beside = [other for other, _ in blocks[:number] if last_write.get((lock, other), 0) > began]
+            if len(beside) >= size:
+                yield f"{lock} had token {token} beside {beside}"
+
+
+def _find_double_jobs(history: list[Event]) -> Iterator[str]:
+    made: set[str] = set()
+    done: set[str] = set()
+    for what, lock, _, node in history:
+        if what == "made":
+            made.add(lock)
+        elif what == "done":
+            done.add(lock)
+        elif what == "enter" and lock in done:
+            yield f"{node} did {lock} again"
+        elif what == "skipped" and lock not in made:
+            yield f"{node} did not do {lock}, which was not done"
+
+
+def _find_old_writes(history: list[Event]) -> Iterator[str]:
+    highest: Counter[str] = Counter()
+    for what, lock, token, _ in history:
+        if what == "fenced":
+            if token < highest[lock]:
+                yield f"the fence of {lock} let token {token} in after {highest[lock]}"
+            highest[lock] = token
+
+
+# -- registers
+
+
+class Access(NamedTuple):
+    """A ``read`` or ``change`` of a register. A change is noted when it begins, and again if it is known to be made."""
+
+    id: str
+    key: str
+    what: str
+    called: float
+    returned: float = inf
+    expected: int = 0
+    version: int = 0
+    value: str | None = None
+
+
+class Recorded:
+    """Registers that note each access."""
+
+    def __init__(
+        self, registers: Registers, name: str, clock: Callable[[], float], note: Callable[[Access], object]
+    ) -> None:
+        self._registers = registers
+        self._ids = (f"{name}/{number}" for number in count())
+        self._clock = clock
+        self._note = note
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._registers, name)
+
+    async def read(self, key: str) -> Versioned:
+        called = self._clock()
+        seen = await self._registers.read(key)
+        self._saw(key, called, seen)
+        return seen
+
+    async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:
+        access = Access(next(self._ids), key, "change", self._clock(), expected=seen.version, value=_text(value))
+        self._note(access)
+        changed, seen = await self._registers.change(key, seen, value, durable=durable)
+        if changed:
+            self._note(access._replace(returned=self._clock(), version=seen.version))
+        else:  # the change stays unknown: see `Registers.change`
+            self._saw(key, access.called, seen)
+        return changed, seen
+
+    def _saw(self, key: str, called: float, seen: Versioned) -> None:
+        self._note(Access(next(self._ids), key, "read", called, self._clock(), 0, seen.version, _text(seen.value)))
+
+
+def _text(value: bytes | None) -> str | None:
+    return None if value is None else value.hex()
+
+
+class GrowingRegister:
+    """A value whose version grows with each change. A state is the lowest and highest possible version, and the value.
+
+    A register that was never changed may report any version, as in etcd. ``restore`` is a start after a power failure.
+    """
+
+    initial = (0, inf, None)
+
+    def step(self, state: Any, operation: Operation) -> Hashable:
+        lowest, highest, value = state
+        access: Access = operation.argument
+        after = access.version, access.version, access.value
+        if access.what == "restore":
+            return after
+        if access.what == "read":
+            if access.value != value or not lowest <= access.version <= highest:
+                return IMPOSSIBLE
+            return self.initial if state == self.initial else after
+        if state != self.initial and not lowest == access.expected == highest:
+            return IMPOSSIBLE
+        if operation.unknown:
+            return access.expected + 1, inf, access.value
+        return after if access.version > access.expected else IMPOSSIBLE
+
+
+def find_unexplained(accesses: Iterable[Access]) -> Iterator[str]:
+    """Yield the registers whose histories are not linearizable."""
+    by_key: defaultdict[str, dict[str, Operation]] = defaultdict(dict)
+    for each in accesses:
+        by_key[each.key][each.id] = Operation(
+            each.id, each.what, each, each.called, each.returned, outcome="ok" if each.returned < inf else "unknown"
+        )
+    for key, operations in by_key.items():
+        if not linearizable(operations.values(), GrowingRegister()):
+            yield f"{key} is not linearizable"
