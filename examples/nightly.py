@@ -48,7 +48,7 @@ async def report_of(node: Node, day: str) -> str:
 async def each_night(node: Node) -> None:
     while True:
         now = datetime.now(UTC)
-        night = (now + timedelta(days=1)).replace(hour=3, minute=0, second=0)
+        night = (now + timedelta(hours=21)).replace(hour=3, minute=0, second=0)  # the next 03:00
         await asyncio.sleep((night - now).total_seconds())
         print(await report_of(node, f"{night:%Y-%m-%d}"), end="")
 
