@@ -79,12 +79,9 @@ class Voter(GenServer):
             answers = {voter: found for voter in self._others if (found := await self._introduction_of(voter))}
             if (files := self._decide(answers)) is not None:
                 epoch, names = files
-                if names.get(self._name) != self._file.id:
-                    logger.error(
-                        "voter %s has lost its file, and does not vote: clusterkit locks --admit %s lets it in again",
-                        *(self._name, self._name),
-                    )
-                    self._why = f"voter {self._name} has lost its file: clusterkit locks --admit {self._name}"
+                if obstacle := self._find_obstacle(names):
+                    self._why = obstacle
+                    logger.error("%s does not vote: %s", self._name, obstacle)
                     return
                 if epoch > self._file.epoch:
                     await self._run(partial(self._file.enter, epoch, names))
@@ -97,6 +94,17 @@ class Voter(GenServer):
                 else:
                     self._why = f"voter {self._name} has not met the others yet: waiting for {missing}"
                 await asyncio.sleep(_AGAIN)
+
+    def _find_obstacle(self, files: Mapping[str, str]) -> str:
+        """Return why this voter must not vote among these files; empty if it may."""
+        if len(files) > len(self._others) + 1:
+            return (
+                f"the voters were {', '.join(sorted(files))}, and a majority of fewer could miss what they agreed on:"
+                " name as many in Config(voters=...) again"
+            )
+        if files.get(self._name) != self._file.id:
+            return f"voter {self._name} has lost its file, or is new: clusterkit locks --admit {self._name}"
+        return ""
 
     def _decide(self, answers: Mapping[str, Introduction]) -> tuple[int, Mapping[str, str]] | None:
         """Return the epoch, and the ids of the files that vote in it; None if too few have answered."""
@@ -158,7 +166,8 @@ class Voter(GenServer):
             _, last, known = max(answers, key=lambda answer: answer[1])
             if not last:
                 raise NoQuorum(f"no other voter votes, so {self._name} cannot be let in: start all of them")
-            epoch, files = max(last, self._file.epoch) + 1, {**known, self._name: self._file.id}
+            kept = {voter: known[voter] for voter in self._others if voter in known}  # a replaced voter misses changes
+            epoch, files = max(last, self._file.epoch) + 1, {**kept, self._name: self._file.id}
             rows: list[Row] = []
             handed = 0
             for voter in self._others:

@@ -77,7 +77,7 @@ MISTAKES = {
     "continue from an older state": Mistake(voting.newest, "max(", "min(", UNEXPLAINED, Voters),
     "read what only one voter has": Mistake(voting.is_chosen, "== 1", ">= 1", UNEXPLAINED, Voters),
     "vote after a lost disk": Mistake(
-        Voter.meet, "names.get(self._name) != self._file.id", "False", UNEXPLAINED, Voters
+        Voter._find_obstacle, "files.get(self._name) != self._file.id", "False", UNEXPLAINED, Voters
     ),
     "let a voter in without the state": Mistake(Voter.admit, "files, rows))", "files))", UNEXPLAINED, Voters),
     "accept ballots of an earlier epoch": Mistake(

@@ -96,19 +96,20 @@ class Voters:
         """
         name, *others = self.chance.sample(NAMES, 3)
         key = f"quiet/{world.tick()}"
+        first = Versioned(self.chance.choice([0, 9]), None)  # a change of a wrong version leaves only a promise
         known: dict[Recorded, Versioned] = {}
         channel = Channel(self.loop, self.chance)
         channel.is_faulty = False
         for order in ([name, *others], [name, *others[::-1]]):
             registers = self.registers("p", channel, set(), order)
-            known[Recorded(registers, f"p{world.tick()}", world.tick, world.note_access)] = Versioned(0, None)
+            known[Recorded(registers, f"p{world.tick()}", world.tick, world.note_access)] = first
 
         async def change(proposer: Recorded) -> None:
             with suppress(ClusterError, TimeoutError):
                 async with asyncio.timeout(0.2):
                     _, known[proposer] = await proposer.change(key, known[proposer], b"%d" % world.tick(), durable=True)
 
-        for proposer in [*known][: self.chance.randint(1, 2)]:
+        for proposer in [*known][: self.chance.choice([1, 2, 2])]:
             await change(proposer)
         await self._restart(name, world)
         for proposer in self.chance.sample([*known], 2):

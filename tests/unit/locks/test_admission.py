@@ -97,3 +97,48 @@ async def test_a_lost_file_is_not_taken_for_a_first_one() -> None:
     assert not c._votes
     assert await c.admit()
     assert (await c.vote("peek", "lock/k", [0, 0, ""], 0, None))[-1][1] == b"p holds it"
+
+
+async def restart(cluster: Cluster, names: str) -> None:
+    """Start the voters of another list, each with the file that it had."""
+    cluster.names = names
+    for name in names:
+        if (former := cluster.voters.get(name)) is None:
+            cluster.start(name, f"{name}0")
+        else:
+            cluster.voters[name] = Voter(name, names, StateDirectory(None), cluster.ask)
+            cluster.voters[name]._file = former._file
+    for name in names:
+        await cluster.voters[name].meet()
+
+
+@pytest.mark.simulation
+async def test_three_of_five_voters_do_not_go_on_as_a_list_of_three() -> None:
+    cluster = Cluster("abcde")
+    await restart(cluster, "abcde")
+    assert await cluster.vote("cde", "accept", [1, 1, "p"], 7, b"held") == 3
+    await restart(cluster, "abc")
+    with pytest.raises(ClusterError, match="the voters were a, b, c, d, e"):
+        await cluster.vote("ab", "peek", [0, 0, ""])  # they know nothing of version 7
+    with pytest.raises(ClusterError):
+        await cluster.voters["a"].admit()
+    await restart(cluster, "abcde")
+    assert await cluster.vote("abc", "peek", [0, 0, ""]) == 3
+    for each in cluster.voters.values():
+        await each.terminate(None)
+
+
+@pytest.mark.simulation
+async def test_a_voter_that_was_replaced_is_let_in_before_it_votes_again() -> None:
+    cluster = Cluster("abc")
+    await restart(cluster, "abc")
+    await restart(cluster, "abd")
+    assert await cluster.voters["d"].admit()
+    assert await cluster.vote("ad", "accept", [2, 1, "p"], 7, b"held") == 2
+    await restart(cluster, "abc")
+    with pytest.raises(ClusterError, match="--admit c"):
+        await cluster.vote("c", "peek", [0, 0, ""])
+    assert await cluster.voters["c"].admit()
+    assert (await cluster.voters["c"].vote("peek", "lock/k", [0, 0, ""], 0, None))[-1] == (7, b"held")
+    for each in cluster.voters.values():
+        await each.terminate(None)
