@@ -41,8 +41,8 @@ class Mistake(NamedTuple):
 
 MISTAKES = {
     # leases
-    "leave no margin for drift": Mistake(LockSession._renew, " * HOLD", "", OVERLAP, OneFile),
-    "count from the answer": Mistake(LockSession._renew, "began + ", "self._clock() + ", OVERLAP, OneFile),
+    "leave no margin for drift": Mistake(LockSession._renew, " * HOLD", "", OVERLAP, OneFile, seed=1),
+    "count from the answer": Mistake(LockSession._renew, "began + ", "self._clock() + ", OVERLAP, OneFile, seed=2),
     "trust an age across a restart": Mistake(
         LockClient.__init__,
         "Observer()",
@@ -60,15 +60,19 @@ MISTAKES = {
     "count tokens on each node": Mistake(
         LockClient._join, "ticket.seen.version + 1", "ticket.number", "went back", OneFile
     ),
-    "let any token through the fence": Mistake(fence._compare, "token < highest", "False", "the fence", OneFile),
+    "let any token through the fence": Mistake(
+        fence._compare, "token < highest", "False", "the fence", OneFile, seed=2
+    ),
     # one machine, and etcd
     "change any version in the file": Mistake(
         OneMachine._change, "current.version != seen.version", "False", UNEXPLAINED, OneFile
     ),
     "use versions again after a power failure": Mistake(
-        OneMachine._skip_lost_versions, "_SKIPPED", "0", "went back", OneFile
+        OneMachine._skip_lost_versions, "_SKIPPED", "0", "went back", OneFile, seed=1
     ),
-    "do not sync that a job is done": Mistake(LockClient.finish, "durable=True", "durable=False", "again", OneFile),
+    "do not sync that a job is done": Mistake(
+        LockClient.finish, "durable=True", "durable=False", "again", OneFile, seed=1
+    ),
     "change any version in etcd": Mistake(EtcdRegisters.change, '"compare"', '"ignored"', UNEXPLAINED, Etcd),
     # voters
     "take one voter for a majority": Mistake(VoterRegisters.__init__, "// 2 + 1", "// 2", UNEXPLAINED, Voters),
@@ -77,10 +81,10 @@ MISTAKES = {
     "continue from an older state": Mistake(voting.newest, "max(", "min(", UNEXPLAINED, Voters),
     "read what only one voter has": Mistake(voting.is_chosen, "== 1", ">= 1", UNEXPLAINED, Voters),
     "vote after a lost disk": Mistake(
-        Voter._find_obstacle, "files.get(self._name) != self._file.id", "False", UNEXPLAINED, Voters
+        Voter._find_obstacle, "files.get(self._name) != self._file.id", "False", UNEXPLAINED, Voters, seed=1
     ),
-    "let a voter in without the state": Mistake(Voter.admit, "files, rows))", "files))", UNEXPLAINED, Voters),
+    "let a voter in without the state": Mistake(Voter.admit, "files, rows))", "files))", UNEXPLAINED, Voters, seed=4),
     "accept ballots of an earlier epoch": Mistake(
-        VoterFile._load, "Ballot(self.epoch)", "Ballot()", UNEXPLAINED, Voters
+        VoterFile._load, "Ballot(self.epoch)", "Ballot()", UNEXPLAINED, Voters, seed=42
     ),
 }

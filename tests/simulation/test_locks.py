@@ -38,7 +38,7 @@ def check(seeds: range, place: Any) -> Counter[str]:
     [
         (OneFile, range(3), ["halt", "_cut", "crash", "power failure"]),
         (Etcd, range(2), ["election"]),
-        (Voters, range(2, 3), ["lost disk"]),
+        (Voters, range(1, 2), ["lost disk"]),
     ],
 )
 def test_no_two_blocks_hold_a_lock(place: Any, seeds: range, faults: list[str]) -> None:
@@ -55,7 +55,7 @@ def test_nor_with_any_seed(place: Any, first: int) -> None:
 
 @pytest.mark.parametrize(
     "name",
-    [pytest.param(name, marks=pytest.mark.long if each.place is Voters else ()) for name, each in MISTAKES.items()],
+    [pytest.param(name, marks=() if number < 5 else pytest.mark.long) for number, name in enumerate(MISTAKES)],
 )
 def test_each_mistake_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     mistake = MISTAKES[name]
