@@ -1,23 +1,21 @@
 """How the sqlite files of locks are created and opened, by several processes at once, and what their errors mean."""
 
-import os
 import sqlite3
-import tempfile
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import StateError
 from clusterkit.forks import no_fork
-from clusterkit.storage.sqlite import connect, find_fault, sync_directory
+from clusterkit.storage.sqlite import connect, create_file, find_fault
 
 _PATIENCE = 4_000  # milliseconds to wait for other processes that write
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class SharedFileKind:
     """A kind of file: the application and format in its header, the tables, and the first row of one of them."""
 
     name: str
@@ -27,10 +25,10 @@ class Kind:
     first: tuple[str, tuple[Any, ...]] = ("SELECT 1", ())
 
 
-def open_file(path: Path, kind: Kind) -> sqlite3.Connection:
+def open_file(path: Path, kind: SharedFileKind) -> sqlite3.Connection:
     """Open a file, or create it complete. All that is committed is on disk. Raises `StateError`."""
     if not path.exists():
-        _create(path, kind)
+        create_file(path, kind.application, kind.format, kind.schema, kind.first)
     db = connect(path)
     try:
         db.execute(f"PRAGMA busy_timeout = {_PATIENCE}")
@@ -46,35 +44,6 @@ def open_file(path: Path, kind: Kind) -> sqlite3.Connection:
         db.close()
         raise
     return db
-
-
-def _create(path: Path, kind: Kind) -> None:
-    descriptor, name = tempfile.mkstemp(".new", f"{path.name}.", path.parent)  # mode 0600
-    os.close(descriptor)
-    try:
-        with closing(connect(Path(name))) as db:
-            db.execute("PRAGMA journal_mode = WAL")
-            db.executescript(kind.schema)
-            db.execute(f"PRAGMA application_id = {kind.application}")
-            db.execute(f"PRAGMA user_version = {kind.format}")
-            db.execute(*kind.first)
-        with suppress(FileExistsError):  # another process was faster
-            os.link(name, path)
-    finally:
-        Path(name).unlink(missing_ok=True)
-    sync_directory(path.parent)
-
-
-@contextmanager
-def transaction(db: sqlite3.Connection) -> Iterator[None]:
-    """Keep other processes from writing, and write all that the block does, or nothing."""
-    db.execute("BEGIN IMMEDIATE")
-    try:
-        yield
-    except BaseException:
-        db.execute("ROLLBACK")
-        raise
-    db.execute("COMMIT")
 
 
 @contextmanager

@@ -1,6 +1,6 @@
 """Chooses where the registers of a node's locks are, and refuses a cluster in which no place keeps the promise."""
 
-from functools import lru_cache
+from functools import lru_cache, partial
 from ipaddress import ip_address
 from typing import Any
 
@@ -8,12 +8,12 @@ from clusterkit.actors.host import Host
 from clusterkit.errors import ConfigError, NodeDown
 from clusterkit.kernel.address import Address
 from clusterkit.locks.one_machine import OneMachine
-from clusterkit.locks.registers import Registers, Seen
+from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.locks.voter import SERVER as VOTER
 from clusterkit.locks.voter import Voter, answer_of
-from clusterkit.locks.voters import Answer, VoterRegisters
+from clusterkit.locks.voters import Vote, VoterRegisters
 from clusterkit.locks.voting import Ballot
-from clusterkit.runtime import Threads
+from clusterkit.runtime import Threads, in_thread
 
 META_KEY = "clusterkit.locks"
 _MEND = """. On several machines, name three or five members, each with a state_dir, or an etcd, in the Config of all members:
@@ -21,7 +21,7 @@ _MEND = """. On several machines, name three or five members, each with a state_
     Config(etcd="http://10.0.0.9:2379")"""
 
 
-class Place:
+class LockPlace:
     """The place of one node's registers: what `Config` names, else a file of the user's if all members are on this machine.
 
     The check looks at this node's own address first. So a node that others could reach never takes locks in its file, also
@@ -65,11 +65,7 @@ class Place:
         """Open the registers. Raises `StateError`."""
         config, me = self._node.kernel.config, self._node.kernel.id.name
         if config.etcd:
-            try:
-                from clusterkit.locks.etcd import EtcdRegisters  # noqa: PLC0415 - needs the extra [etcd]
-            except ModuleNotFoundError as error:
-                raise ConfigError(f"Config(etcd=...) needs {error.name}: pip install {error.name}") from error
-            return EtcdRegisters(config.etcd)
+            return await in_thread(partial(_open_etcd, config.etcd))
         if config.voters:
             return VoterRegisters(me, config.voters, self._vote, self._keys)
         registers = await OneMachine.open(Threads(1, f"clusterkit/locks/{me}", idle=1.0))
@@ -88,8 +84,8 @@ class Place:
             raise NodeDown(f"voter {voter} is not a member of the ring", reason="unknown")
         return await kernel.call(Address(node, VOTER), handler, arguments, {}, kernel.config.call_timeout)
 
-    async def _vote(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Seen) -> Answer:
-        return Answer(*answer_of(await self._ask_voter(voter, "vote", kind, key, ballot, *seen)))
+    async def _vote(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> Vote:
+        return Vote(*answer_of(await self._ask_voter(voter, "vote", kind, key, ballot, *seen)))
 
     async def _keys(self, voter: str, prefix: str, most: int) -> list[str]:
         found: list[str] = await self._ask_voter(voter, "keys", prefix, most)
@@ -102,6 +98,15 @@ class Place:
             raise ConfigError(f"{voter} is not a voter; Config.voters has {', '.join(config.voters) or 'none'}")
         admitted: bool = await self._ask_voter(voter, "admit")
         return admitted
+
+
+def _open_etcd(address: str) -> Registers:
+    """Import httpx and load its certificates, which would block the loop for too long."""
+    try:
+        from clusterkit.locks.etcd import EtcdRegisters  # noqa: PLC0415 - needs the extra [etcd]
+    except ModuleNotFoundError as error:
+        raise ConfigError(f"Config(etcd=...) needs {error.name}: pip install {error.name}") from error
+    return EtcdRegisters(address)
 
 
 @lru_cache(1_024)

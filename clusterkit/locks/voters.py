@@ -7,28 +7,30 @@ from itertools import count
 from typing import NamedTuple, Protocol
 
 from clusterkit.errors import NoQuorum, StateError
-from clusterkit.locks.registers import Seen
+from clusterkit.locks.registers import Versioned
 from clusterkit.locks.session import FAILURES
 from clusterkit.locks.voting import Ballot, Slot, is_chosen, newest
-from clusterkit.runtime import Tasks, entropy, rng
+from clusterkit.runtime import Tasks, entropy, now, rng
 
-_PAUSE = 0.002  # seconds, at most, after the first refusal; it doubles
+_PAUSE = 0.001  # seconds; the longest pause doubles with each refusal
+_ROUNDS = 8  # the longest pause is at least as long as so many questions
+_LEAD = 1_000  # ballots
 _MOST_PAUSE = 0.2
 _PATIENCE = 0.05  # seconds to wait for a majority before all are asked
 _MOST_PROMISED = 1_000  # registers whose next ballot is remembered
 
 
-class Answer(NamedTuple):
+class Vote(NamedTuple):
     """What a voter answers: whether it agrees, and its slot."""
 
     agrees: bool
     slot: Slot
 
 
-class Ask(Protocol):
+class AskForVote(Protocol):
     """Sends a question to a voter; raises what `FAILURES` lists if it does not vote."""
 
-    def __call__(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Seen) -> Awaitable[Answer]:
+    def __call__(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> Awaitable[Vote]:
         """Ask to ``peek``, ``promise`` or ``accept``."""
 
 
@@ -36,7 +38,7 @@ class VoterRegisters:
     """Registers that work while a majority of the voters does. ``keys`` lists those that a voter has."""
 
     def __init__(
-        self, node: str, voters: Sequence[str], ask: Ask, keys: Callable[[str, str, int], Awaitable[list[str]]]
+        self, node: str, voters: Sequence[str], ask: AskForVote, keys: Callable[[str, str, int], Awaitable[list[str]]]
     ) -> None:
         self._voters = voters
         self._order = sorted(voters, key=lambda voter: voter != node)  # in which they are asked
@@ -47,52 +49,63 @@ class VoterRegisters:
         self._numbers = count(1)
         self._tasks = Tasks(f"voters/{node}")
         self._chance = rng(f"voters:{node}")
-        self._promised: OrderedDict[str, tuple[Ballot, Seen]] = OrderedDict()  # to this node, with its last change
+        self._promised: OrderedDict[str, tuple[Ballot, Versioned]] = OrderedDict()  # to this node, with its last change
+        self._highest = Ballot()  # that a voter has promised for any register: a lower one might be refused
         self._reasons: dict[str, str] = {}  # why a voter that answered last did not vote
 
-    async def read(self, key: str) -> Seen:
+    async def read(self, key: str) -> Versioned:
         """Return what a register has."""
-        agreed, slots = await self._question("peek", key, Ballot(), Seen(0, None))
+        agreed, slots = await self._question("peek", key, Ballot(), Versioned(0, None))
         if agreed and is_chosen(slots):
             return slots[0].seen
         return (await self._propose(key, None, None))[1]
 
-    async def change(self, key: str, seen: Seen, value: bytes | None, *, durable: bool) -> tuple[bool, Seen]:  # noqa: ARG002 - voters write everything to disk
+    async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:  # noqa: ARG002 - voters write everything to disk
         """Replace a value if its version is still the one that was seen."""
         return await self._propose(key, seen, value)
 
-    async def _propose(self, key: str, expected: Seen | None, value: bytes | None) -> tuple[bool, Seen]:
-        """Change a register, or only make sure that a majority has what it has."""
-        highest, pause = Ballot(), _PAUSE
-        ballot, current = self._promised.pop(key, (None, Seen(0, None)))
+    async def _propose(self, key: str, expected: Versioned | None, value: bytes | None) -> tuple[bool, Versioned]:
+        """Change a register, or only make sure that a majority has what it has.
+
+        A node that changes a register all the time must not keep others out. So a new ballot leads by more than that node can
+        catch up, a promise is kept for the caller's next attempt, and the node whose state is refused pauses for some rounds.
+        """
+        ballot, current = self._promised.pop(key, (None, Versioned(0, None)))
         if expected is None or current.version != expected.version:
             ballot = None
+        pause = _PAUSE
         while True:
             if ballot is None:
-                ballot = highest.above(f"{self._name}/{next(self._numbers)}")
-                agreed, slots = await self._question("promise", key, ballot, Seen(0, None))
+                ballot, slots = await self._prepare(key)
                 current = newest(slots).seen
-                if agreed and is_chosen(slots) and (expected is None or current.version != expected.version):
+                if is_chosen(slots) and (expected is None or current.version != expected.version):
+                    self._remember(key, ballot, current)
                     return False, current
-            else:
-                agreed = True
+            is_expected = expected is not None and current.version == expected.version
+            new, sent = Versioned(current.version + 1, value) if is_expected else current, now()
+            agreed, _ = await self._question("accept", key, ballot, new)
             if agreed:
-                is_expected = expected is not None and current.version == expected.version
-                new = Seen(current.version + 1, value) if is_expected else current
-                agreed, slots = await self._question("accept", key, ballot, new)
-                if agreed:
-                    self._remember(key, ballot.above(ballot.proposer), new)
-                    return is_expected, new
-            highest, ballot = max(slot.promised for slot in slots), None
+                self._remember(key, ballot.above(ballot.proposer), new)
+                return is_expected, new
+            ballot, pause = None, min(max(2 * pause, _ROUNDS * (now() - sent)), _MOST_PAUSE)
             await asyncio.sleep(self._chance.uniform(0, pause))
-            pause = min(2 * pause, _MOST_PAUSE)
 
-    def _remember(self, key: str, ballot: Ballot, seen: Seen) -> None:
+    async def _prepare(self, key: str) -> tuple[Ballot, list[Slot]]:
+        """Return a new ballot that a majority has promised, and the slots of that majority."""
+        lead = _LEAD
+        while True:
+            ballot = self._highest.above(f"{self._name}/{next(self._numbers)}", self._chance.randint(1, lead))
+            agreed, slots = await self._question("promise", key, ballot, Versioned(0, None))
+            if agreed:
+                return ballot, slots
+            lead += _LEAD
+
+    def _remember(self, key: str, ballot: Ballot, seen: Versioned) -> None:
         self._promised[key] = ballot, seen
         if len(self._promised) > _MOST_PROMISED:
             self._promised.popitem(last=False)
 
-    async def _question(self, kind: str, key: str, ballot: Ballot, seen: Seen) -> tuple[bool, list[Slot]]:
+    async def _question(self, kind: str, key: str, ballot: Ballot, seen: Versioned) -> tuple[bool, list[Slot]]:
         """Ask a majority, and soon the others if it does not answer. Return whether a majority agrees, with their slots.
 
         If one refuses, return the slots of those that do. Raises `NoQuorum` if too many do not vote.
@@ -104,7 +117,7 @@ class VoterRegisters:
             is_complete = len(asked) == len(self._voters)
             if not waiting and is_complete:
                 raise self._no_quorum([voter for voter, task in asked.items() if not _has_answered(task)])
-            done: set[asyncio.Task[Answer | None]] = set()
+            done: set[asyncio.Task[Vote | None]] = set()
             if waiting:
                 limit = None if is_complete else _PATIENCE
                 done, waiting = await asyncio.wait(waiting, timeout=limit, return_when=asyncio.FIRST_COMPLETED)
@@ -122,13 +135,15 @@ class VoterRegisters:
                         waiting.add(asked[voter])
         return True, agreeing
 
-    def _begin(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Seen) -> asyncio.Task[Answer | None]:
+    def _begin(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> asyncio.Task[Vote | None]:
         return self._tasks.spawn(self._try(voter, kind, key, ballot, seen), kind)
 
-    async def _try(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Seen) -> Answer | None:
+    async def _try(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> Vote | None:
         self._reasons.pop(voter, None)
         try:
-            return await self._ask(voter, kind, key, ballot, seen)
+            vote = await self._ask(voter, kind, key, ballot, seen)
+            self._highest = max(self._highest, vote.slot.promised)
+            return vote
         except StateError as error:
             self._reasons[voter] = str(error)
         except FAILURES:
@@ -174,5 +189,5 @@ class VoterRegisters:
         await self._tasks.aclose()
 
 
-def _has_answered(task: asyncio.Task[Answer | None]) -> bool:
+def _has_answered(task: asyncio.Task[Vote | None]) -> bool:
     return task.done() and task.result() is not None

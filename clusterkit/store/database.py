@@ -13,9 +13,8 @@ All functions block. Any thread may call them, one at a time.
 
 import os
 import sqlite3
-import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Self, TypeVar
 from zlib import crc32
@@ -23,7 +22,7 @@ from zlib import crc32
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import StoreError, UsageError
 from clusterkit.forks import give_up_in_children, no_fork
-from clusterkit.storage.sqlite import connect, find_fault, never_close, sync_directory
+from clusterkit.storage.sqlite import connect, create_file, find_fault, never_close, transaction
 from clusterkit.wire.messages import pack
 
 T = TypeVar("T")
@@ -31,7 +30,7 @@ _MANY = 1_000  # rows that are read at once
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class DatabaseKind:
     """A kind of file, with what to do when one is full or damaged; ``{wal}`` stands for the name of its other file."""
 
     application: int
@@ -45,7 +44,7 @@ class Kind:
 class Database:
     """An open and locked file. Create it with `open_database`."""
 
-    def __init__(self, path: Path, kind: Kind, db: sqlite3.Connection) -> None:
+    def __init__(self, path: Path, kind: DatabaseKind, db: sqlite3.Connection) -> None:
         self.path = path
         self.closed = False
         self._kind = kind
@@ -53,7 +52,7 @@ class Database:
         give_up_in_children(self)
 
     @classmethod
-    def open(cls, path: Path, kind: Kind, first: tuple[str, Sequence[Any]]) -> Self:
+    def open(cls, path: Path, kind: DatabaseKind, first: tuple[str, Sequence[Any]]) -> Self:
         """Open, lock and check a file; see `open_database`."""
         with _explained(path, kind):
             _prepare(path, kind, first)
@@ -71,9 +70,10 @@ class Database:
         self._db.execute("PRAGMA locking_mode = EXCLUSIVE")  # before all else: then sqlite needs no shared memory
         if (application := self._one("PRAGMA application_id")) != kind.application:
             raise StoreError(f"{path} is not a store (application {application:#x}): choose another path")
-        if (version := self._one("PRAGMA user_version")) != kind.format:
+        self.format: int = self._one("PRAGMA user_version")
+        if not 1 <= self.format <= kind.format:
             raise StoreError(
-                f"{path} has format {version}, and this clusterkit reads format {kind.format}: upgrade clusterkit",
+                f"{path} has format {self.format}, and this clusterkit reads format {kind.format}: upgrade clusterkit",
                 reason="format",
             )
         self._db.execute("PRAGMA journal_mode = WAL")
@@ -105,16 +105,16 @@ class Database:
                 [(statement, [row])] = needed
                 self._db.execute(statement, row)  # a transaction by itself, for which a thread waits less often
                 return
-            try:
-                self._db.execute("BEGIN IMMEDIATE")
+            with transaction(self._db):
                 for statement, rows in needed:
                     self._db.executemany(statement, rows)
-                self._db.execute("COMMIT")
-            except BaseException:
-                if self._db.in_transaction:
-                    with suppress(sqlite3.Error):
-                        self._db.execute("ROLLBACK")
-                raise
+
+    def upgrade(self, statement: str) -> None:
+        """Change a file to the next format, as a whole or not at all."""
+        with _explained(self.path, self._kind), transaction(self._db):
+            self._db.execute(statement)
+            self._db.execute(f"PRAGMA user_version = {self.format + 1}")
+        self.format += 1
 
     def close(self) -> None:
         """Release the file. Writes nothing new. May be called twice."""
@@ -135,7 +135,7 @@ class Database:
 
 
 def open_database(
-    path: str | os.PathLike[str], kind: Kind, first: tuple[str, Sequence[Any]], load: Callable[[Database], T]
+    path: str | os.PathLike[str], kind: DatabaseKind, first: tuple[str, Sequence[Any]], load: Callable[[Database], T]
 ) -> T:
     """Open and lock a file, and return what ``load`` makes of it. Raises `StoreError`.
 
@@ -154,7 +154,7 @@ def checksum(*row: Any) -> int:
     return crc32(pack(row))
 
 
-def _prepare(path: Path, kind: Kind, first: tuple[str, Sequence[Any]]) -> None:
+def _prepare(path: Path, kind: DatabaseKind, first: tuple[str, Sequence[Any]]) -> None:
     """Create a missing file, complete from the first moment, so that an empty one is a damaged one."""
     if path.exists():
         if path.is_file() and path.stat().st_size <= 1:  # sqlite takes a file of one byte for an empty one
@@ -167,31 +167,14 @@ def _prepare(path: Path, kind: Kind, first: tuple[str, Sequence[Any]]) -> None:
             f"{path} is gone, and {path.name}-wal, which has its last writes, is there: put the file back, or remove both",
             reason="damaged",
         )
-    with closing(sqlite3.connect(":memory:")) as db:
-        db.executescript(kind.schema)
-        db.execute(f"PRAGMA application_id = {kind.application}")
-        db.execute(f"PRAGMA user_version = {kind.format}")
-        db.execute(*first)
-        db.commit()
-        content = db.serialize()
-    descriptor, new = tempfile.mkstemp(".new", f"{path.name}.", path.parent)  # mode 0600, and of this call alone
-    try:
-        with open(descriptor, "wb") as file:  # noqa: PTH123 - a descriptor
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-        with suppress(FileExistsError):  # another process was faster
-            os.link(new, path)
-    finally:
-        Path(new).unlink(missing_ok=True)
-    sync_directory(path.parent)
+    create_file(path, kind.application, kind.format, kind.schema, first)
 
 
 # -- errors
 
 
 @contextmanager
-def _explained(path: Path, kind: Kind, *, executed: Any = "no") -> Iterator[None]:
+def _explained(path: Path, kind: DatabaseKind, *, executed: Any = "no") -> Iterator[None]:
     """Raise errors of sqlite and of the system as `StoreError`, and delay forks."""
     try:
         with no_fork:
@@ -202,7 +185,7 @@ def _explained(path: Path, kind: Kind, *, executed: Any = "no") -> Iterator[None
         raise StoreError(f"cannot use the store {path}: {error.strerror or error}", executed=executed) from error
 
 
-def _from_sqlite(path: Path, kind: Kind, error: sqlite3.Error, executed: Any) -> StoreError:
+def _from_sqlite(path: Path, kind: DatabaseKind, error: sqlite3.Error, executed: Any) -> StoreError:
     match find_fault(error):
         case "in use":
             return StoreError(
@@ -219,6 +202,6 @@ def _from_sqlite(path: Path, kind: Kind, error: sqlite3.Error, executed: Any) ->
     )
 
 
-def _damaged(path: Path, kind: Kind, what: str) -> StoreError:
+def _damaged(path: Path, kind: DatabaseKind, what: str) -> StoreError:
     advice = kind.when_damaged.format(wal=f"{path.name}-wal")
     return StoreError(f"{path} is damaged, or not a store ({what}): {advice}", reason="damaged")

@@ -6,20 +6,22 @@ None or the entry's siblings.
 
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from clusterkit.store.copy import Change, Copy, Entry, Reign, version_at, version_of
+from clusterkit.store.copy import Copy, CopyChange, Reign, StoreEntry, version_at, version_of
+from clusterkit.store.fencing import NamedToken, token_of
 from clusterkit.store.records import pack_entry
 
 OK: Final = 0
 CONFLICT: Final = 1  # the key has not the version that the write was for; the rest is what it has
-MOVED: Final = 2  # this member does not lead the partition; the version is the name of the one that may
-SILENT: Final = 3  # no majority answered; the version has the names of those that did not, and the value is None
+STALE: Final = 2  # a later holder of the lock has written; the version is its token
+MOVED: Final = 3  # this member does not lead the partition; the version is the name of the one that may
+SILENT: Final = 4  # no majority answered; the version has the names of those that did not, and the value is None
 _MAX_BASE = 1_024  # bytes
 
 Outcome: TypeAlias = tuple[int, bytes | None, str, float | None, list[Any] | None]
 
 
-class Operation(NamedTuple):
-    """A read (``kind`` is "get") or a write ("put", "delete") of one key."""
+class KeyOperation(NamedTuple):
+    """A read (``kind`` is "get") or a write ("put", "delete") of one key. "fence" only presents a token."""
 
     kind: str
     part: int
@@ -29,9 +31,11 @@ class Operation(NamedTuple):
     """Seconds; with -1 a new value expires when the former one would have."""
     version: str | None = None
     request: bytes = b""
+    fence: NamedToken | None = None
+    """The key of a mark, and the token of the writer: see `clusterkit.store.fencing`."""
 
 
-def outcome_of(entry: Entry | None, now: float, code: int = OK) -> Outcome:
+def outcome_of(entry: StoreEntry | None, now: float, code: int = OK) -> Outcome:
     """Return what a key has, as an outcome."""
     if entry is None:
         return code, None, "", None, None
@@ -48,7 +52,7 @@ def limited(outcomes: list[Outcome], limit: int) -> list[Outcome]:
     The largest values stay, so that each one is sent in the end.
 
     >>> limited([(OK, b"a", "1", None, None), (OK, b"bcd", "2", None, None), (OK, None, "3", None, None)], limit=3)
-    [(2, None, '', None, None), (0, b'bcd', '2', None, None), (0, None, '3', None, None)]
+    [(3, None, '', None, None), (0, b'bcd', '2', None, None), (0, None, '3', None, None)]
     """
     sizes = {
         place: len(packed) + sum(len(each[0]) for each in siblings or ())
@@ -64,33 +68,39 @@ def limited(outcomes: list[Outcome], limit: int) -> list[Outcome]:
     return outcomes
 
 
-def decide(copy: Copy, operation: Operation, reign: Reign, stamp: int, now: float) -> tuple[Outcome, Change | None]:
+def decide(
+    copy: Copy, operation: KeyOperation, reign: Reign, stamp: int, now: float
+) -> tuple[Outcome, CopyChange | None]:
     """Return the outcome of an operation, and the change that it makes, if any.
 
     A write that was decided before, with the same request, has the same outcome again.
     """
-    kind, _, key, packed, ttl, version, request = operation
-    entry: Entry | None = copy.entries.get(key)
+    kind, _, key, packed, ttl, version, request, fence = operation
+    entry: StoreEntry | None = copy.entries.get(key)
     late = None
     if entry is not None and entry.expires is not None and entry.expires <= now:
-        entry, late = None, Change(key, None, reign, stamp, expired=True)
+        entry, late = None, CopyChange(key, None, reign, stamp, expired=True)
     if kind == "get":
         return outcome_of(entry, now), late
     if (before := copy.requests.get(request)) is not None:
         return (OK, None, "" if kind == "delete" else version_at(*before), None, None), None
+    if fence is not None and (highest := token_of(copy.entries.get(fence[0]))) > fence[1]:
+        return (STALE, None, str(highest), None, None), late
+    if kind == "fence":
+        return (OK, None, "", None, None), late
     if version is not None and version != version_of(entry):
         return outcome_of(entry, now, CONFLICT), late
     if kind == "delete":
-        return (OK, None, "", None, None), Change(key, None, reign, stamp, request) if entry else late
+        return (OK, None, "", None, None), CopyChange(key, None, reign, stamp, request) if entry else late
     assert packed is not None
     expires = None if ttl is None else now + ttl
     if ttl == -1:
         expires = entry.expires if entry else None
-    written = Entry(packed, reign, stamp, expires, (), _base_of(entry, reign))
-    return (OK, None, version_at(reign, stamp), None, None), Change(key, written, reign, stamp, request)
+    written = StoreEntry(packed, reign, stamp, expires, (), _base_of(entry, reign))
+    return (OK, None, version_at(reign, stamp), None, None), CopyChange(key, written, reign, stamp, request)
 
 
-def _base_of(before: Entry | None, reign: Reign) -> Entry | None:
+def _base_of(before: StoreEntry | None, reign: Reign) -> StoreEntry | None:
     """Return the value with which the branch of a reign began, for merging; None in the first branch and for new keys.
 
     It goes wherever the new value goes, in one message, so a large one is not kept.

@@ -1,6 +1,6 @@
 """`Store`: values by key, shared by the members of a ring."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, Protocol
@@ -8,12 +8,13 @@ from zlib import crc32
 
 from clusterkit.errors import Conflict, NoQuorum, UsageError
 from clusterkit.store.changes import KeyDeleted, KeyPut, StoreEvent
-from clusterkit.store.copy import Copy, Entry
+from clusterkit.store.copy import Copy, StoreEntry
 from clusterkit.store.feed import Reader
+from clusterkit.store.fencing import MARK, Fencing, check_fence, stale_token
 from clusterkit.store.limits import check_key, check_prefix, check_ttl, check_version, pack, unpack
 from clusterkit.store.merging import Merge, merged
-from clusterkit.store.operations import CONFLICT, OK, Operation, Outcome, outcome_of
-from clusterkit.store.pages import Scope, Update
+from clusterkit.store.operations import CONFLICT, OK, STALE, KeyOperation, Outcome, outcome_of
+from clusterkit.store.pages import KeyUpdate, Scope
 from clusterkit.store.placement import PARTITIONS, partition_of, ring_key_of
 from clusterkit.store.readers import Readers
 from clusterkit.store.records import unpack_entry
@@ -30,7 +31,7 @@ class Operations(Protocol):
     max_value: int
     """Bytes of a packed value."""
 
-    async def do(self, operation: Operation, timeout: float | None = None) -> Outcome:
+    async def do(self, operation: KeyOperation, timeout: float | None = None) -> Outcome:
         """Do an operation wherever its partition is led."""
 
     def new_request(self) -> bytes:
@@ -39,7 +40,7 @@ class Operations(Protocol):
     def own_copy(self, part: int) -> Copy | None:
         """Return the copy that this node holds of a partition."""
 
-    async def peek(self, part: int, key: str) -> Entry | None:
+    async def peek(self, part: int, key: str) -> StoreEntry | None:
         """Return what any member has for a key."""
 
     async def readers(self) -> Readers:
@@ -92,9 +93,9 @@ class Store:
         """Return the place of a key on the hash ring: ``node.ring.range(place)`` are the members that should hold it."""
         return ring_key_of(self._place(key)[1])
 
-    def _operation(self, kind: str, key: str, *rest: Any) -> Operation:
+    def _operation(self, kind: str, key: str, *rest: Any) -> KeyOperation:
         whole, part = self._place(key)
-        return Operation(kind, part, whole, *rest)
+        return KeyOperation(kind, part, whole, *rest)
 
     async def get(self, key: str, default: Any = None, *, stale: bool = False) -> Any:
         """Return the value of a key, or ``default`` for a missing one. Raises `NoQuorum`.
@@ -153,7 +154,7 @@ class Store:
                 return
             page = await readers.page(scope, page.last, self._timeout)
 
-    def _item_of(self, update: Update) -> Item:
+    def _item_of(self, update: KeyUpdate) -> Item:
         return self._item((OK, update.packed, update.version, None, update.siblings))
 
     def watch(self, prefix: str = "") -> RingWatch:
@@ -166,7 +167,7 @@ class Store:
     async def _begin_watch(self, scope: Scope) -> Reader:
         return await (await self._stores.readers()).watch(scope)
 
-    def _event_of(self, update: Update) -> StoreEvent:
+    def _event_of(self, update: KeyUpdate) -> StoreEvent:
         key = update.key[len(self._prefix) :]
         if update.packed is None:
             return KeyDeleted(key, update.expired)
@@ -193,11 +194,16 @@ class Store:
         version: str | None = None,
         ttl: float | None = None,
         retry: NoQuorum | None = None,
+        fence: Fencing | None = None,
     ) -> str:
         """Write a value and return its version, when a majority of the key's copies has it.
 
         With the ``version`` of an `Item`, it writes only if the key still has it, and else raises `Conflict`. The value
         expires after ``ttl`` seconds; without one it stays until it is deleted, whatever the former value had.
+
+        With a `Lock` as ``fence``, or its name and token, it raises `StaleToken` if a later holder had written to this store
+        before the call, or writes to this key first. That costs a second question to a majority. A lock that is known to be lost
+        raises `LockLost`.
 
         Raises `NoQuorum`. With that error as ``retry`` the same write is done once, whether or not it had happened. Do it soon:
         the copies remember the last 1,000 writes of each partition, or fewer large ones.
@@ -205,19 +211,24 @@ class Store:
         request = self._request(retry)
         packed = pack(value, self._stores.max_value)
         operation = self._operation("put", key, packed, check_ttl(ttl), check_version(version), request)
-        return self._written(key, await self._stores.do(operation, self._timeout))
+        return self._written(key, await self._write(operation, fence, retry))
 
-    async def delete(self, key: str, *, version: str | None = None, retry: NoQuorum | None = None) -> None:
-        """Delete a key; a missing one is no error. ``version`` and ``retry`` are as in `put`."""
+    async def delete(
+        self, key: str, *, version: str | None = None, retry: NoQuorum | None = None, fence: Fencing | None = None
+    ) -> None:
+        """Delete a key; a missing one is no error. ``version``, ``retry`` and ``fence`` are as in `put`."""
         operation = self._operation("delete", key, None, None, check_version(version), self._request(retry))
-        self._written(key, await self._stores.do(operation, self._timeout))
+        self._written(key, await self._write(operation, fence, retry))
 
-    async def update(self, key: str, function: Callable[[Any], Any], *, ttl: float | None = None) -> Any:
+    async def update(
+        self, key: str, function: Callable[[Any], Any], *, ttl: float | None = None, fence: Fencing | None = None
+    ) -> Any:
         """Replace a value by what ``function`` returns for it, and return the new value.
 
         The function gets None for a missing key. It is called again when another write came between, so it should have no
         other effects. What it raises, this raises, and nothing is written. The value keeps its time of expiry, unless you give a
-        ``ttl``. After `NoQuorum` the write may have happened: read the value before you repeat it.
+        ``ttl``. After `NoQuorum` the write may have happened: read the value before you repeat it. ``fence`` is
+        as in `put`.
         """
         if iscoroutinefunction(function):
             raise UsageError("update needs a plain function, not an async one: await what it needs before")
@@ -227,11 +238,30 @@ class Store:
             value = function(item.value)
             packed = pack(value, self._stores.max_value)
             operation = self._operation("put", key, packed, left, item.version, self._stores.new_request())
-            outcome = await self._stores.do(operation, self._timeout)
+            outcome = await self._write(operation, fence)
             if outcome[0] != CONFLICT:
                 return value
             item = self._item(outcome)
         raise Conflict(f"{key!r:.80} changed {_MAX_UPDATES} times while it was updated: try again later", item)
+
+    def _write(
+        self, operation: KeyOperation, fence: Fencing | None, retry: NoQuorum | None = None
+    ) -> Awaitable[Outcome]:
+        if fence is None:
+            return self._stores.do(operation, self._timeout)
+        return self._write_fenced(operation, *check_fence(fence), is_repeated=retry is not None and bool(retry.request))
+
+    async def _write_fenced(self, operation: KeyOperation, name: str, token: int, *, is_repeated: bool) -> Outcome:
+        """Present a token to the partition of its name, which sees those of all keys, and then with the write.
+
+        A repeated write has passed the first step, and only its own partition knows whether it happened.
+        """
+        first = self._operation("fence", name)
+        for step in (operation,) if is_repeated or first.part == operation.part else (first, operation):
+            outcome = await self._stores.do(step._replace(fence=(MARK + first.key, token)), self._timeout)
+            if outcome[0] == STALE:
+                raise stale_token(name, token, int(outcome[2]))
+        return outcome
 
     def _request(self, retry: NoQuorum | None) -> bytes:
         return retry.request if retry is not None and retry.request else self._stores.new_request()

@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 from clusterkit.core.backoff import Backoff
 from clusterkit.errors import ClusterError, NoQuorum
 from clusterkit.runtime import Tasks, clock, rng, until
-from clusterkit.store.operations import CONFLICT, MOVED, SILENT, Operation, Outcome
+from clusterkit.store.operations import MOVED, SILENT, KeyOperation, Outcome
 
 _MAX_BATCH = 1_000  # operations in one message
 _PATIENCE = 0.01  # seconds to wait for an answer before the next message is sent
@@ -21,8 +21,8 @@ _OPERATION = 96  # bytes beside key and value
 _NOBODY: Outcome = (MOVED, None, "", None, None)
 _LATE: Outcome = (SILENT, None, "", None, None)
 
-_Waiting: TypeAlias = tuple[Operation, float, "asyncio.Future[Outcome]"]
-Work: TypeAlias = Callable[[Sequence[Operation], float], Awaitable[Sequence[Any]]]
+_Waiting: TypeAlias = tuple[KeyOperation, float, "asyncio.Future[Outcome]"]
+Work: TypeAlias = Callable[[Sequence[KeyOperation], float], Awaitable[Sequence[Any]]]
 """Does operations within some seconds, and returns their outcomes."""
 
 
@@ -44,7 +44,7 @@ class Courier:
         self._is_sending = False
         self._timer: asyncio.TimerHandle | None = None
 
-    def do(self, operation: Operation, deadline: float) -> "asyncio.Future[Outcome]":
+    def do(self, operation: KeyOperation, deadline: float) -> "asyncio.Future[Outcome]":
         """Do an operation. Its outcome is `MOVED` if the member cannot be asked."""
         done: asyncio.Future[Outcome] = self._loop.create_future()
         self._waiting.append((operation, deadline, done))
@@ -105,6 +105,8 @@ class Courier:
         while self._waiting and len(batch) < _MAX_BATCH:
             operation, _, done = self._waiting[0]
             size += _OPERATION + len(operation.key) + len(operation.packed or b"")
+            if operation.fence:
+                size += len(operation.fence[0].encode())
             if size > self._limit and batch:
                 break
             each = self._waiting.popleft()
@@ -123,7 +125,7 @@ class Courier:
                 done.set_result(outcome)
 
 
-class Router:
+class StoreRouter:
     """Does operations, wherever their partitions are led.
 
     ``claim(name, parts, insist)`` asks a member who leads some partitions, and ``work(name)`` returns what does operations there.
@@ -151,12 +153,12 @@ class Router:
         self._couriers: dict[str, Courier] = {}
         self._rng = rng(f"store:{me}")
 
-    async def do(self, operation: Operation, deadline: float) -> Outcome:
+    async def do(self, operation: KeyOperation, deadline: float) -> Outcome:
         """Do an operation; raises `NoQuorum` if no majority of the copies has answered by the deadline."""
         name = self._leaders.get(operation.part)
         if name is not None:
             outcome = await self._courier(name).do(operation, deadline)
-            if outcome[0] <= CONFLICT:
+            if outcome[0] < MOVED:
                 return outcome
             return await self._try_again(operation, deadline, outcome)
         return await self._try_again(operation, deadline, None)
@@ -166,7 +168,7 @@ class Router:
         for courier in self._couriers.values():
             courier.close()
 
-    async def _try_again(self, operation: Operation, deadline: float, outcome: Outcome | None) -> Outcome:
+    async def _try_again(self, operation: KeyOperation, deadline: float, outcome: Outcome | None) -> Outcome:
         """Do an operation whose leader was not the right one, or is not known. ``outcome`` is that of the first try."""
         silent: tuple[str, ...] = ()
         is_sent = outcome is not None
@@ -183,7 +185,7 @@ class Router:
                 if (name := self._leaders.get(operation.part)) is not None:
                     is_sent = True
                     outcome = await self._courier(name).do(operation, deadline)
-                    if outcome[0] <= CONFLICT:
+                    if outcome[0] < MOVED:
                         return outcome
         raise _no_quorum(operation, silent or self._absent(operation.part), is_sent=is_sent)
 
@@ -229,9 +231,9 @@ class Router:
         return courier
 
 
-def _no_quorum(operation: Operation, silent: tuple[str, ...], *, is_sent: bool) -> NoQuorum:
+def _no_quorum(operation: KeyOperation, silent: tuple[str, ...], *, is_sent: bool) -> NoQuorum:
     who = f"{', '.join(silent)} did not answer" if silent else "their members have no leader yet"
-    is_write = operation.kind != "get"
+    is_write = operation.kind in ("put", "delete")
     key = operation.key.partition("\0")[2]
     what = (
         "the write may have happened: `retry=error` repeats it without a second version"

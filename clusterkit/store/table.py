@@ -18,6 +18,7 @@ from sortedcontainers import SortedDict, SortedSet
 
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import Conflict
+from clusterkit.store.fencing import stale_token
 from clusterkit.store.limits import pack, unpack
 
 MAX_EXPIRED = 1_000  # values that expire in one batch; the next batch has more
@@ -31,7 +32,7 @@ class Record(NamedTuple):
     expires: float | None = None
 
 
-class Change(NamedTuple):
+class TableChange(NamedTuple):
     """One write: what a key had before and has after it; None for nothing."""
 
     key: str
@@ -87,13 +88,24 @@ class Batch:
     1
     """
 
-    def __init__(self, records: Mapping[str, Record], revision: int, now: float) -> None:
-        self.changes: list[Change] = []
+    def __init__(self, records: Mapping[str, Record], marks: Mapping[str, int], revision: int, now: float) -> None:
+        self.changes: list[TableChange] = []
         self.latest: dict[str, Record | None] = {}
         """What each changed key has after the batch; None for a deleted one."""
         self.revision = revision
         self.now = now
+        self.marks: dict[str, int] = {}
+        """The fencing tokens that this batch has raised, by the name of their lock."""
         self._records = records
+        self._marks = marks
+
+    def admit(self, name: str, token: int) -> None:
+        """Remember the token of a writer; raises `StaleToken` if a higher one came before."""
+        highest = self.marks.get(name) or self._marks.get(name, 0)
+        if token < highest:
+            raise stale_token(name, token, highest)
+        if token > highest:
+            self.marks[name] = token
 
     def get(self, key: str) -> Record | None:
         """Return what a key has after the writes so far."""
@@ -135,14 +147,14 @@ class Batch:
 
     def _put(self, key: str, packed: bytes, expires: float | None) -> str:
         record = Record(packed, self.revision + 1, expires)
-        self._change(Change(key, self.get(key), record))
+        self._change(TableChange(key, self.get(key), record))
         return version_of(record)
 
     def _delete(self, key: str, *, expired: bool) -> None:
         if (before := self.get(key)) is not None:
-            self._change(Change(key, before, None, expired))
+            self._change(TableChange(key, before, None, expired))
 
-    def _change(self, change: Change) -> None:
+    def _change(self, change: TableChange) -> None:
         self.revision += 1
         self.latest[change.key] = change.after
         self.changes.append(change)
@@ -151,12 +163,15 @@ class Batch:
 class Table:
     """All records by key, in the order of the keys."""
 
-    def __init__(self, records: Iterable[tuple[str, Record]] = (), revision: int = 0) -> None:
+    def __init__(
+        self, records: Iterable[tuple[str, Record]] = (), revision: int = 0, marks: Iterable[tuple[str, int]] = ()
+    ) -> None:
         self._records: SortedDict[str, Record] = SortedDict(records)
         self._expiries: SortedSet[tuple[float, str]] = SortedSet(
             (record.expires, key) for key, record in self._records.items() if record.expires is not None
         )
         self._revision = revision
+        self._marks = dict(marks)
 
     def __len__(self) -> int:
         return len(self._records)
@@ -187,7 +202,7 @@ class Table:
 
     def begin(self, now: float) -> Batch:
         """Begin a batch, first with the deletes of what has expired."""
-        batch = Batch(self._records, self._revision, now)
+        batch = Batch(self._records, self._marks, self._revision, now)
         for _, key in takewhile(lambda each: each[0] <= now, islice(self._expiries, MAX_EXPIRED)):
             batch.expire(key)
         return batch
@@ -195,6 +210,7 @@ class Table:
     def apply(self, batch: Batch) -> None:
         """Make the writes of the last batch visible."""
         self._revision = batch.revision
+        self._marks.update(batch.marks)
         for key, record in batch.latest.items():
             before = self._records.get(key)
             if before is not None and before.expires is not None:
