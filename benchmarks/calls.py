@@ -26,13 +26,12 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from clusterkit import Config, GenServer, Mailbox, Node, Ref, call, cast
+from clusterkit import GenServer, Mailbox, Node, Ref, call, cast
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable
 
 COOKIE = "a benchmark's cookie, not a secret"
-CONFIG = Config(message_limit=8 << 20)
 KEYS = "rate", "p50", "p99", "cpu"
 
 
@@ -43,6 +42,7 @@ class Echo(GenServer):
 
     def __init__(self) -> None:
         self.count = 0
+        self.data = b""
 
     @call
     async def echo(self, data: bytes) -> bytes:
@@ -53,6 +53,16 @@ class Echo(GenServer):
     async def note(self, data: bytes) -> None:  # noqa: ARG002
         """Count."""
         self.count += 1
+
+    @call
+    async def keep(self, data: bytes) -> None:
+        """Store it."""
+        self.data = data
+
+    @call
+    async def kept(self) -> bytes:
+        """Return what was stored."""
+        return self.data
 
     @call
     async def used(self) -> float:
@@ -67,7 +77,7 @@ class Echo(GenServer):
 
 async def serve() -> None:
     """Be the other process until stdin closes."""
-    async with Node("server@127.0.0.1:0", cookie=COOKIE, config=CONFIG) as node:
+    async with Node("server@127.0.0.1:0", cookie=COOKIE) as node:
         await node.ring.join("bench")
         await node.start(Echo(), name="echo")
         print(node.id.address, flush=True)
@@ -84,7 +94,7 @@ async def cluster(loop_kind: str) -> AsyncIterator[Ref[Echo]]:
     assert process.stdin is not None
     try:
         address = (await asyncio.wait_for(process.stdout.readline(), 20)).decode().strip()
-        async with Node("client@127.0.0.1:0", cookie=COOKIE, config=CONFIG) as node:
+        async with Node("client@127.0.0.1:0", cookie=COOKIE) as node:
             await node.ring.join("bench", seeds=[address])
             yield node.ref(Echo, "echo", on="server").with_(timeout=60.0)
     finally:

@@ -10,7 +10,7 @@ import gc
 import platform
 import time
 import tracemalloc
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from statistics import median
 
@@ -87,3 +87,9 @@ def machine() -> str:
     """Name the machine and the day."""
     day = time.strftime("%Y-%m-%d")
     return f"Python {platform.python_version()}, {platform.system()} {platform.machine()}, {day}"
+
+
+def markdown(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    """Return a table with a label and figures in each row."""
+    first, *rest = (f"| {' | '.join(cells)} |" for cells in (head, *rows))
+    return "\n".join([first, "|---|" + "--:|" * (len(head) - 1), *rest])

@@ -17,6 +17,14 @@ _ORDERED = (
     ("redial_first", "redial_most"),
     ("proof_timeout", "handshake_timeout"),
 )
+_VALUE_LIMIT, _MAX_VALUE_LIMIT = 256 << 20, 1 << 30
+
+
+class _Default(int):
+    """A number that the program did not choose. It stays one through `dataclasses.replace`."""
+
+
+_MESSAGE_LIMIT = _Default(1 << 20)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,9 +101,13 @@ class Config:
     mailbox: int = 1_000
     """Messages in the mailbox of one actor; past it senders get `MailboxFull`. An actor class may set its own limit."""
 
-    message_limit: int = 1 << 20
-    """Bytes of one record that this node accepts; one message may have 128 less. 64 KiB to 64 MiB. Large messages delay
-    those behind them, and their MAC costs 0.6 us a KiB at each end."""
+    message_limit: int = _MESSAGE_LIMIT
+    """Bytes of one record that this node accepts; a message in one piece may have 128 less. 64 KiB to 64 MiB. It also
+    limits the values of stores, topics and caches. A long record delays those behind it."""
+
+    value_limit: int | None = None
+    """Bytes of one call, cast, info or result that this node sends or accepts in pieces; from ``message_limit`` to 1 GiB.
+    None: 256 MiB, but if ``message_limit`` is given, no message may exceed that."""
 
     outbox_messages: int = 32_768
     """Messages to one peer that are queued or unacknowledged; with a full outbox senders wait."""
@@ -182,7 +194,7 @@ class Config:
     def __post_init__(self) -> None:
         for each in fields(self):
             value = getattr(self, each.name)
-            if value is None and each.name in ("auto_remove_after", "watchdog"):
+            if value is None and each.name in ("auto_remove_after", "watchdog", "value_limit"):
                 continue
             if each.name == "tracebacks":
                 if not isinstance(value, bool):
@@ -194,17 +206,32 @@ class Config:
                 if not isinstance(value, Timers):
                     raise ConfigError(f"timers is {value!r}: it must be Timers")
                 continue
-            whole = each.type in (int, "int")
+            whole = each.type in (int, "int", int | None)
             if isinstance(value, bool) or not isinstance(value, int if whole else int | float) or not 0 < value < inf:
                 raise ConfigError(
                     f"{each.name} is {value!r}: it must be a positive number{' without fraction' if whole else ''}"
                 )
-        if not 1 << 16 <= self.message_limit <= 1 << 26:
-            raise ConfigError(f"message_limit is {self.message_limit}: it must be 65,536 to 67,108,864 bytes")
+        self._check_sizes()
         self._check_locks()
         for less, more in _ORDERED:
             if not getattr(self, less) <= getattr(self, more):
                 raise ConfigError(f"{less} is {getattr(self, less)}, over {more}, which is {getattr(self, more)}")
+
+    @property
+    def large_limit(self) -> int | None:
+        """The ``value_limit`` in effect, in bytes; None if ``message_limit`` bounds every message."""
+        return self.value_limit or (_VALUE_LIMIT if isinstance(self.message_limit, _Default) else None)
+
+    def _check_sizes(self) -> None:
+        if not 1 << 16 <= self.message_limit <= 1 << 26:
+            raise ConfigError(
+                f"message_limit is {self.message_limit}: it must be 65,536 to 67,108,864 bytes; value_limit allows more"
+            )
+        if self.value_limit is not None and not self.message_limit <= self.value_limit <= _MAX_VALUE_LIMIT:
+            raise ConfigError(
+                f"value_limit is {self.value_limit}: it must be {self.message_limit:,} (message_limit)"
+                f" to {_MAX_VALUE_LIMIT:,} bytes"
+            )
 
     def _check_locks(self) -> None:
         voters, etcd = self.voters, self.etcd

@@ -119,7 +119,8 @@ NODE = (
 WHEN = {
     "call_timeout": "most handlers take longer, or callers cannot wait that long",
     "mailbox": "bursts are larger; better set it for one class, with `Mailbox(limit)`",
-    "message_limit": "one value is larger; set it on all nodes",
+    "message_limit": "a value of a topic or cache is larger; set it on all nodes",
+    "value_limit": "an argument or result is [larger](guarantees.md#large-values), or memory is short",
     "outbox_messages": "bursts of small messages to one node are larger",
     "outbox_size": "memory is short, or bursts are larger",
     "connect_timeout": "the network is slow",

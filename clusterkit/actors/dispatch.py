@@ -17,6 +17,7 @@ from clusterkit.kernel.request import CALL, INFO, SIGNAL, Request
 from clusterkit.kernel.telemetry import CALL_START, CALL_STOP
 from clusterkit.wire.messages import Code
 from clusterkit.wire.payload import PayloadError, decode
+from clusterkit.wire.segments import PACKED
 from clusterkit.wire.signatures import UNTYPED, Signature
 
 logger = logging.getLogger("clusterkit.actors")
@@ -121,7 +122,7 @@ class Dispatcher:
             return self._refused(request, Code.NO_METHOD, self._no_handler())
         if issubclass(kind, _BadArguments):
             return self._refused(request, Code.BAD_ARGUMENTS, str(error))
-        if issubclass(kind, PayloadError) and bytes in (type(args), type(kwargs)):
+        if issubclass(kind, PayloadError) and _is_packed(args, kwargs):
             return self._refused(request, Code.BAD_ARGUMENTS, f"the arguments cannot be read: {error}")
         if kind is TypeError and not fits(method, args, kwargs):
             text = f"{self._process.mailbox.shown}: {text_of(error)}"
@@ -276,7 +277,7 @@ class Dispatcher:
         code, why = Code.BAD_ARGUMENTS, text_of(error)
         if issubclass(kind, _NotHandled):
             code, why = Code.NO_METHOD, "no handler takes it"
-        elif issubclass(kind, PayloadError) and bytes in (type(args), type(kwargs)) and request.kind < INFO:
+        elif issubclass(kind, PayloadError) and _is_packed(args, kwargs) and request.kind < INFO:
             why = f"the arguments cannot be read: {why}"
         box = self._process.mailbox
         self._kernel.inbound.untaken.refuse(
@@ -286,6 +287,10 @@ class Dispatcher:
 
 class _BadArguments(TypeError):
     """The arguments do not fit the handler: it was not started."""
+
+
+def _is_packed(args: Any, kwargs: Any) -> bool:
+    return type(args) in PACKED or type(kwargs) in PACKED
 
 
 async def _value_of(given: Any) -> Any:

@@ -12,7 +12,7 @@ import asyncio
 from asyncio import AbstractEventLoop
 from collections.abc import Callable
 from heapq import heappop, heappush
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import (
@@ -179,7 +179,8 @@ class Question(Call):
         self, loop: AbstractEventLoop, address: Address, handler: str, answered: Callable[[Outcome], object]
     ) -> None:
         super().__init__(loop, address, handler)
-        self.add_done_callback(lambda _: answered(self.outcome))
+        # Not ``self``: a reference cycle would keep the body until the next garbage collection.
+        self.add_done_callback(lambda done: answered(cast("Question", done).outcome))
 
 
 class Deadlines(Generic[T]):

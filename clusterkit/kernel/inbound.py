@@ -15,11 +15,12 @@ from clusterkit.errors import ClusterError, Executed, JoinError, MessageTooLarge
 from clusterkit.kernel.address import Address, missing
 from clusterkit.kernel.calls import Call
 from clusterkit.kernel.events import LinkDown, LinkUp
-from clusterkit.kernel.exceptions import doubt, unpack_exception
+from clusterkit.kernel.exceptions import doubt, pack_text, unpack_exception
+from clusterkit.kernel.large_receiver import PIECES, LargeReceiver
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.monitors import Monitors
 from clusterkit.kernel.pushback import ROOM, FlowRouter
-from clusterkit.kernel.request import CALL, CAST, INFO, Request
+from clusterkit.kernel.request import CALL, CAST, INFO, LargeRequest, Request
 from clusterkit.kernel.telemetry import LINK_DOWN, LINK_UP
 from clusterkit.kernel.turns import cycle_text
 from clusterkit.kernel.untaken import UNTAKEN, Untaken
@@ -28,13 +29,14 @@ from clusterkit.runtime import clock
 from clusterkit.transport.link import Link
 from clusterkit.transport.links import Links
 from clusterkit.wire.channel import Reason
-from clusterkit.wire.messages import Code, Op, check
+from clusterkit.wire.messages import Code, Op, check, pack_error
 from clusterkit.wire.payload import PayloadError, decode
 from clusterkit.wire.proof import Role
-from clusterkit.wire.session import Fate, Lane, Outgoing
+from clusterkit.wire.segments import PACKED
+from clusterkit.wire.session import Fate, Lane, Notice, Outgoing
 
 COMMAND_SERVER = "clusterkit.command"  # the one actor that a client reaches
-_QUESTIONS = (ROOM, UNTAKEN)  # that kernels ask each other
+_QUESTIONS = (ROOM, UNTAKEN, PIECES)  # that kernels ask each other
 _NODE, _CLIENT = Role.NODE, Role.CLIENT  # an enum's attribute costs 100 ns
 _REPLY, _ERROR = int(Op.REPLY), int(Op.ERROR)
 
@@ -86,6 +88,7 @@ class Inbound:
     def __init__(self, kernel: InboundRouter) -> None:
         self.ring: RingDoor | None = None
         self.untaken = Untaken(kernel)
+        self.large = LargeReceiver(kernel)
         self.handlers: dict[str | int, Callable[[Request, list[Waiter]], object]] = {}
         """Functions that handle the calls of other nodes to a name without an actor. Such a function adds the tasks that
         it wakes to the list: they go on after all messages that came together, and before the answers leave."""
@@ -101,8 +104,11 @@ class Inbound:
         Raises `ProtocolError` at the first malformed one.
         """
         woken: list[Waiter] = []
+        self._cancels.clear()
         try:
             self._deliver(link, messages, woken)
+            if self._cancels:
+                self._cancel(link)
         finally:
             if woken:
                 resume(self._kernel.loop, woken)
@@ -110,7 +116,6 @@ class Inbound:
     def _deliver(self, link: Link, messages: list[Any], woken: list[Waiter]) -> None:
         waiting = link.waiting
         now = self._now()
-        self._cancels.clear()
         for message in messages:
             try:
                 op = message[0]
@@ -118,7 +123,7 @@ class Inbound:
                     check(message)
                 if op == _REPLY:
                     _, number, payload = message
-                    if type(payload) is not bytes or type(number) is not int:
+                    if type(payload) not in PACKED or type(number) is not int:
                         check(message)
                     call = waiting.pop(number, None)
                     if call is None:
@@ -135,14 +140,14 @@ class Inbound:
                     self._cast(link, message, woken)
                 else:
                     check(message)
-                    self._other(link, message)
+                    self._other(link, message, now, woken)
             except (TypeError, ValueError, IndexError, KeyError):
                 check(message)
                 raise
-        if self._cancels:
-            self._cancel(link)
 
-    def _call(self, link: Link, message: list[Any], now: float, woken: list[Waiter]) -> None:
+    def _call(
+        self, link: Link, message: list[Any], now: float, woken: list[Waiter], make: type[Request] = Request
+    ) -> None:
         kernel = self._kernel
         kwargs: Any = None
         chain: Any = None
@@ -158,13 +163,13 @@ class Inbound:
         if not (
             type(number) is type(ttl) is int
             and type(handler) is str
-            and type(args) is bytes
+            and type(args) in PACKED
             and (type(to) is str or type(to) is int)
-            and (kwargs is None or type(kwargs) is bytes)
+            and (kwargs is None or type(kwargs) in PACKED)
         ):
             raise TypeError(message)
         deadline = now + ttl / 1000
-        request = Request(CALL, handler, args, kwargs, link.peer, deadline, chain, link)
+        request = make(CALL, handler, args, kwargs, link.peer, deadline, chain, link)
         request.number, request.session = number, link.session
         inbox = kernel.find(to)
         if inbox is None or chain is not None or kernel.links.leaving or link.role is _CLIENT:
@@ -172,10 +177,11 @@ class Inbound:
                 kernel.fail(request, *refusal, maybe=False)
                 return
             if inbox is None:
+                args = request.args = bytes(args)  # only actors take segments
                 if (handle := self.handlers.get(to)) is not None:
                     handle(request, woken)
                 else:
-                    self._asked(to, link, number, args)
+                    self._asked(to, link, number, handler, args)
                 return
         if not inbox.arrival.is_done:
             inbox.arrival.is_done = True  # so `put` does not wake it later
@@ -183,10 +189,12 @@ class Inbound:
         if not (inbox.put(request) or self._squeeze(inbox, request)):
             kernel.fail(request, Code.SERVER_DOWN if inbox.closing else Code.MAILBOX_FULL, inbox.full_text, maybe=False)
 
-    def _asked(self, to: str | int, link: Link, number: int, args: bytes) -> None:
+    def _asked(self, to: str | int, link: Link, number: int, handler: str, args: bytes) -> None:
         """Answer a question of the peer's kernel."""
         if to == ROOM:
             self._kernel.pushback.asked(link, number, args)
+        elif to == PIECES:
+            self.large.asked(link, number, handler, args)
         else:
             self.untaken.asked(link, number)
 
@@ -214,14 +222,42 @@ class Inbound:
             self._kernel.mailbox_full(inbox, request)
         return False
 
-    def _other(self, link: Link, message: list[Any]) -> None:
+    def _other(self, link: Link, message: list[Any], now: float, woken: list[Waiter]) -> None:
         op = message[0]
         if op == INFO:
             self._put(link, message[1], Request(INFO, "info", message[2], None, link.peer, link=link))
         elif op == _ERROR:
             self._error(link, message)
-        elif link.role is _NODE:
+        elif link.role is not _NODE:
+            return
+        elif op == Op.LARGE:
+            self._large(link, message[1], now, woken)
+        elif op == Op.DISCARD:
+            self.large.discard(link)
+        else:
             self._from_member(link, op, message[1:])
+
+    def _large(self, link: Link, envelope: list[Any], now: float, woken: list[Waiter]) -> None:
+        """Deliver a message whose payloads came in pieces."""
+        message = self.large.complete(link, envelope)
+        if message is None:
+            self._without_pieces(link, envelope)
+        elif message[0] == CALL:
+            self._call(link, message, now, woken, LargeRequest)
+        elif message[0] == CAST:
+            self._cast(link, message, woken, LargeRequest)
+        elif message[0] == INFO:
+            self._put(link, message[1], LargeRequest(INFO, "info", message[2], None, link.peer, link=link))
+        else:
+            self._deliver(link, [message], woken)
+
+    def _without_pieces(self, link: Link, envelope: list[Any]) -> None:
+        """Refuse an envelope that was still queued at its sender when this node ended the session."""
+        why = f"the pieces of a large message from {link.peer.name} were lost with their session"
+        if envelope[0] == CALL:
+            link.send_always(Notice(pack_error(envelope[1], Code.SERVER_DOWN, pack_text(why), maybe=False), Lane.REPLY))
+        else:
+            self._kernel.dead(self._kernel.id, _target_of(envelope), why, "no", "session_ended")
 
     def _from_member(self, link: Link, op: int, fields: list[Any]) -> None:
         monitors, pushback = self._kernel.monitors, self._kernel.pushback
@@ -258,7 +294,7 @@ class Inbound:
                 if inbox.holder is not None:
                     inbox.holder.give_up(link, number, None)
 
-    def _cast(self, link: Link, message: list[Any], woken: list[Waiter]) -> None:
+    def _cast(self, link: Link, message: list[Any], woken: list[Waiter], make: type[Request] = Request) -> None:
         kwargs: Any = None
         if len(message) == 4:
             _, to, handler, args = message
@@ -268,12 +304,12 @@ class Inbound:
                 raise TypeError(message)
         if not (
             type(handler) is str
-            and type(args) is bytes
+            and type(args) in PACKED
             and (type(to) is str or type(to) is int)
-            and (kwargs is None or type(kwargs) is bytes)
+            and (kwargs is None or type(kwargs) in PACKED)
         ):
             raise TypeError(message)
-        request = Request(CAST, handler, args, kwargs, link.peer, None, None, link)
+        request = make(CAST, handler, args, kwargs, link.peer, None, None, link)
         inbox = self._kernel.find(to)
         if inbox is None or link.role is not _NODE:
             self._put(link, to, request)
@@ -339,6 +375,7 @@ class Inbound:
                 call.lose(why, never_sent=False)
         self._kernel.pushback.forget(link)
         self.untaken.forget(link)
+        self.large.discard(link)
         self._kernel.monitors.forget(link)
         self._report(link, written, why, "maybe", "session_ended")
         self._report(link, queued, why, "no", "session_ended")
@@ -356,6 +393,7 @@ class Inbound:
         for call in list(link.waiting.values()):
             call.lose(why, never_sent=call.withdraw())
         self._kernel.monitors.unreachable(link)
+        self.large.unreachable(link)
 
     def parted(self, link: Link, reason: Reason) -> None:
         """Pass on that a node said goodbye."""
@@ -375,7 +413,7 @@ class Inbound:
     def _report(self, link: Link, messages: list[Outgoing], why: str, executed: Executed, code: str) -> None:
         for message in messages:
             if not (isinstance(message, Call) or message.is_notice or message.lane == Lane.CONTROL):
-                self._kernel.dead(link.peer, _target_of(message.body), why, executed, code)
+                self._kernel.dead(link.peer, _target_of(msgpack.unpackb(message.body)), why, executed, code)
 
 
 def _text(payload: bytes, code: str) -> str:
@@ -385,9 +423,10 @@ def _text(payload: bytes, code: str) -> str:
         return code
 
 
-def _target_of(body: bytes) -> str:
-    """Return the target of a message of this node, read from its bytes: so sending need not note it."""
-    fields = msgpack.unpackb(body)
+def _target_of(fields: list[Any]) -> str:
+    """Return the target of a message, read from its elements: so sending need not note it."""
+    if fields[0] == Op.LARGE:
+        fields = fields[1]
     if fields[0] in (_REPLY, _ERROR):
         return "reply"
     return f"{fields[1]}.{fields[2] if fields[0] == CAST else 'info'}"

@@ -11,7 +11,7 @@ never silence. What comes from the links is in `clusterkit.kernel.inbound`.
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from itertools import count
 from threading import get_ident
@@ -24,7 +24,6 @@ from clusterkit.errors import (
     CallError,
     CallTimeout,
     Executed,
-    LinkFull,
     MailboxFull,
     MessageTooLarge,
     NameInUse,
@@ -38,9 +37,11 @@ from clusterkit.kernel.address import Address, missing
 from clusterkit.kernel.calls import Call, Waiting
 from clusterkit.kernel.events import DeadLetter, NodeEvent
 from clusterkit.kernel.exceptions import pack_exception, pack_text, raised_here
+from clusterkit.kernel.full_outbox import send_when_room, wait_for_room
 from clusterkit.kernel.home import Home
 from clusterkit.kernel.inbound import Inbound
 from clusterkit.kernel.inner_calls import InnerCalls
+from clusterkit.kernel.large_sender import LargeSender
 from clusterkit.kernel.listeners import Listeners
 from clusterkit.kernel.mailbox import Inbox, Mailbox
 from clusterkit.kernel.monitors import Monitors
@@ -52,10 +53,10 @@ from clusterkit.runtime import clock, entropy, task_of, wall_time
 from clusterkit.transport.base import Network
 from clusterkit.transport.link import Link
 from clusterkit.transport.links import Links
-from clusterkit.transport.senders import Room
-from clusterkit.wire.channel import Reason
-from clusterkit.wire.messages import Code, Op, pack, pack_call, pack_cast, pack_error, pack_info, pack_ring
+from clusterkit.wire.channel import OVERHEAD, Reason
+from clusterkit.wire.messages import Code, Op, pack, pack_error, pack_ring
 from clusterkit.wire.payload import PayloadError, decode, encode
+from clusterkit.wire.pieces import Detached, LargeMessage
 from clusterkit.wire.proof import Party, Role
 from clusterkit.wire.session import Fate, Lane, Outgoing
 from clusterkit.wire.signatures import UNTYPED, Signature
@@ -104,6 +105,7 @@ class Kernel:
     def __init__(self, me: NodeId, party: Party, keys: tuple[bytes, ...], network: Network, config: Config) -> None:
         self.id = me
         self.config = config
+        self.max_message = config.large_limit or config.message_limit - OVERHEAD
         self.home = Home(me.name)
         self.loop = self.home.loop
         self.inbound = Inbound(self)
@@ -123,6 +125,7 @@ class Kernel:
         self.new_number: Callable[[], int] = self._numbers.__next__  # of a call or a monitor, never used twice
         self._waiting = Waiting(me, self.loop)
         self._now = clock()
+        self._large = LargeSender(self)
         self._inner = InnerCalls(self.loop)
 
     # -- names
@@ -194,8 +197,8 @@ class Kernel:
             if address.node is None:
                 if (unsent := self._call_here(call, args, kwargs, deadline)) is not None:
                     await self._wait_for_place(*unsent, deadline)
-            elif (link := self._call_there(call, address.node, args, kwargs, deadline - now, signature)) is not None:
-                await self._wait_for_room(link, call, address, handler, deadline)
+            elif (rest := self._call_there(call, address.node, args, kwargs, now, deadline, signature)) is not None:
+                await rest
         except CallError:
             await asyncio.sleep(0)  # so that a caller which retries in a loop does not starve the event loop
             raise
@@ -300,10 +303,11 @@ class Kernel:
         node: NodeId,
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
-        ttl: float,
+        now: float,
+        deadline: float,
         signature: Signature,
-    ) -> Link | None:
-        """Queue a request; return the link when its outbox has no room now."""
+    ) -> Awaitable[None] | None:
+        """Queue a request; return the rest of the work if it is large, or the outbox has no room now."""
         address, handler = call.address, call.handler
         link = self.links.get(node.name)
         if link is None or link.parting or address.pinned:
@@ -312,17 +316,19 @@ class Kernel:
         if ((connection := link.connection) is None or not connection.open) and link.down:
             raise call.node_down(link.why, "no")
         number = call.number = self.new_number()
-        packed = encode(args, "args", signature.arguments)
-        if kwargs or call.chain is not None:
-            named = encode(kwargs, "kwargs", signature.named) if kwargs else None
-            body = pack_call(number, address.to, handler, ttl, packed, named, call.chain)
-        else:
-            body = pack((CALL, number, address.to, handler, int(ttl * 1000), packed))  # as `pack_call` does
-        call.body = body
-        if len(body) > link.most_body:
-            raise self.too_large(link, len(body), address, handler)
+        most = link.most_body
+        packed = encode(args, "args", signature.arguments, most)
+        named = encode(kwargs, "kwargs", signature.named, most) if kwargs else None
+        fields: tuple[Any, ...] = (CALL, number, address.to, handler, int((deadline - now) * 1000), packed)
+        if call.chain is not None:
+            fields += (named, call.chain)
+        elif kwargs:
+            fields += (named,)
+        body = call.body = pack(fields)
+        if len(body) > most or type(packed) is Detached or type(named) is Detached:
+            return self._large.call(call, LargeMessage(fields), deadline)
         if not link.send(call):
-            return link
+            return wait_for_room(self, link, call, address, handler, deadline)
         link.waiting[number] = call
         return None
 
@@ -330,35 +336,6 @@ class Kernel:
         """Make the error for a message over the peer's limit."""
         text = f"a message of {size} bytes to {address}: the maximum is {link.most_body}"
         return MessageTooLarge(text, node=link.peer, target=f"{address.to}.{handler}")
-
-    async def _wait_for_room(
-        self, link: Link, message: Outgoing, address: Address, handler: str, deadline: float
-    ) -> None:
-        """Queue a message when the full outbox has room again; raises `LinkFull` at the deadline.
-
-        Casts and infos do not wait for a peer out of reach. Calls do: the ring's verdict ends them, and frees their room.
-        """
-        call = message if isinstance(message, Call) else None
-        room = Room.CHANGED
-        while room is not Room.TAKEN:
-            hopeless = call is None and link.out_of_reach
-            room = await link.send_when_room(message, 0.0 if hopeless else deadline)
-            if room is Room.CHANGED:
-                assert address.node is not None
-                self.link_to(address, address.node, handler)  # says so when the link is closing
-                if link.down and call is not None:
-                    raise call.node_down(link.why, "no")
-            if room is Room.FULL:
-                raise self._full(link, address, handler)
-        if call is not None:
-            link.waiting[call.number] = call
-
-    def _full(self, link: Link, address: Address, handler: str) -> LinkFull:
-        name, held = link.peer.name, f"{len(link.session)} messages, {link.session.size} bytes"
-        text = f"the outbox to {name} stayed full ({held}): {address}, {handler!r}"
-        if link.out_of_reach:
-            text = f"node {name} cannot be reached ({link.why}), and the outbox to it is full ({held}): {address}, {handler!r}"
-        return LinkFull(text, node=link.peer, target=f"{address.to}.{handler}")
 
     def link_to(self, address: Address, node: NodeId, handler: str) -> Link:
         """The link that a message for ``address`` takes; raises `NodeDown` when there is none."""
@@ -394,15 +371,9 @@ class Kernel:
             if address.node is None:
                 request = Request(CAST, handler, args, kwargs, self.id)
                 if (waiting := self._put_here(address, request)) is not None:
-                    await self._wait_for_place(*waiting, inherited(self.loop.time() + timeout)[0])
-                return
-            packed = encode(args, "args", signature.arguments)
-            if kwargs:
-                body = pack_cast(address.to, handler, packed, encode(kwargs, "kwargs", signature.named))
-            else:
-                body = pack((CAST, address.to, handler, packed))  # as `pack_cast` does
-            if (unsent := self._send_there(address, address.node, handler, body)) is not None:
-                await self._send_when_room(*unsent, address, handler, timeout)
+                    await self._wait_for_place(*waiting, self._deadline(timeout))
+            elif (rest := self._send_there(CAST, address, handler, args, kwargs, timeout, signature)) is not None:
+                await rest
         except CallError:
             await asyncio.sleep(0)  # as in `call`
             raise
@@ -415,44 +386,50 @@ class Kernel:
             if address.node is None:
                 request = Request(INFO, "info", (value,), {}, self.id)
                 if (waiting := self._put_here(address, request)) is not None:
-                    await self._wait_for_place(*waiting, inherited(self.loop.time() + timeout)[0])
-                return
-            body = pack_info(address.to, encode(value, "info"))
-            if (unsent := self._send_there(address, address.node, "info", body)) is not None:
-                await self._send_when_room(*unsent, address, "info", timeout)
+                    await self._wait_for_place(*waiting, self._deadline(timeout))
+            elif (rest := self._send_there(INFO, address, "info", value, {}, timeout, UNTYPED)) is not None:
+                await rest
         except CallError:
             await asyncio.sleep(0)
             raise
 
-    def _send_there(self, address: Address, node: NodeId, handler: str, body: bytes) -> tuple[Link, Outgoing] | None:
-        """Queue a message that nobody answers; return it, with its link, when it has to wait for room."""
+    def _send_there(
+        self, op: int, address: Address, handler: str, args: Any, kwargs: Any, timeout: float, signature: Signature
+    ) -> Awaitable[None] | None:
+        """Queue a cast or an info; return the rest of the work if it is large, or has to wait for room."""
+        node, to = address.node, address.to
+        assert node is not None
         link = self.links.get(node.name)
         if link is None or link.parting or address.pinned:
             link = self.link_to(address, node, handler)
-        if len(body) > link.most_body:
-            raise self.too_large(link, len(body), address, handler)
+        most, named = link.most_body, None
+        fields: tuple[Any, ...]
+        if op == CAST:
+            packed = encode(args, "args", signature.arguments, most)
+            fields = (CAST, to, handler, packed)
+            if kwargs:
+                named = encode(kwargs, "kwargs", signature.named, most)
+                fields += (named,)
+        else:
+            packed = encode(args, "info", None, most)
+            fields = (INFO, to, packed)
+        body = pack(fields)
+        size = len(body)
         if self.pushback.refused:
             self.pushback.check(link, address, handler)
+        if size > most or type(packed) is Detached or type(named) is Detached:
+            return self._large.cast(link, LargeMessage(fields), address, handler, self._deadline(timeout))
         message = Outgoing(body, _REQUEST_LANE)
-        flow: Flow = link.flows.get(address.to) or self.pushback.new_flow(link, address.to)
+        flow: Flow = link.flows.get(to) or self.pushback.new_flow(link, to)
         if flow.is_held or not link.send(message):
-            return link, message
-        flow.cost += len(body) + MESSAGE_COST
+            return send_when_room(self, link, message, address, handler, self._deadline(timeout))
+        flow.cost += size + MESSAGE_COST
         if flow.cost >= flow.window:
             self.pushback.filled(link, flow, address)
         return None
 
-    async def _send_when_room(
-        self, link: Link, message: Outgoing, address: Address, handler: str, timeout: float
-    ) -> None:
-        """Queue a message when its server, and then the outbox, has room."""
-        deadline = inherited(self.loop.time() + timeout)[0]
-        await self.pushback.wait(link, address, handler, deadline)
-        await self._wait_for_room(link, message, address, handler, deadline)
-        flow: Flow = link.flows.get(address.to) or self.pushback.new_flow(link, address.to)
-        flow.cost += len(message.body) + MESSAGE_COST
-        if flow.cost >= flow.window:
-            self.pushback.filled(link, flow, address)
+    def _deadline(self, timeout: float) -> float:
+        return inherited(self.loop.time() + timeout)[0]
 
     # -- replies
 
@@ -468,9 +445,11 @@ class Kernel:
             request.expects_reply = False
             request.call.finish((False, True, value))
             return
-        body = pack((_REPLY, request.number, encode(value, "reply", request.result)))
-        if len(body) > link.most_body:
-            raise MessageTooLarge(f"a reply of {len(body)} bytes: the maximum is {link.most_body}", node=request.peer)
+        packed = encode(value, "reply", request.result, link.most_body)
+        body = pack((_REPLY, request.number, packed))
+        if len(body) > link.most_body or type(packed) is Detached:
+            self._large.reply(link, LargeMessage((_REPLY, request.number, packed)), request)
+            return
         request.expects_reply = False
         self._send_back(request, link, body)
 

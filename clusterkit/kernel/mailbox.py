@@ -12,7 +12,7 @@ from typing import Any, Literal, get_args
 
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
-from clusterkit.kernel.request import CALL, SIGNAL, From, Holder, Request
+from clusterkit.kernel.request import CALL, SIGNAL, From, Holder, LargeRequest, Request
 from clusterkit.kernel.waiter import Waiter
 from clusterkit.transport.link import Link
 from clusterkit.transport.senders import Room, Senders
@@ -34,6 +34,9 @@ class Mailbox:
     counts as a message only). ``overflow``: "reject" tells the sender `MailboxFull`; "block" lets
     senders wait, to their deadlines; "drop_oldest" and "drop_newest" drop: what is dropped is a dead letter on
     this node, a call that is dropped gets `MailboxFull`. Raises `ConfigError`.
+
+    Messages that come in pieces (over 1 MiB) have ``bytes`` of their own. While these are used up, their senders wait,
+    whatever ``overflow`` says.
 
     Not promised: the exact bound of one that blocks, to other nodes. What they sent before they knew that it
     blocks, about 80 KiB or 300 messages each and an outbox at the most, is taken beyond it, and two windows later on.
@@ -79,7 +82,7 @@ class Inbox:
         self.limit = policy.limit
         self.most_bytes = policy.bytes
         self.overflow = policy.overflow
-        self.size = 0  # bytes of packed payload in the queue
+        self.size = 0  # bytes of packed payload in the queue, without large requests
         self.closing = False  # it accepts nothing new
         self.held = False  # suspended: the user lane waits
         self.holder: Holder | None = None
@@ -122,8 +125,11 @@ class Inbox:
             return self._overflowed(request)
         self._room_left -= 1  # the next lines are `_append`, inlined
         self._user.append(request)
-        if request.packed:
-            self.size += len(request.args) + (len(request.kwargs) if request.kwargs else 0)
+        if request.packed and type(request) is not LargeRequest:
+            request.size = size = len(request.args) + (len(request.kwargs) if request.kwargs else 0)
+            self.size += size
+        else:
+            request.size = 0
         if not self.arrival.is_done:
             self.arrival.wake()
         return True
@@ -150,6 +156,13 @@ class Inbox:
         """Whether a sender on another node may send more."""
         return self.closing or len(self._askers) >= _MOST_ASKERS or not (self._is_full or self._askers)
 
+    def has_room_for_large(self) -> bool:
+        """Return whether another node may begin to send a request in pieces. O(n)."""
+        if self._gone:
+            self._sweep()
+        queued = sum(request.packed_size for request in self._user if type(request) is LargeRequest)
+        return self.closing or (queued < self.most_bytes and not (self.overflow == "block" and self._is_full))
+
     def when_room(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` once, when there is room again or the mailbox closes."""
         self._askers.append(callback)
@@ -173,8 +186,8 @@ class Inbox:
     def _append(self, request: Request) -> None:
         self._room_left -= 1
         self._user.append(request)
-        if request.packed:
-            self.size += len(request.args) + (len(request.kwargs) if request.kwargs else 0)
+        request.size = 0 if type(request) is LargeRequest else request.packed_size
+        self.size += request.size
         self.wake()
 
     def wake(self) -> None:
@@ -223,16 +236,12 @@ class Inbox:
 
     def _was_gone(self, request: Request) -> bool:
         """Count a request that left the user lane. True if its caller had given up."""
-        self._shrink(request)
+        self.size -= request.size
         if request.kind == CALL and not request.expects_reply:
             self._gone -= 1
             return True
         self._room_left += 1
         return False
-
-    def _shrink(self, request: Request) -> None:
-        if request.packed:
-            self.size -= len(request.args) + (len(request.kwargs) if request.kwargs else 0)
 
     def remove(self, request: Request) -> bool:
         """Remove a call whose caller gave up; its place is free at once. False if a handler has it. O(1)."""
@@ -259,7 +268,7 @@ class Inbox:
         kept: deque[Request] = deque()
         for request in self._user:
             if request.kind == CALL and not request.expects_reply:
-                self._shrink(request)
+                self.size -= request.size
             else:
                 kept.append(request)
         self._user = kept
@@ -277,9 +286,8 @@ class Inbox:
             return None
         request = self._user.popleft()
         if request.kind != SIGNAL:
-            self._room_left += 1  # the next lines are `_shrink`, inlined
-            if request.packed:
-                self.size -= len(request.args) + (len(request.kwargs) if request.kwargs else 0)
+            self._room_left += 1
+            self.size -= request.size
             if self._line is not None:
                 self._let_in()
         return request
@@ -296,7 +304,7 @@ class Inbox:
         """Delete removed calls at the head of the queue."""
         user = self._user
         while user and user[0].kind == CALL and not user[0].expects_reply:
-            self._shrink(user.popleft())
+            self.size -= user.popleft().size
             self._gone -= 1
 
     def take_reentrant(self) -> Request | None:

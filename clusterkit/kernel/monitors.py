@@ -134,7 +134,7 @@ class Monitors:
     def _asker_ended(self, link: Link, monitor: Monitor, reason: str) -> None:
         monitor._callback = None
         if self._forget_ours(link, monitor._number) is not None:
-            self._send(link, pack_exit(monitor._number, reason))
+            link.send_after_replies(Notice(pack_exit(monitor._number, reason), _REQUEST_LANE))
 
     def unwatch(self, monitor: Monitor) -> None:
         """Remove a monitor: its callback is not called any more."""
@@ -198,7 +198,7 @@ class Monitors:
 
     def _ended(self, link: Link, number: int, reason: str) -> None:
         if self._forget_theirs(link, number) is not None:
-            self._send(link, pack_down(number, reason))
+            link.send_after_replies(Notice(pack_down(number, reason), _REQUEST_LANE))
 
     def _forget_theirs(self, link: Link, number: int) -> tuple[Inbox, Address | None] | None:
         peer = self._peers.get(link)

@@ -82,9 +82,11 @@ class Request(Outgoing):
         "peer",
         "result",
         "session",
+        "size",
     )
 
     # Set where they mean something, for this is made for each message.
+    size: int  # in a mailbox: the bytes that it counts there
     call: Caller  # a call of this node
     number: int  # a call of another node: its number there,
     session: Session  # the session that asked,
@@ -117,6 +119,11 @@ class Request(Outgoing):
     def __repr__(self) -> str:
         return f"<Request {self.handler!r} from {self.peer}>"
 
+    @property
+    def packed_size(self) -> int:
+        """The bytes of its payload; 0 if that is not packed."""
+        return len(self.args) + len(self.kwargs or b"") if self.packed else 0
+
     def is_awaited(self, now: float) -> bool:
         """Whether the caller still waits, if this is a call."""
         if self.link is None:
@@ -126,3 +133,9 @@ class Request(Outgoing):
 
 From = Request
 """The name by which users annotate ``frm``."""
+
+
+class LargeRequest(Request):
+    """A request that came in pieces. A mailbox counts its bytes apart, or one such request would shut out all others."""
+
+    __slots__ = ()

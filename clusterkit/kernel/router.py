@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Protocol
 
+from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import Executed
 from clusterkit.kernel.address import Address
@@ -23,6 +24,10 @@ class Router(Protocol):
     counters: Counter[str]
     events: Listeners[NodeEvent]
     telemetry: Telemetry
+    config: Config
+
+    max_message: int
+    """The bytes of the largest message that this node sends or accepts, in pieces or whole."""
 
     find: Callable[[str | int], Inbox | None]
     """Return the mailbox of a name or serial number on this node."""

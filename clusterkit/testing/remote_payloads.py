@@ -21,11 +21,12 @@ from clusterkit.kernel.calls import Call
 from clusterkit.kernel.exceptions import pack_exception, unpack_exception
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.mailbox import Inbox
-from clusterkit.kernel.request import CALL, INFO, Request
+from clusterkit.kernel.request import CALL, CAST, INFO, LargeRequest, Request
 from clusterkit.node import Node
 from clusterkit.wire.channel import OVERHEAD
-from clusterkit.wire.messages import Code, pack_call, pack_cast, pack_info, pack_reply
+from clusterkit.wire.messages import Code, Op
 from clusterkit.wire.payload import encode
+from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.signatures import UNTYPED, Signature
 
 _SIGNALS = (Down, Exit, TimerFired, MemberUp, MemberDown, Lagged)  # a test may send them to a ``handle_info``
@@ -81,9 +82,11 @@ class PackingKernel(Kernel):
 
     def _put_here(self, address: Address, request: Request, call: Call | None = None) -> tuple[Inbox, Request] | None:
         if not self._stays_here(address, request):
-            body = self._pack(address, request)
+            size = LargeMessage(self._pack(address, request)).size
             target = f"{address.to}.{request.handler}"
-            self._check_size(body, f"a message of {len(body)} bytes to {address}", target)
+            self._check_size(size, f"a message of {size} bytes to {address}", target)
+            if size > self._most:
+                request.__class__ = LargeRequest
         return super()._put_here(address, request, call)
 
     def _stays_here(self, address: Address, request: Request) -> bool:
@@ -92,18 +95,17 @@ class PackingKernel(Kernel):
             return isinstance(request.args[0], _SIGNALS)
         return request.handler in Supervisor.__handlers__ and _supervises(self.find(address.to))
 
-    def _pack(self, address: Address, request: Request) -> bytes:
-        """Pack the payload of a request; return the message that would carry it."""
+    def _pack(self, address: Address, request: Request) -> tuple[Any, ...]:
+        """Pack the payload of a request; return the elements of the message that would carry it."""
         to, handler, args, kwargs = address.to, request.handler, request.args, request.kwargs
         request.packed = True
         if request.kind == INFO:
             request.args, request.kwargs = encode(args[0], "info"), None
-            return pack_info(to, request.args)
+            return INFO, to, request.args
         request.args = encode(args, "args", self._signature.arguments)
         request.kwargs = encode(kwargs, "kwargs", self._signature.named) if kwargs else None
-        if request.kind == CALL:
-            return pack_call(_MOST_DIGITS, to, handler, 1.0, request.args, request.kwargs)
-        return pack_cast(to, handler, request.args, request.kwargs)
+        head = (CALL, _MOST_DIGITS, to, handler, 1_000) if request.kind == CALL else (CAST, to, handler)
+        return (*head, request.args, request.kwargs) if kwargs else (*head, request.args)
 
     def reply(self, request: Request, value: Any) -> None:
         """Answer a call with what the value is on the other side."""
@@ -111,8 +113,8 @@ class PackingKernel(Kernel):
             super().reply(request, value)
             return
         payload = encode(value, "reply", request.result)
-        body = pack_reply(_MOST_DIGITS, payload)
-        self._check_size(body, f"a reply of {len(body)} bytes", "reply")
+        size = LargeMessage((int(Op.REPLY), _MOST_DIGITS, payload)).size
+        self._check_size(size, f"a reply of {size} bytes", "reply")
         request.expects_reply = False
         request.call.finish((True, True, payload))
 
@@ -122,9 +124,9 @@ class PackingKernel(Kernel):
             error = unpack_exception(pack_exception(error, self._most))
         super().fail(request, code, error, maybe=maybe)
 
-    def _check_size(self, body: bytes, what: str, target: str) -> None:
-        if len(body) > self._most:
-            raise MessageTooLarge(f"{what}: the maximum is {self._most}", node=self.id, target=target)
+    def _check_size(self, size: int, what: str, target: str) -> None:
+        if size > self.max_message:
+            raise MessageTooLarge(f"{what}: the maximum is {self.max_message}", node=self.id, target=target)
 
     @property
     def _most(self) -> int:

@@ -13,6 +13,7 @@ Rules (docs/wire.md, "Sessions"):
 
 import asyncio
 import logging
+from collections.abc import Coroutine
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -65,6 +66,7 @@ class Link:
         backoff = Backoff(config.redial_first, config.redial_most, rng(f"redial:{peer.name}"))
         self._dialler = Dialler(self, owner.dial, Reach(backoff, config.down_after), self._tasks)
         self._senders = Senders[Outgoing]()
+        self._replying: list[asyncio.Task[None]] = []
         self._changed = asyncio.Event()  # set when the link opened, is down or forgotten, and when a connection ended
         self._forgotten = False
         self._carried = 0  # the number of connections, open or opening
@@ -153,6 +155,28 @@ class Link:
         except asyncio.CancelledError:
             self.withdraw(message)
             raise
+
+    def reply_in_task(self, sending: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task that sends a large reply. A goodbye waits for it."""
+        task = self._tasks.spawn(sending, "large reply")
+        self._replying.append(task)
+        task.add_done_callback(self._replying.remove)
+        return task
+
+    def send_after_replies(self, notice: Outgoing) -> None:
+        """Queue a notice like `send_always`, behind the large replies that have begun, unless the session ends before."""
+        if not self._replying:
+            self.send_always(notice)
+            return
+        session, awaited = self.session, set(self._replying)
+
+        def replied(task: asyncio.Task[None]) -> None:
+            awaited.remove(task)
+            if not awaited and self.session is session:
+                self.send_always(notice)
+
+        for task in self._replying:
+            task.add_done_callback(replied)
 
     def withdraw(self, message: Outgoing) -> bool:
         """Remove a message from the queue; return False if it was written already."""
@@ -445,6 +469,8 @@ class Link:
         self.parting = True
         self._dialler.end_judging()
         self._senders.turn_away()
+        if self._replying:
+            await asyncio.wait(self._replying, timeout=max(0.0, deadline - now()))
         while not await self._settled(deadline):
             pass
 

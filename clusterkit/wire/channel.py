@@ -267,7 +267,8 @@ class Channel:
                 self._watch_from = now
             if self._flush_size < FLUSH_SIZE:
                 self._flush_size *= 2
-            urgent.append(_data_part(bodies))
+            urgent.append(_data_head(bodies))
+            urgent += bodies
         if self._goodbye:
             urgent.append(self._goodbye)
             self._ended = True
@@ -354,8 +355,8 @@ class Channel:
         return min(silent_from + health.cut_after, now + health.ping_after)
 
 
-def _data_part(bodies: list[bytes]) -> bytes:
+def _data_head(bodies: list[bytes]) -> bytes:
+    """Return the bytes of a DATA before its messages, which are copied only into the record."""
     count = len(bodies)
     header = bytes((0x90 | count,)) if count < 16 else b"\xdc" + count.to_bytes(2, "big")
-    body = b"".join((header, *bodies))
-    return (len(body) + 1).to_bytes(4, "big") + _DATA_KIND + body
+    return (sum(map(len, bodies)) + len(header) + 1).to_bytes(4, "big") + _DATA_KIND + header

@@ -16,6 +16,8 @@
     DOWN   [11, id, reason]                          the process watched by MONITOR or LINK id has ended
     EXIT   [12, id, reason]                          the process that sent LINK id has ended
     LINKED [13, id, serial]                          the process that LINK id is linked to
+    LARGE  [14, message]                             a message whose payloads came before it, in pieces
+    DISCARD [15]                                     pieces that still wait for their LARGE will get none
 
 - ``id``: a number that the sender chose; in REPLY, ERROR, DOWN and LINKED the one that the receiver chose
 - ``to``: a name (str) or the serial of a process (int)
@@ -54,6 +56,8 @@ class Op(IntEnum):
     DOWN = 11
     EXIT = 12
     LINKED = 13
+    LARGE = 14
+    DISCARD = 15
 
 
 class Code(StrEnum):
@@ -156,6 +160,16 @@ def pack_linked(number: int, serial: int) -> bytes:
     return pack((_LINKED, number, serial))
 
 
+def pack_large(envelope: list[Any]) -> bytes:
+    """Pack a LARGE."""
+    return pack((int(Op.LARGE), envelope))
+
+
+def pack_discard() -> bytes:
+    """Pack a DISCARD."""
+    return pack((int(Op.DISCARD),))
+
+
 def pack_ring(payload: bytes) -> bytes:
     """Pack a RING message."""
     return pack((_RING, payload))
@@ -182,6 +196,8 @@ _SHAPES: dict[int, tuple[tuple[tuple[type, ...], ...], ...]] = {
     Op.DOWN: ((_INT, _STR),),
     Op.EXIT: ((_INT, _STR),),
     Op.LINKED: ((_INT, _INT),),
+    Op.LARGE: ((_ARRAY,),),
+    Op.DISCARD: ((),),
 }
 
 

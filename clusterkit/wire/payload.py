@@ -19,7 +19,6 @@ written: so an error is raised at the line that caused it, and a list that chang
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from datetime import UTC, datetime
 from typing import Any
 
 import msgpack
@@ -27,18 +26,37 @@ import msgpack
 from clusterkit.errors import UnsupportedPayload
 from clusterkit.wire.codec import Tagged
 from clusterkit.wire.field_checks import Mismatch, shown
-from clusterkit.wire.message_types import MessageType, find_type, type_of
+from clusterkit.wire.message_types import find_type, type_of
+from clusterkit.wire.payload_checks import (
+    MAX_DEPTH,
+    MAX_WIDTH,
+    SCALARS,
+    SEQUENCES,
+    STR_ONLY,
+    blame,
+    check_value,
+    misfit,
+    unsupported,
+)
+from clusterkit.wire.pieces import Detached
+from clusterkit.wire.segments import TYPED_EXT, Segments, holds_long, segments_of
 from clusterkit.wire.signatures import LazyCodec
 
-MAX_DEPTH = 64
-MAX_WIDTH = 65_536
-MESSAGE_EXT = 1
-TYPED_EXT = 2
+__all__ = [
+    "MAX_DEPTH",
+    "MAX_WIDTH",
+    "MESSAGE_EXT",
+    "TYPED_EXT",
+    "PayloadError",
+    "decode",
+    "decode_plain",
+    "decode_without_messages",
+    "encode",
+]
 
-_SCALARS = frozenset({type(None), bool, int, float, str, bytes})
-_STR_ONLY = frozenset({str})
-_SEQUENCES = (list, tuple)
-_LEAVES = (str, bytes, bytearray, memoryview, int, float)
+MESSAGE_EXT = 1
+_UNLIMITED = 1 << 62
+_KEPT = 4 << 20  # bytes of a value after which its packer is dropped, because a packer never shrinks
 
 
 def _pack_object(value: Any) -> msgpack.ExtType:
@@ -66,12 +84,17 @@ def _pack(value: Any) -> bytes:
     except IndexError:
         packer = _new_packer()
     packed: bytes = packer.pack(value)
-    _idle.append(packer)
+    if len(packed) <= _KEPT:
+        _idle.append(packer)
     return packed
 
 
-# Packing scalars runs no Python code, so all threads share one packer. msgpack's fallback in Python is not thread-safe.
-_pack_flat: Callable[[Any], bytes] = _new_packer().pack if msgpack.Packer.__module__ == "msgpack._cmsgpack" else _pack
+def _flat_packer() -> Callable[[Any], bytes]:
+    """Return a packer of scalars, which all threads may share: it runs no Python code, unless msgpack is not compiled."""
+    return _new_packer().pack if msgpack.Packer.__module__ == "msgpack._cmsgpack" else _pack
+
+
+_pack_flat = _flat_packer()
 _unpack: Callable[..., Any] = msgpack.unpackb
 
 
@@ -91,42 +114,51 @@ class PayloadError(ValueError):
         return f"{self.path}: {self.reason}" if self.path else self.reason
 
 
-def encode(value: Any, root: str = "args", codec: LazyCodec | None = None) -> bytes:
+def encode(value: Any, root: str = "args", codec: LazyCodec | None = None, most: int = _UNLIMITED) -> bytes:
     """Pack a value; raises `UnsupportedPayload`.
 
     Paths in errors begin with ``root``. With the ``codec`` of a handler, the value may have the types that the handler's
-    annotations name.
+    annotations name. A payload of more than ``most`` bytes is returned as a `Detached`.
 
     >>> decode(encode([1, ("two", 3.0)]))
     [1, ['two', 3.0]]
     """
+    global _pack_flat  # noqa: PLW0603 - see `_KEPT`
     kind = type(value)
-    is_flat = kind in _SCALARS
-    if kind is tuple or kind is list:  # of scalars alone: nearly all arguments and results
-        is_flat = len(value) <= MAX_WIDTH
-        for each in value:
-            if type(each) not in _SCALARS:
-                is_flat = False
-                break
-    pack = _pack_flat
-    if not is_flat:
-        pack = _pack
-        if codec is None:
-            _check(value, root, 1)
-        else:
-            value = _typed(value, root, codec)
+    for each in value if (kind is tuple or kind is list) and len(value) <= MAX_WIDTH else (value,):
+        if len(each) > most if type(each) is bytes else type(each) not in SCALARS:
+            return _encode_any(value, root, codec, most)
+    try:  # short scalars alone: nearly all arguments and results
+        packed = _pack_flat(value)
+    except (OverflowError, ValueError, TypeError):
+        _pack_flat = _flat_packer()
+        return _encode_any(value, root, None, most)  # raises the error with its path
+    size = len(packed)
+    if size > _KEPT:
+        _pack_flat = _flat_packer()
+    return packed if size <= most else Detached.of([packed])
+
+
+def _encode_any(value: Any, root: str, codec: LazyCodec | None, most: int) -> bytes:
+    if codec is None or SCALARS.issuperset(map(type, value if type(value) in SEQUENCES else (value,))):
+        check_value(value, root, 1)
+    else:
+        value = _typed(value, root, codec)
     try:
-        return pack(value)
+        if most != _UNLIMITED and holds_long(value, most):
+            return Detached.of(segments_of(value, most, _pack))
+        packed = _pack(value)
     except (OverflowError, ValueError, TypeError, Mismatch) as error:  # UnicodeEncodeError is a ValueError
-        _blame(value, root)
+        blame(value, root)
         raise UnsupportedPayload(f"{root}: {error}", path=root) from None
+    return packed if len(packed) <= most else Detached.of([packed])
 
 
 def _typed(value: Any, root: str, codec: LazyCodec) -> Any:
     """Convert and check a value by its annotations."""
     if not codec.packs:
         try:
-            _check(value, root, 1)
+            check_value(value, root, 1)
         except UnsupportedPayload:  # for example a numpy number where the annotation says int
             pass
         else:
@@ -134,148 +166,11 @@ def _typed(value: Any, root: str, codec: LazyCodec) -> Any:
     try:
         value = codec.inner.pack(value)
     except Mismatch as error:
-        raise _misfit(error, root) from error
+        raise misfit(error, root) from error
     except RecursionError:  # an object contains itself
-        raise _unsupported(f"{root}: nested deeper than {MAX_DEPTH}", root) from None
-    _check(value, root, 1)
+        raise unsupported(f"{root}: nested deeper than {MAX_DEPTH}", root) from None
+    check_value(value, root, 1)
     return value
-
-
-def _check(value: Any, path: str, depth: int) -> None:
-    """Raise `UnsupportedPayload` for a value that the receiver would refuse. Flat containers are checked at C speed."""
-    if type(value) in _SCALARS:
-        return
-    if isinstance(value, dict):
-        _check_dict(value, path, depth)
-    elif isinstance(value, _SEQUENCES) and not isinstance(value, msgpack.ExtType):
-        _check_width(value, path, depth)
-        if not _SCALARS.issuperset(map(type, value)):
-            for index, each in enumerate(value):
-                _check(each, f"{path}[{index}]", depth + 1)
-    elif isinstance(value, datetime):
-        _check_datetime(value, path)
-    elif type(value) is Tagged:
-        _check_tagged(value, path, depth)
-    elif (kind := type_of(value)) is not None:
-        _check_message(value, kind, path, depth)
-    else:
-        _check_leaf(value, path)
-
-
-def _check_dict(value: dict[Any, Any], path: str, depth: int) -> None:
-    _check_width(value, path, depth)
-    if not _STR_ONLY.issuperset(map(type, value)):
-        for key in value:
-            if not isinstance(key, str):
-                raise _unsupported(
-                    f"{path}: the key {key!r} is of type {type(key).__name__}; keys must be str,"
-                    " unless the handler's annotation names their type, for example dict[int, str]",
-                    path,
-                )
-    if not _SCALARS.issuperset(map(type, value.values())):
-        for key, each in value.items():
-            _check(each, f"{path}[{key!r}]", depth + 1)
-
-
-def _check_tagged(value: Tagged, path: str, depth: int) -> None:
-    _check_width((), path, depth)
-    if value.tag == "map":
-        keys, values = value.value
-        _check_width(keys, path, depth + 2)
-        for key, each in zip(keys, values, strict=True):
-            _check(key, f"{path}: the key {key!r}", depth + 3)
-            _check(each, f"{path}[{key!r}]", depth + 3)
-    elif type(value.value) is dict:  # of an object: its fields
-        _check_width(value.value, path, depth + 1)
-        for name, each in value.value.items():
-            _check(each, f"{path}.{name}", depth + 2)
-    else:
-        _check(value.value, path, depth + 1)
-
-
-def _check_message(value: Any, kind: MessageType, path: str, depth: int) -> None:
-    _check_width((), path, depth)
-    fields, unconverted = _read(value, kind, path)
-    for name, each in fields.items():
-        _check(each, f"{path}.{name}", depth + 1)
-    try:
-        kind.check(unconverted)
-    except Mismatch as error:
-        raise _misfit(error, path) from error
-
-
-def _read(value: Any, kind: MessageType, path: str) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the fields of a message, converted for sending and unconverted."""
-    try:
-        fields = kind.read(value)
-        return kind.tagged(fields), fields
-    except Mismatch as error:
-        raise _misfit(error, path) from error
-
-
-def _misfit(error: Mismatch, path: str) -> UnsupportedPayload:
-    return _unsupported(f"{path}{error.path}: {error.reason}", path + error.path)
-
-
-def _check_leaf(value: Any, path: str) -> None:
-    if isinstance(value, memoryview) and not value.c_contiguous:
-        raise _unsupported(f"{path}: the memoryview is not contiguous; send bytes(view)", path)
-    if not isinstance(value, _LEAVES):
-        name = f"{type(value).__module__}.{type(value).__qualname__}"
-        raise _unsupported(
-            f"{path}: {name} cannot be sent here: convert it to plain values, mark the class with @message,"
-            " or, for a handler, annotate it with exactly this type, which register_type may have to add",
-            path,
-        )
-
-
-def _check_datetime(value: datetime, path: str) -> None:
-    if value.tzinfo is None:
-        raise _unsupported(f"{path}: {value!r} has no time zone; add one, or annotate it as datetime", path)
-    try:
-        value.astimezone(UTC)
-    except Exception as error:  # noqa: BLE001 - a tzinfo may be a user's code
-        raise _unsupported(f"{path}: the datetime cannot be converted to UTC: {error!r}", path) from None
-
-
-def _check_width(value: Any, path: str, depth: int) -> None:
-    if depth > MAX_DEPTH:
-        raise _unsupported(f"{path}: nested deeper than {MAX_DEPTH}", path)
-    if len(value) > MAX_WIDTH:
-        raise _unsupported(f"{path}: {len(value)} elements; the maximum is {MAX_WIDTH}", path)
-
-
-def _blame(value: Any, path: str) -> None:
-    """Raise `UnsupportedPayload` with the path of the scalar that msgpack cannot pack."""
-    if isinstance(value, dict):
-        for key, each in value.items():
-            _blame(key, f"{path}[{key!r}]")
-            _blame(each, f"{path}[{key!r}]")
-    elif isinstance(value, _SEQUENCES):
-        for index, each in enumerate(value):
-            _blame(each, f"{path}[{index}]")
-    elif type(value) is Tagged:
-        _blame(value.value, path)
-    elif (kind := type_of(value)) is not None:
-        for name, each in _read(value, kind, path)[0].items():
-            _blame(each, f"{path}.{name}")
-    else:
-        try:
-            msgpack.packb(value, datetime=True)
-        except (OverflowError, ValueError, TypeError) as error:
-            raise _unsupported(f"{path}: {_reason(value, error)}", path) from None
-
-
-def _reason(value: Any, error: Exception) -> str:
-    if isinstance(value, int):
-        return f"the int has {value.bit_length()} bits; the maximum is 64"
-    if isinstance(value, str):
-        return "the str has a lone surrogate, which UTF-8 cannot encode"
-    return str(error)
-
-
-def _unsupported(message: str, path: str) -> UnsupportedPayload:
-    return UnsupportedPayload(message, path=path)
 
 
 class _Packed:
@@ -288,7 +183,14 @@ class _Packed:
         self.data = data
 
 
-_NESTED = frozenset({list, dict, _Packed})
+class _Content:
+    """What is inside of a tagged value that arrived in segments: unpacked, and not checked yet."""
+
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+
+_NESTED = frozenset({list, dict, _Packed, _Content})
 Open = Callable[[Tagged], Any]
 
 
@@ -296,6 +198,10 @@ def _ext(code: int, data: bytes) -> _Packed:
     if code in (MESSAGE_EXT, TYPED_EXT):
         return _Packed(code, data)
     raise ValueError(f"unknown extension type {code} with {len(data)} bytes")
+
+
+def _unpack_long(data: bytes) -> Any:
+    return _unpack(data, timestamp=3, ext_hook=_ext, max_array_len=MAX_WIDTH, max_map_len=MAX_WIDTH)
 
 
 def _refuse(tagged: Tagged) -> Any:
@@ -310,26 +216,26 @@ def _plain(tagged: Tagged) -> Any:
     return tagged.plain
 
 
-def decode(data: bytes, root: str = "args", codec: LazyCodec | None = None) -> Any:
+def decode(data: bytes | Segments, root: str = "args", codec: LazyCodec | None = None) -> Any:
     """Unpack a payload; raises `PayloadError` for invalid bytes and beyond the limits of `encode`.
 
     Objects of classes marked with `message` are checked and built. With the ``codec`` of a handler, values arrive as
     its annotations say. Paths in errors begin with ``root``.
     """
     try:  # an array has at most as many elements as bytes, so short payloads need no limit
-        if len(data) <= MAX_WIDTH:
+        if type(data) is bytes and len(data) <= MAX_WIDTH:
             value = _unpack(data, timestamp=3, ext_hook=_ext)
         else:
-            value = _unpack(data, timestamp=3, ext_hook=_ext, max_array_len=MAX_WIDTH, max_map_len=MAX_WIDTH)
+            value = data.read(_unpack_long, _Content) if isinstance(data, Segments) else _unpack_long(data)
     except Exception as error:  # noqa: BLE001 - StackError and others have no common base
         raise PayloadError(f"{type(error).__name__}: {error}", root) from None
     is_flat = True
     if type(value) is list:
         for each in value:
-            if type(each) not in _SCALARS:
+            if type(each) not in SCALARS:
                 is_flat = False
                 break
-    elif type(value) not in _SCALARS:
+    elif type(value) not in SCALARS:
         is_flat = False
     if is_flat and (codec is None or codec.is_plain):  # nearly all arguments and results
         return value
@@ -397,16 +303,19 @@ def _open(value: Any, depth_left: int, open_tagged: Open) -> Any:
     if not depth_left and kind in _NESTED:
         raise PayloadError(f"nested deeper than {MAX_DEPTH}")
     if kind is list:
-        if not _SCALARS.issuperset(map(type, value)):
+        if not SCALARS.issuperset(map(type, value)):
             _open_parts(value, enumerate(value), depth_left - 1, open_tagged)
     elif kind is dict:
-        if not _STR_ONLY.issuperset(map(type, value)):
+        if not STR_ONLY.issuperset(map(type, value)):
             raise PayloadError("a map key is not a str")
-        if not _SCALARS.issuperset(map(type, value.values())):
+        if not SCALARS.issuperset(map(type, value.values())):
             _open_parts(value, value.items(), depth_left - 1, open_tagged)
     elif kind is _Packed:
-        build = _build if value.code == MESSAGE_EXT else _build_tagged
-        return build(value, depth_left - 1, open_tagged)
+        if value.code == MESSAGE_EXT:
+            return _build(value, depth_left - 1)
+        return _build_tagged(_unpack_inside(value), depth_left - 1, open_tagged)
+    elif kind is _Content:
+        return _build_tagged(value.value, depth_left - 1, open_tagged)
     return value
 
 
@@ -421,7 +330,7 @@ def _open_parts(value: Any, items: Iterable[tuple[Any, Any]], depth_left: int, o
         raise
 
 
-def _build(packed: _Packed, depth_left: int, _: Open) -> Any:
+def _build(packed: _Packed, depth_left: int) -> Any:
     """Build a message, whose fields may have ``depth_left`` levels."""
     name, fields = _unpack_message(packed)
     try:
@@ -434,9 +343,9 @@ def _build(packed: _Packed, depth_left: int, _: Open) -> Any:
         raise PayloadError(error.reason, error.path) from error
 
 
-def _build_tagged(packed: _Packed, depth_left: int, open_tagged: Open) -> Any:
+def _build_tagged(content: Any, depth_left: int, open_tagged: Open) -> Any:
     """Open a tagged value, which may have ``depth_left`` levels."""
-    match _unpack_inside(packed):
+    match content:
         case [str(tag), value]:
             tagged = Tagged(tag, value)
         case [str(tag), value, list(unset)]:
@@ -452,7 +361,7 @@ def _build_tagged(packed: _Packed, depth_left: int, open_tagged: Open) -> Any:
 
 def _unpack_inside(packed: _Packed) -> Any:
     try:
-        inner = _unpack(packed.data, timestamp=3, ext_hook=_ext, max_array_len=MAX_WIDTH, max_map_len=MAX_WIDTH)
+        inner = _unpack_long(packed.data)
     except Exception as error:  # noqa: BLE001 - StackError and others have no common base
         raise PayloadError(f"{type(error).__name__}: {error}") from None
     packed.data = b""  # free it: else nested messages keep a copy for each level
@@ -461,7 +370,7 @@ def _unpack_inside(packed: _Packed) -> Any:
 
 def _unpack_message(packed: _Packed) -> tuple[str, dict[str, Any]]:
     match _unpack_inside(packed):
-        case [str(name), dict(fields)] if _STR_ONLY.issuperset(map(type, fields)):
+        case [str(name), dict(fields)] if STR_ONLY.issuperset(map(type, fields)):
             return name, fields
     raise PayloadError("invalid message: expected [name, map of fields by name]")
 

@@ -89,7 +89,7 @@ class RecordWriter:
         self._mac = _Mac(key)
 
     def seal(self, parts: Iterable[bytes]) -> bytes:
-        """Return the next record, made of the results of `part`."""
+        """Return the next record, made of the results of `part`, whole or cut anywhere."""
         parts = tuple(parts)
         signed = b"".join((sum(map(len, parts)).to_bytes(4, "big"), *parts))
         return signed + self._mac.next(signed)

@@ -31,7 +31,7 @@ class Lane(IntEnum):
     CONTROL = 0  # membership; discarded while no link is open
     REPLY = 1
     REQUEST = 2
-    STREAM = 3
+    STREAM = 3  # pieces of large messages
 
 
 class Fate(IntEnum):

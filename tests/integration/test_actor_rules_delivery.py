@@ -177,10 +177,10 @@ async def test_a_message_over_the_limit_is_never_sent_between_nodes_and_has_no_l
         return
     for send in (ref.cast, ref.call):
         with pytest.raises(MessageTooLarge) as caught:
-            await send("n", b"x" * (2 << 20))
+            await send("n", bytes(256 << 20))
         assert caught.value.executed == "no"
     with pytest.raises(MessageTooLarge):
-        await ref.send(b"x" * (2 << 20))
+        await ref.send(bytes(256 << 20))
     assert keeper.seen == []
 
 

@@ -88,7 +88,7 @@ class Lab(GenServer):
 
     @call
     async def huge_reply(self) -> bytes:
-        return b"x" * (2 << 20)
+        return bytes(256 << 20)
 
     @call
     async def later(self) -> str:
@@ -300,7 +300,7 @@ async def test_an_unpackable_reply_is_the_callers_error(start_node: NodeFactory)
     with pytest.raises(UnsupportedPayload, match="reply: builtins.set") as caught:
         await ref.call(Lab.bad_reply)
     assert caught.value.executed == "maybe"
-    with pytest.raises(MessageTooLarge, match="reply of 2097"):
+    with pytest.raises(MessageTooLarge, match="reply of 268435"):
         await ref.call(Lab.huge_reply)
     assert await ref.call("ping", 1) == 1
 
@@ -315,7 +315,7 @@ async def test_an_unsupported_argument_names_its_path_and_is_never_sent(start_no
     assert caught.value.path == "args[0]['x'][1]"
     assert caught.value.executed == "no"
     with pytest.raises(MessageTooLarge) as large:
-        await ref.call(Lab.echo, b"x" * (1 << 20))
+        await ref.call(Lab.echo, bytes(256 << 20))
     assert large.value.executed == "no"
     assert isinstance(large.value, ValueError)
     assert len(await ref.call(Lab.echo, b"x" * 1_040_000)) == 1_040_000

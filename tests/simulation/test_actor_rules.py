@@ -168,15 +168,14 @@ def whatever_failed_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def down_overtakes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: Down travels in the lane of replies."""
-    send = Monitors._send
+    send = Link.send_after_replies
 
-    def send_first(link: Link, body: bytes) -> None:
-        if body[1] == Op.DOWN:
-            link.send_always(Outgoing(body, int(Lane.REPLY)))
-        else:
-            send(link, body)
+    def send_first(link: Link, notice: Outgoing) -> None:
+        if notice.body[1] == Op.DOWN:
+            notice.lane = Lane.REPLY
+        send(link, notice)
 
-    monkeypatch.setattr(Monitors, "_send", staticmethod(send_first))
+    monkeypatch.setattr(Link, "send_after_replies", send_first)
 
 
 def answers_go_last(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -241,7 +240,7 @@ def chains_are_not_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: a request to another node says nothing of who waits for it."""
     send = Kernel._call_there
 
-    def send_without(self: Kernel, call: Call, *args: Any) -> Link | None:
+    def send_without(self: Kernel, call: Call, *args: Any) -> Any:
         call.chain = None
         return send(self, call, *args)
 

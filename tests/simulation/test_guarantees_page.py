@@ -155,7 +155,7 @@ def test_the_numbers_of_the_page_are_those_of_the_code() -> None:
         "timeout of a call, or of a send that waits": f"{config.call_timeout:g} s",
         "messages in a mailbox": f"{config.mailbox:,}",
         "bytes in a mailbox": f"{most.bytes >> 20} MiB",
-        "one message": f"{config.message_limit >> 20} MiB",
+        "one message": f"{(config.large_limit or 0) >> 20} MiB",
         "an outbox": f"{config.outbox_messages:,} messages, {config.outbox_size >> 20} MiB",
         "restarts of a supervisor": f"{Supervisor.intensity} in {Supervisor.period:g} s",
         "a child's time to stop, and to start": f"{supervising._PATIENCE:g} s, {Supervisor.start_timeout:g} s",

@@ -1,6 +1,6 @@
 """One frozen configuration: every default allowed, every nonsense refused by its name."""
 
-from dataclasses import FrozenInstanceError, fields
+from dataclasses import FrozenInstanceError, fields, replace
 from typing import Any
 
 import pytest
@@ -11,7 +11,7 @@ from clusterkit.wire.channel import Health
 from clusterkit.wire.session import Outbox
 
 NAMES = [field.name for field in fields(Config) if field.name not in ("timers", "tracebacks", "voters", "etcd")]
-MAY_BE_NONE = {"auto_remove_after", "watchdog"}
+MAY_BE_NONE = {"auto_remove_after", "watchdog", "value_limit"}
 
 
 def test_the_defaults_are_a_configuration() -> None:
@@ -89,6 +89,9 @@ def test_the_defaults_of_the_core_are_the_same() -> None:
         pytest.param({"mailbox": 1.5}, id="half a message"),
         pytest.param({"message_limit": 70_000.5}, id="half a byte"),
         pytest.param({"message_limit": 1 << 26}, id="messages that no outbox can hold"),
+        pytest.param({"value_limit": (1 << 30) + 1}, id="values over a gibibyte"),
+        pytest.param({"value_limit": (1 << 20) - 1}, id="values smaller than a record"),
+        pytest.param({"value_limit": 2e6}, id="a float of bytes"),
         pytest.param({"ping_after": 20.0}, id="a ping after the cut"),
         pytest.param({"redial_first": 6.0}, id="a first delay over the most"),
     ],
@@ -96,3 +99,9 @@ def test_the_defaults_of_the_core_are_the_same() -> None:
 def test_a_configuration_that_cannot_work_is_refused(options: dict[str, Any]) -> None:
     with pytest.raises(ConfigError):
         Config(**options)
+
+
+def test_a_message_limit_that_the_program_gave_bounds_every_message() -> None:
+    assert Config().large_limit == replace(Config(), mailbox=5).large_limit == 256 << 20
+    assert Config(message_limit=1 << 20).large_limit is replace(Config(), message_limit=8 << 20).large_limit is None
+    assert Config(message_limit=1 << 16, value_limit=1 << 30).large_limit == 1 << 30

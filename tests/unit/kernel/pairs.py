@@ -3,6 +3,7 @@
 import contextlib
 from collections.abc import AsyncIterator
 
+from clusterkit.config import Config
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.mailbox import Inbox, Mailbox, Overflow
@@ -75,9 +76,9 @@ def end(kernel: Kernel, inbox: Inbox, reason: str) -> None:
 
 
 @contextlib.asynccontextmanager
-async def linked() -> AsyncIterator[Pair]:
+async def linked(of_a: Config | None = None, of_b: Config | None = None) -> AsyncIterator[Pair]:
     async with Floors() as floors:
-        a, b = await floors.kernel("a"), await floors.kernel("b")
+        a, b = await floors.kernel("a", config=of_a), await floors.kernel("b", config=of_b)
         link = await a.links.dial_seed(b.id.host, b.id.port)
         a.links.link_to(b.id).want()
         await eventually(lambda: link.open)

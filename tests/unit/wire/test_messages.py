@@ -14,10 +14,12 @@ from clusterkit.wire.messages import (
     pack_cancel,
     pack_cast,
     pack_demonitor,
+    pack_discard,
     pack_down,
     pack_error,
     pack_exit,
     pack_info,
+    pack_large,
     pack_link,
     pack_linked,
     pack_monitor,
@@ -49,6 +51,8 @@ PACKED: list[tuple[bytes, list[Any]]] = [
     (pack_down(7, "normal"), [11, 7, "normal"]),
     (pack_exit(7, "ValueError: no"), [12, 7, "ValueError: no"]),
     (pack_linked(7, 3), [13, 7, 3]),
+    (pack_large([4, 7, b""]), [14, [4, 7, b""]]),
+    (pack_discard(), [15]),
 ]
 
 

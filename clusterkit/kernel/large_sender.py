@@ -1,0 +1,235 @@
+"""The sending side of large messages: announce one, send its pieces between other messages, then queue its envelope.
+
+Pieces are questions in the last lane of the session. So they survive a broken connection, all other messages pass them,
+and their answers limit how many are on their way. A peer of an earlier release answers that it has no such server.
+
+Rules:
+
+- The sender of a call, cast or info waits until the envelope is queued. That keeps its messages in order without holding
+  up other senders, and every failure before then has ``executed="no"``.
+- A reply is sent by a task of its link, so that the actor can go on.
+- One large message is on its way to a peer at a time: first come, first served.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Any, Protocol
+from weakref import WeakKeyDictionary
+
+from clusterkit.errors import CallError, CallTimeout, LinkFull, MailboxFull, MessageTooLarge, NodeDown
+from clusterkit.kernel.address import Address
+from clusterkit.kernel.calls import Call, Outcome, Question
+from clusterkit.kernel.large_receiver import BEGIN, PIECE, PIECES
+from clusterkit.kernel.request import CALL, Request
+from clusterkit.kernel.router import Router
+from clusterkit.transport.link import Link
+from clusterkit.wire.messages import Code, pack, pack_discard
+from clusterkit.wire.payload import PayloadError, decode, encode
+from clusterkit.wire.pieces import LargeMessage
+from clusterkit.wire.proof import Role
+from clusterkit.wire.session import Lane, Notice, Outgoing
+
+PIECE_SIZE = 256 << 10  # bytes at most; a small message may have to wait for one piece
+WINDOW = 6  # pieces without an answer
+_PAUSE = 0.02  # seconds between two announcements to a full mailbox
+_TTL = 4  # the place of the time left among the elements of a CALL
+_FOREVER = 10**12  # milliseconds: a question has no deadline of its own
+
+
+class ReplyRouter(Router, Protocol):
+    """A kernel, for a reply that fails after its handler has returned."""
+
+    def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
+        """End a call with an error."""
+
+
+class _Line:
+    """The large messages that wait for one peer."""
+
+    def __init__(self) -> None:
+        self.turn = asyncio.Lock()
+        self.replies = 0  # bytes
+
+
+class LargeSender:
+    """The large messages on their way from one node."""
+
+    def __init__(self, kernel: ReplyRouter) -> None:
+        self._kernel = kernel
+        self._lines: WeakKeyDictionary[Link, _Line] = WeakKeyDictionary()
+
+    async def call(self, call: Call, message: LargeMessage, deadline: float) -> None:
+        """Send a call; return when it waits for its answer like any other. Raises a `CallError`."""
+        link = call.link
+        assert link is not None
+
+        def finish() -> None:
+            message.fields[_TTL] = int((deadline - self._kernel.loop.time()) * 1000)
+            call.body, call.by_name = message.envelope(), False  # another incarnation does not have the pieces
+            link.waiting[call.number] = call
+            link.send_always(call)
+
+        transfer = _Transfer(self._kernel, link, message, call.address, call.handler)
+        await self._send(transfer, finish, deadline, CallTimeout)
+
+    async def cast(self, link: Link, message: LargeMessage, address: Address, handler: str, deadline: float) -> None:
+        """Send a cast or an info; return when its envelope is queued. Raises a `CallError`."""
+        envelope = Outgoing(message.envelope(), Lane.REQUEST)
+        transfer = _Transfer(self._kernel, link, message, address, handler)
+        await self._send(transfer, lambda: link.send_always(envelope), deadline, LinkFull)
+
+    def reply(self, link: Link, message: LargeMessage, request: Request) -> None:
+        """Begin to send a reply; raises `MessageTooLarge` over this node's limit. Later errors go to the caller."""
+        transfer, line = _Transfer(self._kernel, link, message, None, request.handler), self._line(link)
+        transfer.session = request.session
+        request.expects_reply = False
+        if line.replies + message.size > 2 * self._kernel.max_message:
+            self._fail(request, transfer.error(LinkFull, f"{line.replies} bytes of large replies wait already"))
+            return
+
+        def ended(task: asyncio.Task[None]) -> None:
+            line.replies -= message.size
+            if task.cancelled():
+                self._kernel.dead(link.peer, "reply", "the link was closed", "maybe", "session_ended")
+
+        line.replies += message.size
+        link.reply_in_task(self._reply(transfer, request)).add_done_callback(ended)
+
+    async def _reply(self, transfer: "_Transfer", request: Request) -> None:
+        assert request.deadline is not None
+        link, envelope = transfer.link, Outgoing(transfer.message.envelope(), Lane.REPLY)
+        try:
+            await self._send(transfer, lambda: link.send_always(envelope), request.deadline, CallTimeout)
+        except CallError as error:
+            self._fail(request, error)
+
+    def _fail(self, request: Request, error: CallError) -> None:
+        request.expects_reply = True  # the error takes the place of the reply
+        self._kernel.fail(request, Code.RAISED, error, maybe=True)
+
+    def _line(self, link: Link) -> _Line:
+        return self._lines.setdefault(link, _Line())
+
+    async def _send(
+        self, transfer: "_Transfer", finish: Callable[[], None], deadline: float, late: type[CallError]
+    ) -> None:
+        """Run a transfer in its turn, and again while the mailbox is full; raises ``late`` at the deadline."""
+        try:
+            async with asyncio.timeout_at(deadline):
+                while True:
+                    async with self._line(transfer.link).turn:
+                        if await transfer.run(finish):
+                            return
+                    await asyncio.sleep(_PAUSE)  # without the turn: other actors of that peer may have room
+        except TimeoutError:
+            if transfer.has_no_room:
+                raise transfer.error(MailboxFull, "the mailbox stayed full") from None
+            raise transfer.error(late, f"only {transfer.sent} bytes were sent in time; use a longer timeout") from None
+
+
+class _Transfer:
+    """One large message on its way, within one session. A reply has no ``address``. Raises `MessageTooLarge`."""
+
+    def __init__(
+        self, kernel: Router, link: Link, message: LargeMessage, address: Address | None, handler: str
+    ) -> None:
+        self.link = link
+        self.session = link.session
+        self.message = message
+        self.sent = 0  # bytes
+        self.has_no_room = False
+        self._kernel = kernel
+        self._address = address
+        self._target = handler if address is None else f"{address.to}.{handler}"
+        self._open: deque[tuple[Question, asyncio.Future[Outcome]]] = deque()
+        if link.role is not Role.NODE or len(message.envelope()) > link.most_body:
+            raise self._too_large(link.most_body)
+        if message.size > kernel.max_message:
+            raise self._too_large(kernel.max_message)
+
+    async def run(self, finish: Callable[[], None]) -> bool:
+        """Send all pieces and call ``finish``; return False if the mailbox has no room now."""
+        is_accepted = False
+        try:
+            if is_accepted := await self._announce():
+                await self._send_pieces()
+                self._check_link()
+                finish()
+        finally:
+            while self._open:
+                self._open.pop()[0].withdraw()
+            if is_accepted and self.link.session is self.session:  # also behind an envelope, which may be withdrawn
+                self.link.send_always(Notice(pack_discard(), Lane.STREAM))
+        return is_accepted
+
+    async def _announce(self) -> bool:
+        to = None if self._address is None else self._address.to
+        self._ask(BEGIN, encode([to, self.message.size, self.message.sizes]))
+        answer = await self._answer()
+        if type(answer) is not bool:
+            raise self._too_large(answer if type(answer) is int else self.link.most_body)
+        self.has_no_room = not answer
+        return answer
+
+    async def _send_pieces(self) -> None:
+        share = self._kernel.config.outbox_size // (2 * WINDOW)  # half of the outbox stays free for other messages
+        for piece in self.message.pieces(min(PIECE_SIZE, self.link.most_body // 2, share)):
+            await self._until_open(WINDOW - 1)
+            self._ask(PIECE, piece)
+            self.sent += len(piece)
+        await self._until_open(0)
+
+    async def _until_open(self, most: int) -> None:
+        while len(self._open) > most:
+            if await self._answer() is not True:
+                raise self._down("it dropped the pieces")
+
+    def _ask(self, name: str, args: bytes | memoryview) -> None:
+        self._check_link()
+        link, loop = self.link, self._kernel.loop
+        answer: asyncio.Future[Outcome] = loop.create_future()
+        address = Address(link.peer, PIECES, pinned=True)
+        question = Question(loop, address, name, lambda outcome: None if answer.done() else answer.set_result(outcome))
+        question.link, question.lane, question.number = link, Lane.STREAM, self._kernel.new_number()
+        question.body = pack((CALL, question.number, PIECES, name, _FOREVER, args))
+        self._open.append((question, answer))
+        link.waiting[question.number] = question
+        link.send_always(question)
+
+    async def _answer(self) -> Any:
+        """Return the answer to the oldest question, or None if the peer does not know the question."""
+        _, is_answer, value = await self._open[0][1]
+        self._open.popleft()
+        if isinstance(value, NodeDown):
+            raise self._down(value.reason)
+        try:
+            return decode(value) if is_answer else None
+        except PayloadError:
+            return None
+
+    def _check_link(self) -> None:
+        link = self.link
+        if link.session is not self.session:
+            raise self._down("the session ended")
+        if link.down and not link.open:
+            raise self._down(link.why)
+        if link.parting and self._address is not None:
+            raise self._down("leaving")
+
+    # -- errors
+
+    def __str__(self) -> str:
+        size = self.message.size
+        return f"a reply of {size} bytes" if self._address is None else f"a message of {size} bytes to {self._address}"
+
+    def error(self, kind: type[CallError], text: str) -> CallError:
+        """Make an error about this message."""
+        return kind(f"{self}: {text}", node=self.link.peer, target=self._target, executed="no")
+
+    def _too_large(self, most: int) -> CallError:
+        return self.error(MessageTooLarge, f"the maximum is {most}")
+
+    def _down(self, why: str) -> NodeDown:
+        text = f"node {self.link.peer.name} is down ({why}): {self}"
+        return NodeDown(text, node=self.link.peer, target=self._target, executed="no", reason=why)

@@ -1,0 +1,157 @@
+"""The sender's checks of a payload: refuse what the receiver would refuse, with the path of the wrong part."""
+
+from datetime import UTC, datetime
+from typing import Any
+
+import msgpack
+
+from clusterkit.errors import UnsupportedPayload
+from clusterkit.wire.codec import Tagged
+from clusterkit.wire.field_checks import Mismatch
+from clusterkit.wire.message_types import MessageType, type_of
+
+MAX_DEPTH = 64
+MAX_WIDTH = 65_536
+SCALARS = frozenset({type(None), bool, int, float, str, bytes})
+STR_ONLY = frozenset({str})
+SEQUENCES = (list, tuple)
+_LEAVES = (str, bytes, bytearray, memoryview, int, float)
+
+
+def check_value(value: Any, path: str, depth: int) -> None:
+    """Raise `UnsupportedPayload` for a value that the receiver would refuse. Flat containers are checked at C speed."""
+    if type(value) in SCALARS:
+        return
+    if isinstance(value, dict):
+        _check_dict(value, path, depth)
+    elif isinstance(value, SEQUENCES) and not isinstance(value, msgpack.ExtType):
+        _check_width(value, path, depth)
+        if not SCALARS.issuperset(map(type, value)):
+            for index, each in enumerate(value):
+                check_value(each, f"{path}[{index}]", depth + 1)
+    elif isinstance(value, datetime):
+        _check_datetime(value, path)
+    elif type(value) is Tagged:
+        _check_tagged(value, path, depth)
+    elif (kind := type_of(value)) is not None:
+        _check_message(value, kind, path, depth)
+    else:
+        _check_leaf(value, path)
+
+
+def _check_dict(value: dict[Any, Any], path: str, depth: int) -> None:
+    _check_width(value, path, depth)
+    if not STR_ONLY.issuperset(map(type, value)):
+        for key in value:
+            if not isinstance(key, str):
+                raise unsupported(
+                    f"{path}: the key {key!r} is of type {type(key).__name__}; keys must be str,"
+                    " unless the handler's annotation names their type, for example dict[int, str]",
+                    path,
+                )
+    if not SCALARS.issuperset(map(type, value.values())):
+        for key, each in value.items():
+            check_value(each, f"{path}[{key!r}]", depth + 1)
+
+
+def _check_tagged(value: Tagged, path: str, depth: int) -> None:
+    _check_width((), path, depth)
+    if value.tag == "map":
+        keys, values = value.value
+        _check_width(keys, path, depth + 2)
+        for key, each in zip(keys, values, strict=True):
+            check_value(key, f"{path}: the key {key!r}", depth + 3)
+            check_value(each, f"{path}[{key!r}]", depth + 3)
+    elif type(value.value) is dict:  # of an object: its fields
+        _check_width(value.value, path, depth + 1)
+        for name, each in value.value.items():
+            check_value(each, f"{path}.{name}", depth + 2)
+    else:
+        check_value(value.value, path, depth + 1)
+
+
+def _check_message(value: Any, kind: MessageType, path: str, depth: int) -> None:
+    _check_width((), path, depth)
+    fields, unconverted = _read(value, kind, path)
+    for name, each in fields.items():
+        check_value(each, f"{path}.{name}", depth + 1)
+    try:
+        kind.check(unconverted)
+    except Mismatch as error:
+        raise misfit(error, path) from error
+
+
+def _read(value: Any, kind: MessageType, path: str) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the fields of a message, converted for sending and unconverted."""
+    try:
+        fields = kind.read(value)
+        return kind.tagged(fields), fields
+    except Mismatch as error:
+        raise misfit(error, path) from error
+
+
+def misfit(error: Mismatch, path: str) -> UnsupportedPayload:
+    """Make the error for a value that does not fit its annotation."""
+    return unsupported(f"{path}{error.path}: {error.reason}", path + error.path)
+
+
+def _check_leaf(value: Any, path: str) -> None:
+    if isinstance(value, memoryview) and not value.c_contiguous:
+        raise unsupported(f"{path}: the memoryview is not contiguous; send bytes(view)", path)
+    if not isinstance(value, _LEAVES):
+        name = f"{type(value).__module__}.{type(value).__qualname__}"
+        raise unsupported(
+            f"{path}: {name} cannot be sent here: convert it to plain values, mark the class with @message,"
+            " or, for a handler, annotate it with exactly this type, which register_type may have to add",
+            path,
+        )
+
+
+def _check_datetime(value: datetime, path: str) -> None:
+    if value.tzinfo is None:
+        raise unsupported(f"{path}: {value!r} has no time zone; add one, or annotate it as datetime", path)
+    try:
+        value.astimezone(UTC)
+    except Exception as error:  # noqa: BLE001 - a tzinfo may be a user's code
+        raise unsupported(f"{path}: the datetime cannot be converted to UTC: {error!r}", path) from None
+
+
+def _check_width(value: Any, path: str, depth: int) -> None:
+    if depth > MAX_DEPTH:
+        raise unsupported(f"{path}: nested deeper than {MAX_DEPTH}", path)
+    if len(value) > MAX_WIDTH:
+        raise unsupported(f"{path}: {len(value)} elements; the maximum is {MAX_WIDTH}", path)
+
+
+def blame(value: Any, path: str) -> None:
+    """Raise `UnsupportedPayload` with the path of the scalar that msgpack cannot pack."""
+    if isinstance(value, dict):
+        for key, each in value.items():
+            blame(key, f"{path}[{key!r}]")
+            blame(each, f"{path}[{key!r}]")
+    elif isinstance(value, SEQUENCES):
+        for index, each in enumerate(value):
+            blame(each, f"{path}[{index}]")
+    elif type(value) is Tagged:
+        blame(value.value, path)
+    elif (kind := type_of(value)) is not None:
+        for name, each in _read(value, kind, path)[0].items():
+            blame(each, f"{path}.{name}")
+    else:
+        try:
+            msgpack.packb(value, datetime=True)
+        except (OverflowError, ValueError, TypeError) as error:
+            raise unsupported(f"{path}: {_reason(value, error)}", path) from None
+
+
+def _reason(value: Any, error: Exception) -> str:
+    if isinstance(value, int):
+        return f"the int has {value.bit_length()} bits; the maximum is 64"
+    if isinstance(value, str):
+        return "the str has a lone surrogate, which UTF-8 cannot encode"
+    return str(error)
+
+
+def unsupported(message: str, path: str) -> UnsupportedPayload:
+    """Make the error for a value that cannot be sent."""
+    return UnsupportedPayload(message, path=path)

@@ -1,0 +1,113 @@
+"""Large messages: their payloads travel in pieces, and the rest of the message follows as an envelope. No I/O.
+
+The envelope is the message with an empty bin in place of each payload. It is small, so it is queued, ordered, withdrawn
+and reported like any other message, and no handler can run before it is written.
+
+Rules (docs/wire.md, "Large messages"): a receiver assembles one message of a peer at a time, and uses memory only for
+the bytes that have arrived.
+"""
+
+from collections.abc import Iterator, Sequence
+from io import BytesIO
+from itertools import islice
+from typing import Any, Self
+
+from clusterkit.errors import ProtocolError
+from clusterkit.wire.messages import Op, check, pack, pack_large
+from clusterkit.wire.segments import Segments
+
+MAX_SEGMENTS = 1_024  # of one payload; one with more is announced as a single segment
+_MAY_BE_LARGE = (Op.CALL, Op.CAST, Op.INFO, Op.REPLY)
+
+
+class Detached(bytes):
+    """The empty bin that stands for a payload too long for one message. The payload is its ``segments``, joined."""
+
+    segments: Sequence[bytes]
+
+    @classmethod
+    def of(cls, segments: Sequence[bytes]) -> Self:
+        """Make the placeholder of a payload."""
+        detached = cls()
+        detached.segments = segments
+        return detached
+
+
+class LargeMessage:
+    """A message to be sent in pieces, made of its elements.
+
+    >>> message = LargeMessage((3, "log", Detached.of([b"abc", b"de"])))
+    >>> message.fields, message.sizes, [bytes(piece) for piece in message.pieces(2)]
+    ([3, 'log', b''], [[3, 2]], [b'ab', b'c', b'de'])
+    """
+
+    def __init__(self, fields: Sequence[Any]) -> None:
+        payloads = [each for each in fields if isinstance(each, bytes)]
+        self._payloads = [each.segments if isinstance(each, Detached) else [each] for each in payloads]
+        self.fields = [b"" if isinstance(each, bytes) else each for each in fields]
+        sizes = [list(map(len, segments)) for segments in self._payloads]
+        self.sizes = [each if len(each) <= MAX_SEGMENTS else [sum(each)] for each in sizes]
+        """For each payload, the bytes of its segments."""
+        self.size = len(pack(self.fields)) + sum(sum(each) + _longer_head(sum(each)) for each in sizes)
+        """The bytes of the message if it were packed whole."""
+
+    def pieces(self, size: int) -> Iterator[memoryview]:
+        """Yield the payloads in order, in pieces of at most ``size`` bytes."""
+        for segments in self._payloads:
+            for segment in segments:
+                for start in range(0, len(segment), size):
+                    yield memoryview(segment)[start : start + size]
+
+    def envelope(self) -> bytes:
+        """Pack the LARGE that follows the last piece."""
+        return pack_large(self.fields)
+
+
+def _longer_head(size: int) -> int:
+    """Return by how many bytes the head of a bin of this size is longer than that of an empty one."""
+    return 0 if size < 1 << 8 else 1 if size < 1 << 16 else 3
+
+
+class Assembly:
+    """The payloads of one large message while they arrive.
+
+    >>> assembly = Assembly([[3]])
+    >>> assembly.add(b"ab"), assembly.add(b"c"), assembly.fill([3, "log", b""])
+    (True, True, [3, 'log', b'abc'])
+    """
+
+    def __init__(self, sizes: Sequence[Sequence[int]]) -> None:
+        self._counts = list(map(len, sizes))
+        self._sizes = [size for payload in sizes for size in payload]
+        self._segments: list[bytes] = []
+        self._growing = BytesIO()  # gives up its bytes without a copy, unlike a bytearray
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all announced bytes have arrived."""
+        return len(self._segments) == len(self._sizes)
+
+    def add(self, piece: bytes) -> bool:
+        """Append the next piece; return False if it reaches beyond the end of its segment."""
+        if self.is_complete or len(piece) > (missing := self._sizes[len(self._segments)] - self._growing.tell()):
+            return False
+        self._growing.write(piece)
+        if len(piece) == missing:
+            self._segments.append(self._growing.getvalue())
+            self._growing = BytesIO()
+        return True
+
+    def fill(self, envelope: list[Any]) -> list[Any]:
+        """Return the whole message; raises `ProtocolError` if the payloads do not fit the envelope."""
+        if not self.is_complete or envelope.count(b"") != len(self._counts):
+            raise ProtocolError("the pieces do not fit their message", proven=True)
+        rest = iter(self._segments)
+        payloads = (next(rest) if count == 1 else Segments(list(islice(rest, count))) for count in self._counts)
+        return [next(payloads) if each == b"" else each for each in envelope]
+
+
+def check_envelope(envelope: list[Any]) -> None:
+    """Raise `ProtocolError` unless this is a call, cast, info or reply."""
+    check(envelope)
+    if envelope[0] not in _MAY_BE_LARGE:
+        raise ProtocolError(f"a message with op {envelope[0]} cannot come in pieces", proven=True)

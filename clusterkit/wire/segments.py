@@ -1,0 +1,101 @@
+"""Pack and unpack a value around the long `bytes` in it, which are not copied: a copy would block the event loop.
+
+The segments, joined, are the value in msgpack. Each is a whole value, the head of a container or of a bin, or the content
+of that bin. Only narrow containers near the top are searched. That finds arguments, results and the data of arrays, and
+costs other messages little. A `bytearray` is copied, because it may change while it is sent.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
+from typing import Any
+
+from clusterkit.wire.codec import Tagged
+
+TYPED_EXT = 2
+_NARROW = 15  # elements of a container whose head is one byte
+_DEEP = 5  # levels that are searched: enough for an array in a dataclass among the arguments
+_MAP, _ARRAY, _BIN_32, _EXT_32 = 0x80, 0x90, 0xC6, 0xC9
+_SEARCHED = frozenset({bytes, list, tuple, dict, Tagged})
+
+
+def holds_long(value: Any, most: int, depth: int = _DEEP) -> bool:
+    """Return whether `segments_of` finds `bytes` of more than ``most`` in a value."""
+    kind = type(value)
+    if kind is bytes:
+        return len(value) > most
+    if kind not in _SEARCHED or not depth:
+        return False
+    if kind is Tagged:
+        return holds_long(value.value, most, depth - 1)
+    if len(value) <= _NARROW:
+        for each in value.values() if kind is dict else value:
+            if type(each) in _SEARCHED and holds_long(each, most, depth - 1):
+                return True
+    return False
+
+
+def segments_of(value: Any, most: int, pack: Callable[[Any], bytes]) -> list[bytes]:
+    """Return a value as segments; ``pack`` packs the parts without long `bytes`."""
+    if not holds_long(value, most):
+        return [pack(value)]
+    if type(value) is bytes:
+        return [_head(_BIN_32, len(value)), value]
+    if type(value) is Tagged:
+        content = segments_of([value.tag, value.value, *([] if value.unset is None else [value.unset])], most, pack)
+        return [_head(_EXT_32, sum(map(len, content))) + bytes((TYPED_EXT,)), *content]
+    kind, parts = (_MAP, chain(*value.items())) if type(value) is dict else (_ARRAY, value)
+    return [bytes((kind | len(value),)), *(segment for each in parts for segment in segments_of(each, most, pack))]
+
+
+def _head(kind: int, size: int) -> bytes:
+    return bytes((kind,)) + size.to_bytes(4, "big")
+
+
+class Segments:
+    """A payload that arrived in segments. `clusterkit.wire.payload.decode` takes it in place of its `bytes`.
+
+    >>> payload = Segments([b"ab", b"c"])
+    >>> len(payload), bytes(payload)
+    (3, b'abc')
+    """
+
+    def __init__(self, segments: Sequence[bytes]) -> None:
+        self._segments = segments
+
+    def __len__(self) -> int:
+        return sum(map(len, self._segments))
+
+    def __bytes__(self) -> bytes:
+        return b"".join(self._segments)
+
+    def read(self, unpack: Callable[[bytes], Any], typed: Callable[[Any], Any]) -> Any:
+        """Return the value; ``unpack`` reads whole values, ``typed`` wraps the content of a typed one.
+
+        Raises `ValueError`, and what these raise.
+        """
+        rest = iter(self._segments)
+        value = _read(rest, unpack, typed)
+        if next(rest, None) is not None:
+            raise ValueError("there are segments after the value")
+        return value
+
+
+def _read(rest: Iterator[bytes], unpack: Callable[[bytes], Any], typed: Callable[[Any], Any]) -> Any:
+    if not (segment := next(rest, b"")):
+        raise ValueError("the segments end inside of the value")
+    first, size = segment[0], len(segment)
+    if size == 1 and first & 0xF0 == _ARRAY:
+        return [_read(rest, unpack, typed) for _ in range(first & 0x0F)]
+    if size == 1 and first & 0xF0 == _MAP:
+        return {_read(rest, unpack, typed): _read(rest, unpack, typed) for _ in range(first & 0x0F)}
+    if size == 6 and first == _EXT_32 and segment[5] == TYPED_EXT:
+        return typed(_read(rest, unpack, typed))
+    if size == 5 and first == _BIN_32:
+        if _head(_BIN_32, len(content := next(rest, b""))) != segment:
+            raise ValueError("a segment does not have the length of its bin")
+        return content
+    return unpack(segment)
+
+
+PACKED = (bytes, Segments)
+"""The types of a payload that has arrived and is not unpacked yet."""

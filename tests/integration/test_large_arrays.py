@@ -1,0 +1,31 @@
+"""With the default settings and real sockets, an array of 20 MB crosses as its annotations say."""
+
+from dataclasses import dataclass
+
+import numpy as np
+from numpy.typing import NDArray
+
+from clusterkit import GenServer, call
+from tests.conftest import NodeFactory
+
+
+@dataclass
+class Picture:
+    name: str
+    pixels: NDArray[np.int32]
+
+
+class Darkroom(GenServer):
+    @call(timeout=60.0)
+    async def brighten(self, picture: Picture) -> NDArray[np.int32]:
+        picture.pixels += 1
+        return picture.pixels
+
+
+async def test_an_array_is_an_argument_and_a_result(start_node: NodeFactory) -> None:
+    a = await start_node("a")
+    b = await start_node("b", seeds=(a,))
+    await a.start(Darkroom(), name="darkroom")
+    pixels = np.arange(5_000_000, dtype=np.int32).reshape(2_000, -1)
+    result = await b.ref(Darkroom, "darkroom", on="a").call(Darkroom.brighten, Picture("cat", pixels))
+    assert np.array_equal(result, pixels + 1)
