@@ -309,9 +309,10 @@ class Tasks:
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Start a task, which `aclose` ends."""
-        task = _begin_later(work, f"{self._owner}/{name}", self.context.copy())
+        context = self.context.copy()
+        task = _begin_later(work, f"{self._owner}/{name}", context)
         self._running[task] = None
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._ended, context=context)
         return task
 
     def _ended(self, task: asyncio.Task[Any]) -> None:

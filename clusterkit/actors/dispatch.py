@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import logging
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any
 
 from clusterkit.actors.ending import ENDS_ALL
@@ -18,11 +19,10 @@ from clusterkit.kernel.telemetry import CALL_START, CALL_STOP
 from clusterkit.wire.messages import Code
 from clusterkit.wire.payload import PayloadError, decode
 from clusterkit.wire.segments import PACKED
-from clusterkit.wire.signatures import UNTYPED, Signature
+from clusterkit.wire.signatures import UNTYPED
 
 logger = logging.getLogger("clusterkit.actors")
 
-_NOBODY: tuple[Handler | None, Callable[..., Any], Signature] = (None, lambda *_args, **_kwargs: None, UNTYPED)
 Outcome = tuple[str, str | None]  # of a call, for telemetry, and the type of its error
 _NO_ARGUMENTS = "the arguments are no array and map"
 _FEW_OPEN = 64  # open calls before the first search for those whose callers gave up
@@ -36,19 +36,19 @@ class Dispatcher:
 
     def __init__(self, process: Life) -> None:
         self.open: dict[Request, None] = {}
-        self.given_up: set[asyncio.Task[Any]] = set()  # tasks that were cancelled because their callers gave up
         self._sweep_at = _FEW_OPEN
         self._process = process
         self._actor = process.actor
         self._kernel = process.kernel
-        table = type(self._actor).__handlers__
-        self._methods = {
-            name: (handler, getattr(self._actor, handler.attribute), handler.signature)
-            for name, handler in table.items()
-        }
+        self._table = type(self._actor).__handlers__
         self._concurrent, self._cancellable = type(self._actor).__concurrent__, type(self._actor).__cancellable__
         self.splits = bool(self._concurrent or self._cancellable)
         process.mailbox.concurrent = self._concurrent
+
+    @cached_property
+    def given_up(self) -> set[asyncio.Task[Any]]:
+        """The tasks that were cancelled because their callers gave up."""
+        return set()
 
     def is_concurrent(self, request: Request) -> bool:
         """Whether the handler may run while another one awaits."""
@@ -69,13 +69,16 @@ class Dispatcher:
         """Answer a call, or leave it open. Raises `Stop`, and an error that is in ``crash_on``."""
         name, args, kwargs = request.handler, request.args, request.kwargs
         request.args = request.kwargs = None  # a request that is answered later does not keep its payload
-        method = _NOBODY[1]
+        method: Callable[..., Any] = _no_method
         is_sure = request.link is not None and not self.splits and request.deadline >= self._process.since  # type: ignore[operator]
         if not is_sure and self._nobody_waits(request):
             self._kernel.counters["expired"] += 1
             return _UNWANTED
         try:
-            handler, method, signature = self._methods.get(name) or _NOBODY
+            if (handler := self._table.get(name)) is None:
+                signature = UNTYPED
+            else:
+                method, signature = getattr(self._actor, handler.attribute), handler.signature
             if request.packed:
                 request.result = signature.result
                 args = decode(args, "args", signature.arguments)
@@ -88,7 +91,7 @@ class Dispatcher:
                 if handler.kind == "on":
                     args = _event_arguments(handler, name, args, kwargs, request)
                 try:
-                    value = method(*args, **kwargs)
+                    value = method(*args, **kwargs) if kwargs else method(*args)
                 except TypeError:
                     value = _without_data(method, args, kwargs)
                 value = await value if handler.is_async else await _value_of(value)
@@ -132,7 +135,7 @@ class Dispatcher:
     async def observed(self, request: Request) -> None:
         """Answer a call, and report its start and stop to telemetry."""
         process, telemetry, time = self._process, self._kernel.telemetry, self._kernel.loop.time
-        handler = request.handler if request.handler in self._methods else "handle_call"
+        handler = request.handler if request.handler in self._table else "handle_call"
         start = time()
         if telemetry.wants(CALL_START):
             telemetry.tell(CALL_START, {"depth": len(process.mailbox)}, self._describe(request, handler))
@@ -211,7 +214,7 @@ class Dispatcher:
 
     def _no_handler(self) -> str:
         name, shown = self._process.handling, self._process.mailbox.shown
-        return f"{shown} exports no handler {name!r}: it has {', '.join(sorted(self._methods)) or 'none'}"
+        return f"{shown} exports no handler {name!r}: it has {', '.join(sorted(self._table)) or 'none'}"
 
     def reply(self, request: Request, value: Any) -> None:
         """Answer a call. If the value cannot be packed, the caller gets that error too."""
@@ -233,13 +236,16 @@ class Dispatcher:
         """Handle a cast, an info or a signal. Raises what the handler raised."""
         name, args, kwargs = request.handler, request.args, request.kwargs
         request.args = request.kwargs = None  # as in `call`
-        method = _NOBODY[1]
+        method: Callable[..., Any] = _no_method
         try:
             if request.kind >= INFO:
                 if request.kind == INFO or request.is_wanted is None or request.is_wanted():
                     await _value_of(self._actor.handle_info(decode(args, "info") if request.packed else args[0]))
                 return
-            handler, method, signature = self._methods.get(name) or _NOBODY
+            if (handler := self._table.get(name)) is None:
+                signature = UNTYPED
+            else:
+                method, signature = getattr(self._actor, handler.attribute), handler.signature
             if request.packed:
                 args = decode(args, "args", signature.arguments)
                 kwargs = {} if kwargs is None else decode(kwargs, "kwargs", signature.named)
@@ -251,7 +257,7 @@ class Dispatcher:
             if handler.kind == "on":
                 args = _event_arguments(handler, name, args, kwargs, request)
             try:
-                done = method(*args, **kwargs)
+                done = method(*args, **kwargs) if kwargs else method(*args)
             except TypeError:
                 done = _without_data(method, args, kwargs)
             await (done if handler.is_async else _value_of(done))
@@ -287,6 +293,10 @@ class Dispatcher:
 
 class _BadArguments(TypeError):
     """The arguments do not fit the handler: it was not started."""
+
+
+def _no_method(*_args: Any, **_kwargs: Any) -> None:
+    """Stand for the method of a message that has none: all arguments fit."""
 
 
 def _is_packed(args: Any, kwargs: Any) -> bool:

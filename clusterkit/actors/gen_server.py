@@ -161,7 +161,7 @@ class GenServer:
 
         Called in `init`, it does slow work without delaying ``node.start``, which returns first.
         """
-        running(self).continues.append(arg)
+        running(self).continues += (arg,)
 
     # -- timers
 

@@ -26,7 +26,6 @@ class Life(Holder, Protocol):
     actor: GenServer
     kernel: Kernel
     mailbox: Inbox
-    ref: Ref[Any]
     started: Future[None]
     """Done when ``init`` has run."""
 
@@ -35,6 +34,10 @@ class Life(Holder, Protocol):
 
     fault: str
     """Why the actor stops, if that is a fault and no exception of its own."""
+
+    @property
+    def ref(self) -> Ref[Any]:
+        """A reference to this run."""
 
     @property
     def node(self) -> RingNode:

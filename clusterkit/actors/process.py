@@ -6,14 +6,15 @@ handler raises".
 
 When an actor ends, ``terminate`` runs, open calls get an error, the name becomes free, the supervisor acts, and then
 monitors are notified.
+
+A node may run 100,000 actors, so each part that most actors never need is made at its first use.
 """
 
 import asyncio
 import inspect
 import logging
-from collections import deque
-from collections.abc import Callable, Coroutine
-from functools import cached_property
+from collections.abc import Callable, Coroutine, Mapping
+from functools import cache, cached_property
 from typing import Any
 
 from clusterkit.actors.background import BackgroundTasks
@@ -23,13 +24,13 @@ from clusterkit.actors.ending import ENDS_ALL, log_crash, report_end
 from clusterkit.actors.gen_server import GenServer, Stop
 from clusterkit.actors.life import RingNode
 from clusterkit.actors.ref import Ref
-from clusterkit.actors.signals import KILLED, NORMAL, SHUTDOWN, TimerFired, reason_text
+from clusterkit.actors.signals import KILLED, SHUTDOWN, TimerFired, reason_text
+from clusterkit.actors.starting import claim, init_error
 from clusterkit.actors.timers import ActorTimers, Timer
 from clusterkit.actors.watching import ActorMonitors
 from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import ServerDown, UsageError
 from clusterkit.kernel.address import Address
-from clusterkit.kernel.exceptions import ALWAYS_REMOTE
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.mailbox import Inbox, Mailbox
 from clusterkit.kernel.request import CALL, CALLBACK, SIGNAL, STOP, Caller, Request
@@ -41,9 +42,21 @@ from clusterkit.wire.messages import Code
 
 logger = logging.getLogger("clusterkit.actors")
 
+_set_ambient = AMBIENT.set
+_default_mailbox = cache(Mailbox)
+_NO_TASKS: Mapping[Request, object] = {}
+
 
 class Process:
     """The run of one actor, from its start to its end."""
+
+    # Beyond 30 attributes Python gives each object a dict of 1.5 KiB.
+    __slots__ = (
+        "__dict__", "__weakref__", "_callbacks", "_control", "_ended", "_error", "_failed", "_has_begun",
+        "_is_killed", "_is_released", "_on_end", "_reason", "_running", "_side", "_tasks", "_turn", "_turn_task",
+        "_turns", "actor", "born", "continues", "current", "fault", "handlers", "kernel", "mailbox", "node", "parent",
+        "since", "started", "task",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -61,14 +74,13 @@ class Process:
         self.node = node
         self.current: Request | None = None  # has the turn
         self.since = 0.0  # when that turn began, in loop time
-        self.continues: deque[Any] = deque()
-        self.mailbox: Inbox = kernel.register(name, type(actor).mailbox or Mailbox(kernel.config.mailbox))
+        self.continues: tuple[Any, ...] = ()
+        self.mailbox: Inbox = kernel.register(name, type(actor).mailbox or _default_mailbox(kernel.config.mailbox))
         self.mailbox.holder = self
-        self.ref: Ref[Any] = Ref(kernel, type(actor), Address(None, self.mailbox.serial))
         self.kernel = kernel
-        self.control = Control(self.mailbox, kernel.id, kernel.loop)
+        self._control: Control | None = None
         try:
-            _claim(actor, self)
+            claim(actor, self)
             self.handlers = Dispatcher(self)
         except BaseException:
             kernel.unregister(self.mailbox)
@@ -78,11 +90,12 @@ class Process:
         self.started: asyncio.Future[None] = kernel.loop.create_future()
         self.born = kernel.loop.time()
         self.task: asyncio.Task[None] | None = None
-        self.children: dict[Process, None] = {}
         self.parent = parent
         self._on_end = on_end
         self._ended = ended
-        self.side = BackgroundTasks(self, self.handlers, tasks)
+        self._tasks = tasks
+        self._side: BackgroundTasks | None = None
+        self._running = _NO_TASKS  # those of `side`
         self._turn_task: asyncio.Task[None] | None = None
         self._turn: tuple[Request | None, str] = (None, "")  # a request, and the name of its turn
         self._failed: object = None  # why ``init`` failed
@@ -94,6 +107,31 @@ class Process:
         self._is_released = False
         if parent is not None:
             parent.children[self] = None
+
+    @property
+    def ref(self) -> Ref[Any]:
+        """A reference to this run."""
+        return Ref(self.kernel, type(self.actor), Address(None, self.mailbox.serial))
+
+    @property
+    def control(self) -> Control:
+        """Its system messages, made when first used: most actors get only the one that stops them."""
+        if self._control is None:
+            self._control = Control(self.mailbox, self.kernel.id, self.kernel.loop)
+        return self._control
+
+    @property
+    def side(self) -> BackgroundTasks:
+        """Its other tasks, made when first used: most actors have none."""
+        if self._side is None:
+            self._side = BackgroundTasks(self, self.handlers, self._tasks)
+            self._running = self._side.running
+        return self._side
+
+    @cached_property
+    def children(self) -> "dict[Process, None]":
+        """The processes that end with it."""
+        return {}
 
     @cached_property
     def timers(self) -> ActorTimers:
@@ -118,7 +156,20 @@ class Process:
             if self._is_killed:
                 raise asyncio.CancelledError
             await self._init()
-            reason = await self._serve() if self._failed is None else self._failed
+            if self._failed is not None:
+                reason = self._failed
+                return
+            try:  # here and not in a coroutine of its own, which each idle actor would keep
+                await self._go_on()
+                await (self._in_tasks() if self.handlers.splits else self._in_turn())
+            except Stop as stop:
+                reason = stop.reason
+            except ENDS_ALL:
+                raise
+            except BaseException as error:  # noqa: BLE001 - a fault of the actor's, which is logged
+                log_crash(self, error)
+                reason = error
+            await self._terminate(reason)
         except asyncio.CancelledError:
             reason = KILLED
             raise
@@ -128,7 +179,7 @@ class Process:
             raise
         finally:
             try:
-                await self.side.tasks.aclose()
+                await self._end_tasks()
             finally:
                 self._close(reason)
 
@@ -139,7 +190,7 @@ class Process:
                 await self._callback("init", self.actor._clusterkit_begin)
         except BaseException as error:
             if not self.started.done():
-                self.started.set_exception(_wrapped(error))
+                self.started.set_exception(init_error(error))
                 self.started.exception()  # the caller of `Node.start` may have given up
             if issubclass(type(error), ENDS_ALL):
                 raise
@@ -147,22 +198,12 @@ class Process:
             return
         if not self.started.done():
             self.started.set_result(None)
+            self.started = self.kernel.done
 
-    async def _serve(self) -> object:
-        reason: object = NORMAL
-        try:
-            await self._go_on()
-            await (self._in_tasks() if self.handlers.splits else self._in_turn())
-        except Stop as stop:
-            reason = stop.reason
-        except ENDS_ALL:
-            raise
-        except BaseException as error:  # noqa: BLE001 - a fault of the actor's, which is logged
-            log_crash(self, error)
-            reason = error
+    async def _terminate(self, reason: object) -> None:
         self.mailbox.shut()
         self._stop_timers()
-        await self.side.tasks.aclose()
+        await self._end_tasks()
         try:
             if type(self.actor)._clusterkit_end is not GenServer._clusterkit_end:
                 await self._callback("terminate", self.actor._clusterkit_end)
@@ -173,7 +214,6 @@ class Process:
             logger.error(
                 "terminate of %s failed: %s", self.mailbox.shown, reason_text(error), exc_info=printable(error)
             )
-        return reason
 
     async def _callback(self, name: str, callback: Callable[..., Any], *args: Any) -> None:
         """Run a callback of the actor as a turn of its own."""
@@ -192,7 +232,8 @@ class Process:
     async def _go_on(self) -> None:
         """Run ``handle_continue`` for each `GenServer.continue_with`."""
         while self.continues:
-            await self._callback("handle_continue", self.actor.handle_continue, self.continues.popleft())
+            argument, self.continues = self.continues[0], self.continues[1:]
+            await self._callback("handle_continue", self.actor.handle_continue, argument)
 
     def _begin(self, request: Request) -> None:
         """Begin a turn: until it ends, no other request is handled, but by concurrent handlers."""
@@ -203,7 +244,7 @@ class Process:
         AMBIENT.set(request)
 
     def _end(self, request: Request) -> None:
-        if request not in self.side.running:  # deferred work still answers it
+        if request not in self._running:  # deferred work still answers it
             request.holder = None
         self.current = None
 
@@ -211,13 +252,13 @@ class Process:
 
     async def _in_turn(self) -> None:
         """Handle requests one by one: for actors whose handlers all keep the turn."""
-        inbox, handlers, telemetry = self.mailbox, self.handlers, self.kernel.telemetry
-        call, other, time, set_ambient = handlers.call, handlers.other, clock(), AMBIENT.set
-        beside = self.side.running
+        inbox, handlers, telemetry, time = self.mailbox, self.handlers, self.kernel.telemetry, clock()
         while True:
-            too_many = beside and len(beside) >= inbox.limit and not inbox.has_system
+            too_many = self._running and len(self._running) >= inbox.limit and not inbox.has_system
             if too_many or (request := inbox.take()) is None:
-                self._stop_if_done()
+                if self._control is not None:
+                    self._stop_if_done()
+                _set_ambient(None)  # an idle actor does not keep its last request and reply
                 await inbox.arrival
                 continue
             if request.kind >= STOP:
@@ -227,14 +268,14 @@ class Process:
             self.since = time()
             self._turns += 1
             request.holder = self
-            set_ambient(request)
+            _set_ambient(request)
             if request.kind != CALL:
-                await other(request)
+                await handlers.other(request)
             elif telemetry.calls:
                 await handlers.observed(request)
             else:
-                await call(request)
-            if not beside or request not in beside:
+                await handlers.call(request)
+            if request not in self._running:
                 request.holder = None
             self.current = None
             if self.continues:
@@ -249,10 +290,10 @@ class Process:
 
     def _stop_if_done(self) -> None:
         """Raise `Stop` if the actor was asked to stop, and nothing is left to do before."""
-        stop = self.control.stop_request
+        stop = self._control and self._control.stop_request
         if stop is None or self._turn_task is not None:
             return
-        if not stop.drain or not (self.side.running or len(self.mailbox)):
+        if not stop.drain or not (self._running or len(self.mailbox)):
             raise Stop(stop.reason)
 
     # -- requests, beside each other
@@ -260,6 +301,7 @@ class Process:
     async def _in_tasks(self) -> None:
         """Handle requests in tasks: for actors with concurrent or cancellable handlers."""
         inbox = self.mailbox
+        AMBIENT.set(None)
         while True:
             if self.continues and self._turn_task is None:
                 self._take_turn(self._go_on(), "handle_continue")
@@ -275,14 +317,14 @@ class Process:
     def _next(self) -> Request | None:
         """Take the next request that may be handled now: any if no handler has the turn, else one for a concurrent handler."""
         inbox = self.mailbox
-        if (stop := self.control.stop_request) is not None and not stop.drain:
+        if (stop := self._control and self._control.stop_request) is not None and not stop.drain:
             return None
-        if self._turn_task is None and len(self.side.running) < inbox.limit:
+        if self._turn_task is None and len(self._running) < inbox.limit:
             return inbox.take()
         request = inbox.next()
         if request is None or request.kind >= STOP:
             return inbox.take()
-        if len(self.side.running) >= inbox.limit:
+        if len(self._running) >= inbox.limit:
             return None
         return inbox.take() if self.handlers.is_concurrent(request) else inbox.take_reentrant()
 
@@ -387,19 +429,22 @@ class Process:
     @property
     def beside(self) -> int:
         """How many handlers and deferred answers run beside the turn."""
-        return len(self.side.running) - (self._turn_task is not None)
+        return len(self._running) - (self._turn_task is not None)
 
     @property
     def is_current(self) -> bool:
         """Whether the caller runs inside this actor."""
         task = asyncio.current_task()
-        return task is not None and (task is self.task or task in self.side.tasks)
+        return task is not None and (task is self.task or self._has_task(task))
+
+    def _has_task(self, task: "asyncio.Task[Any]") -> bool:
+        return self._side is not None and task in self._side.tasks
 
     def handler_of(self, task: "asyncio.Task[Any]") -> str | None:
         """Return the handler that a task of this actor runs, or None. Callable from any thread."""
         if task is self.task:
             return self.handling
-        return task.get_name().rpartition("/")[2] if task in self.side.tasks else None
+        return task.get_name().rpartition("/")[2] if self._has_task(task) else None
 
     def stop(self, reason: object, *, drain: bool = True) -> None:
         """Accept no new messages, and stop after the current handler; with ``drain`` after all queued messages."""
@@ -450,13 +495,17 @@ class Process:
         if self._on_end is None or not self._on_end(self, reason):
             self.release()
 
+    async def _end_tasks(self) -> None:
+        if self._side is not None:
+            await self._side.tasks.aclose()
+
     def _stop_timers(self) -> None:
         if "timers" in vars(self):
             self.timers.close()
 
     def _fail_open(self, text: str) -> None:
         """End the calls that have begun and have no reply."""
-        waiting = [*self.side.running, *self.handlers.open]
+        waiting = [*self._running, *self.handlers.open]
         if self.current is not None:
             waiting.append(self.current)
         for request in waiting:
@@ -470,23 +519,3 @@ class Process:
             error, self._error = self._error, None  # it holds the frames that it came through
             report_end(self, self._reason, error, restarted=restarted)
             self.kernel.monitors.ended(self.mailbox, self._reason)
-
-
-def _claim(actor: GenServer, process: Process) -> None:
-    if actor._clusterkit_process is not None:
-        raise UsageError(f"this {type(actor).__name__} runs already: an actor object has one life at a time")
-    try:
-        actor._clusterkit_process = process
-    except AttributeError as error:  # frozen, or with slots and no place for it
-        raise UsageError(f"a {type(actor).__name__} cannot be an actor: {error}") from None
-
-
-def _wrapped(error: BaseException) -> Exception:
-    """Return the error of ``init`` for the caller of `Node.start`: a future refuses `StopIteration`, and `SystemExit` is the actor's."""
-    kind = type(error)  # `isinstance` would ask the error itself
-    if issubclass(kind, Stop):
-        reason = reason_text(error.reason)  # type: ignore[attr-defined]
-        return ServerDown(f"init stopped it: {reason}", executed="maybe")
-    if issubclass(kind, Exception) and not issubclass(kind, ALWAYS_REMOTE):
-        return error  # type: ignore[return-value]
-    return RuntimeError(f"init ended in {printable(error)!r}")

@@ -28,7 +28,7 @@ async def stop_all(processes: Iterable[Process], deadline: float, *, drain: bool
     for process in top:
         process.stop(SHUTDOWN, drain=drain)
         await process.join(max(0.0, deadline - now()) / 2)
-    tasks = [process.task for process in top if process.task is not None]
+    tasks = [process.task for process in top if process.task is not None and not process.task.done()]
     if not tasks:
         return
     _, late = await asyncio.wait(tasks, timeout=max(0.0, deadline - now()))

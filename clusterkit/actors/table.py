@@ -31,6 +31,7 @@ class ActorTable:
         self._node = node
         self._tasks = tasks
         self._mailboxes: dict[str, dict[int, Inbox]] = {}  # by the name of the class, and by serial number
+        self._on_ended = self._ended  # one bound method for all processes
         self._handled = 0  # messages, by actors that have ended
 
     def __len__(self) -> int:
@@ -90,7 +91,7 @@ class ActorTable:
         """Start an actor, as `Host.spawn` says."""
         node = self._node
         process = Process(
-            actor, node.kernel, node, name, tasks=self._tasks, ended=self._ended, parent=parent, on_end=on_end
+            actor, node.kernel, node, name, tasks=self._tasks, ended=self._on_ended, parent=parent, on_end=on_end
         )
         self.processes[process.mailbox.serial] = process
         self._mailboxes.setdefault(type(actor).__name__, {})[process.mailbox.serial] = process.mailbox

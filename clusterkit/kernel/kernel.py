@@ -108,6 +108,9 @@ class Kernel:
         self.max_message = config.large_limit or config.message_limit - OVERHEAD
         self.home = Home(me.name)
         self.loop = self.home.loop
+        self.done: asyncio.Future[None] = self.loop.create_future()
+        """A finished future, which all actors that have started share."""
+        self.done.set_result(None)
         self.inbound = Inbound(self)
         self.links = Links(party, keys, network, config, self.inbound)
         self.counters: Counter[str] = Counter(dict.fromkeys(_COUNTED, 0))

@@ -23,6 +23,7 @@ Overflow = Literal["reject", "block", "drop_oldest", "drop_newest"]
 _AHEAD, _AHEAD_SIZE = 32_768, 16 << 20  # a full outbox: a peer may send it before it learns that this mailbox blocks
 _MOST_ASKERS = 4_096  # questions of other nodes that wait for room: two of each sender on each link, and some to spare
 _CLOSED = 1 << 60  # less room than any number of messages makes
+_NONE: deque[Any] = deque(maxlen=0)  # stands for each queue that is not in use: an empty deque takes 760 bytes
 _SWEEP_PERIOD = 0.05  # seconds between two searches of a full inbox for calls whose callers gave up
 
 
@@ -70,7 +71,9 @@ class Arrival(Waiter):
 
     def __await__(self) -> Generator[Any, None, None]:
         self.is_done = False
-        return super().__await__()
+        self._asyncio_future_blocking = True  # the next lines are those of `Waiter`, inlined
+        self._cancelled = None
+        return iter((self,))  # type: ignore[return-value]
 
 
 class Inbox:
@@ -88,14 +91,14 @@ class Inbox:
         self.holder: Holder | None = None
         self.concurrent: frozenset[str] = frozenset()  # the handlers that may run while another awaits
         self.watchers: dict[object, Callable[[str], None]] = {}  # monitors and links, called with the reason of its end
-        self._dropped = dropped
+        self._dropped = dropped if policy.overflow.startswith("drop") else None  # it takes memory
         self._loop = asyncio.get_running_loop()
-        self._system: deque[Request] = deque()
-        self._user: deque[Request] = deque()
+        self._system: deque[Request] = _NONE
+        self._user: deque[Request] = _NONE
         self._gone = 0  # calls in the user lane whose callers gave up
         self._room_left = policy.limit  # messages until it is full; far below 0 when it is closing
         self._line: Senders[Request] | None = Senders() if policy.overflow == "block" else None
-        self._askers: deque[Callable[[], None]] = deque()  # of senders on other nodes that wait for room
+        self._askers: deque[Callable[[], None]] = _NONE  # of senders on other nodes that wait for room
         self.arrival = Arrival(self._loop)
         """Await it for a request, or for `wake`. One reader at a time."""
         self._swept_at = 0.0
@@ -124,6 +127,8 @@ class Inbox:
         if (self._room_left <= 0 or self.size >= self.most_bytes) and not self._has_room():
             return self._overflowed(request)
         self._room_left -= 1  # the next lines are `_append`, inlined
+        if self._user is _NONE:
+            self._user = deque()
         self._user.append(request)
         if request.packed and type(request) is not LargeRequest:
             request.size = size = len(request.args) + (len(request.kwargs) if request.kwargs else 0)
@@ -165,6 +170,7 @@ class Inbox:
 
     def when_room(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` once, when there is room again or the mailbox closes."""
+        self._askers = self._askers or deque()
         self._askers.append(callback)
 
     @property
@@ -175,16 +181,20 @@ class Inbox:
     def put_signal(self, request: Request) -> None:
         """Add a signal, also beyond the limits."""
         if not self.closing:
+            self._user = self._user or deque()
             self._user.append(request)
             self.wake()
 
     def put_system(self, request: Request) -> None:
         """Add to the system lane, which is read first."""
+        self._system = self._system or deque()
         self._system.append(request)
         self.wake()
 
     def _append(self, request: Request) -> None:
         self._room_left -= 1
+        if self._user is _NONE:
+            self._user = deque()
         self._user.append(request)
         request.size = 0 if type(request) is LargeRequest else request.packed_size
         self.size += request.size
@@ -213,7 +223,7 @@ class Inbox:
         return not self._is_full
 
     def _overflowed(self, request: Request) -> bool:
-        if self.closing or self.overflow in ("reject", "block"):
+        if self.closing or self._dropped is None:
             return False
         if self.overflow == "drop_newest":
             self._dropped(request, self.full_text)
@@ -282,7 +292,10 @@ class Inbox:
             return self._system.popleft()
         if self._gone:
             self._pass_over_gone()
-        if not self._user or self.held:
+        if not self._user:
+            self._user = self._system = _NONE
+            return None
+        if self.held:
             return None
         request = self._user.popleft()
         if request.kind != SIGNAL:

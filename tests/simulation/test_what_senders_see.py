@@ -15,7 +15,7 @@ from clusterkit.errors import ClusterError
 from clusterkit.kernel.address import Address
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
-from tests.simulation.guarantees import LARGE, LONG, Scenario, Scene, Server, app, table
+from tests.simulation.guarantees import LONG, Scenario, Scene, Server, app, table
 
 CALLS: dict[str, Scenario] = {}
 CASTS: dict[str, Scenario] = {}
@@ -84,7 +84,7 @@ async def _(scene: Scene) -> None:
 
 @of_a_call("the message is over the limit")
 async def _(scene: Scene) -> None:
-    await scene.ref().call("hold", "x" * LARGE)
+    await scene.ref().call("hold", bytes(256 << 20))
 
 
 @of_a_call("the mailbox is full")

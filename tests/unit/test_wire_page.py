@@ -108,7 +108,7 @@ def number(kind: Kind, value: int) -> bytes:
 
 
 def data(*elements: bytes) -> bytes:
-    return channel._data_part(list(elements))
+    return channel._data_head(list(elements)) + b"".join(elements)
 
 
 def key_schedule() -> dict[str, bytes]:

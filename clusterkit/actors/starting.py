@@ -1,0 +1,29 @@
+"""The errors at the start of an actor: an object that cannot run, and an ``init`` that fails."""
+
+from clusterkit.actors.gen_server import GenServer, Stop
+from clusterkit.actors.life import Life
+from clusterkit.actors.signals import reason_text
+from clusterkit.core.foreign_errors import printable
+from clusterkit.errors import ServerDown, UsageError
+from clusterkit.kernel.exceptions import ALWAYS_REMOTE
+
+
+def claim(actor: GenServer, process: Life) -> None:
+    """Bind an actor object to its process; raises `UsageError`."""
+    if actor._clusterkit_process is not None:
+        raise UsageError(f"this {type(actor).__name__} runs already: an actor object has one life at a time")
+    try:
+        actor._clusterkit_process = process
+    except AttributeError as error:  # frozen, or with slots and no place for it
+        raise UsageError(f"a {type(actor).__name__} cannot be an actor: {error}") from None
+
+
+def init_error(error: BaseException) -> Exception:
+    """Return the error of ``init`` for the caller of `Node.start`: a future refuses `StopIteration`, and `SystemExit` is the actor's."""
+    kind = type(error)  # `isinstance` would ask the error itself
+    if issubclass(kind, Stop):
+        reason = reason_text(error.reason)  # type: ignore[attr-defined]
+        return ServerDown(f"init stopped it: {reason}", executed="maybe")
+    if issubclass(kind, Exception) and not issubclass(kind, ALWAYS_REMOTE):
+        return error  # type: ignore[return-value]
+    return RuntimeError(f"init ended in {printable(error)!r}")
