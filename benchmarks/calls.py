@@ -18,21 +18,41 @@ import json
 import os
 import platform
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
 import time
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from clusterkit import GenServer, Mailbox, Node, Ref, call, cast
+from clusterkit.runtime import memory
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable
 
 COOKIE = "a benchmark's cookie, not a secret"
 KEYS = "rate", "p50", "p99", "cpu"
+CASTS, LOCAL = 0, -1  # in place of a number of callers
+INSTALL = {"erlang": "apt-get install erlang-base", "uvloop": "pip install -e '.[uvloop]'"}
+
+
+class Load(NamedTuple):
+    """One row: the bytes of a payload, and how it is sent."""
+
+    size: int
+    callers: int
+
+    def __str__(self) -> str:
+        ways = {CASTS: "casts", LOCAL: "local call", 1: "1 caller"}
+        return f"{self.size} B, {ways.get(self.callers, f'{self.callers} callers')}"
+
+
+def is_installed(kind: str) -> bool:
+    """Return whether a kind of loop, or Erlang, can be measured here."""
+    return (shutil.which("erl") if kind == "erlang" else importlib.util.find_spec(kind)) is not None
 
 
 class Echo(GenServer):
@@ -68,6 +88,11 @@ class Echo(GenServer):
     async def used(self) -> float:
         """Processor time of this process, in seconds."""
         return time.process_time()
+
+    @call
+    async def resident(self) -> int:
+        """Memory of this process, in bytes."""
+        return memory()
 
     @call
     async def counted(self) -> int:
@@ -137,6 +162,15 @@ async def measure_casts(echo: Ref[Echo], size: int, seconds: float) -> dict[str,
     return {"rate": sent / (time.perf_counter() - start), "p50": 0.0, "p99": 0.0}
 
 
+async def measure_local(size: int, seconds: float) -> dict[str, float]:
+    """Call an actor of the caller's own node."""
+    async with Node("alone@127.0.0.1:0", cookie=COOKIE) as node:
+        echo = await node.start(Echo())
+        before = time.process_time()
+        row = await measure_calls(echo, 1, size, seconds)
+        return row | {"cpu": (time.process_time() - before) * 1e6 / (row["rate"] * seconds)}
+
+
 async def with_processor_time(echo: Ref[Echo], measuring: Awaitable[dict[str, float]]) -> dict[str, float]:
     """Add the processor time of one operation, in microseconds."""
     before = await echo.call(Echo.used) + time.process_time()
@@ -147,16 +181,18 @@ async def with_processor_time(echo: Ref[Echo], measuring: Awaitable[dict[str, fl
     return row | {"cpu": used * 1e6 / (row["rate"] * took)}
 
 
-async def one_run(loop_kind: str, sizes: list[int], seconds: float) -> dict[str, dict[str, float]]:
+async def one_run(loop_kind: str, loads: list[Load], seconds: float) -> dict[str, dict[str, float]]:
     """One pass over all rows."""
     rows: dict[str, dict[str, float]] = {}
     async with cluster(loop_kind) as echo:
         await measure_calls(echo, 64, 64, 0.3)
-        for size in sizes:
-            for callers in (1, 64, 256):
-                measuring = measure_calls(echo, callers, size, seconds)
-                rows[f"{size} B, {callers} callers"] = await with_processor_time(echo, measuring)
-            rows[f"{size} B, casts"] = await with_processor_time(echo, measure_casts(echo, size, seconds))
+        for load in loads:
+            if load.callers == LOCAL:
+                rows[str(load)] = await measure_local(load.size, seconds)
+            elif load.callers == CASTS:
+                rows[str(load)] = await with_processor_time(echo, measure_casts(echo, load.size, seconds))
+            else:
+                rows[str(load)] = await with_processor_time(echo, measure_calls(echo, load.callers, load.size, seconds))
     return rows
 
 
@@ -172,9 +208,9 @@ def run(loop_kind: str, main: Any) -> Any:
 Rows = dict[str, dict[str, float]]
 
 
-def measure(kind: str, sizes: list[int], seconds: float) -> Rows:
+def measure(kind: str, loads: list[Load], seconds: float) -> Rows:
     """One run of clusterkit on a kind of loop, or of Erlang."""
-    return erlang(sizes, seconds) if kind == "erlang" else run(kind, one_run(kind, sizes, seconds))
+    return erlang(loads, seconds) if kind == "erlang" else run(kind, one_run(kind, loads, seconds))
 
 
 def best(results: list[Rows]) -> Rows:
@@ -190,45 +226,52 @@ def best(results: list[Rows]) -> Rows:
 ERLANG = r"""
 -module(rival).
 -behaviour(gen_server).
--export([init/1, handle_call/3, handle_cast/2, server/0, client/4]).
+-export([init/1, handle_call/3, handle_cast/2, server/0, client/3]).
 init(_) -> {ok, 0}.
 handle_call(counted, _, N) -> {reply, N, N};
 handle_call(used, _, N) -> {reply, used(), N};
 handle_call(Data, _, N) -> {reply, Data, N}.
 handle_cast(_, N) -> {noreply, N + 1}.
-server() -> {ok, _} = gen_server:start({local, echo}, ?MODULE, [], []), receive stop -> ok end.
+server() -> {ok, _} = gen_server:start({local, echo}, ?MODULE, [], []), io:format("ready~n"), io:get_line(""), halt(0).
 now_us() -> erlang:monotonic_time(microsecond).
 used() -> {Ms, _} = erlang:statistics(runtime), Ms * 1000.
-used(Server) -> used() + gen_server:call({echo, Server}, used, 60000).
-client(Server, Callers, Size, Ms) ->
-    pong = net_adm:ping(Server), Data = crypto:strong_rand_bytes(Size), Me = self(),
+used(echo) -> used();
+used(Server) -> used() + gen_server:call(Server, used, 60000).
+client(Node, Loads, Ms) ->
+    pong = net_adm:ping(Node), {ok, _} = gen_server:start({local, echo}, ?MODULE, [], []),
+    loop({echo, Node}, <<>>, now_us() + 300000, []),
+    [case Callers of -1 -> row(echo, 1, Size, Ms); _ -> row({echo, Node}, Callers, Size, Ms) end || {Size, Callers} <- Loads],
+    halt(0).
+row(Server, Callers, Size, Ms) ->
+    garbage_collect(), Before = gen_server:call(Server, counted), Data = rand:bytes(Size), Me = self(),
     Used = used(Server), T0 = now_us(), End = T0 + Ms * 1000,
     case Callers of
-        0 -> {ok, N} = casts(Server, Data, End, 0), wait(Server, N),
+        0 -> {ok, N} = casts(Server, Data, End, 0), wait(Server, Before + N),
              io:format("~p 0 0 ~p~n", [N * 1000000 / (now_us() - T0), (used(Server) - Used) / N]);
         _ -> [spawn_link(fun() -> Me ! {done, loop(Server, Data, End, [])} end) || _ <- lists:seq(1, Callers)],
-             Took = lists:sort(lists:append([receive {done, L} -> L end || _ <- lists:seq(1, Callers)])),
-             N = length(Took), Rate = N * 1000000 / (now_us() - T0),
+             All = [receive {done, L} -> L end || _ <- lists:seq(1, Callers)], T1 = now_us(),
+             Took = lists:sort(lists:append(All)), N = length(Took), Rate = N * 1000000 / (T1 - T0),
              io:format("~p ~p ~p ~p~n", [Rate, lists:nth(N div 2 + 1, Took), lists:nth(N * 99 div 100 + 1, Took),
                                          (used(Server) - Used) / N])
-    end, halt(0).
+    end.
 loop(Server, Data, End, Took) ->
     T = now_us(),
     if T >= End -> Took;
-       true -> Data = gen_server:call({echo, Server}, Data, 60000), loop(Server, Data, End, [now_us() - T | Took]) end.
+       true -> Data = gen_server:call(Server, Data, 60000), loop(Server, Data, End, [now_us() - T | Took]) end.
 casts(Server, Data, End, N) ->
     case now_us() >= End of
         true -> {ok, N};
-        false -> [gen_server:cast({echo, Server}, Data) || _ <- lists:seq(1, 200)], casts(Server, Data, End, N + 200) end.
-wait(Server, N) -> case gen_server:call({echo, Server}, counted, 60000) of N -> ok; _ -> timer:sleep(1), wait(Server, N) end.
+        false -> [gen_server:cast(Server, Data) || _ <- lists:seq(1, 200)], casts(Server, Data, End, N + 200) end.
+wait(Server, N) -> case gen_server:call(Server, counted, 60000) of N -> ok; _ -> timer:sleep(1), wait(Server, N) end.
 """
 
 
-def erlang(sizes: list[int], seconds: float) -> Rows:
+def erlang(loads: list[Load], seconds: float) -> Rows:
     """The same rows, with two Erlang nodes."""
-    if shutil.which("erl") is None:
-        sys.exit("no `erl` on this machine: apt-get install erlang-base erlang-crypto")
-    rows: Rows = {}
+    if not is_installed("erlang"):
+        sys.exit(f"no `erl` on this machine: {INSTALL['erlang']}")
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
     with tempfile.TemporaryDirectory() as folder:
         (Path(folder) / "rival.erl").write_text(ERLANG)
         subprocess.run(["erlc", "rival.erl"], cwd=folder, check=True)
@@ -236,36 +279,24 @@ def erlang(sizes: list[int], seconds: float) -> Rows:
             "erl",
             "-noshell",
             *("+sbwt", "none", "+sbwtdcpu", "none", "+sbwtdio", "none"),  # else waiting counts as processor time
-            "-setcookie",
-            "bench",
+            *("-start_epmd", "false", "-erl_epmd_port", str(port)),  # no daemon stays behind
+            *("-setcookie", os.urandom(16).hex()),
             "-pa",
             folder,
             "-kernel",
             "inet_dist_use_interface",
             "{127,0,0,1}",
         ]
-        server = subprocess.Popen(
-            [*common, "-name", "server@127.0.0.1", "-run", "rival", "server"], stdin=subprocess.DEVNULL, cwd=folder
-        )
-        time.sleep(1.5)
-        try:
-            for size in sizes:
-                for callers in (1, 64, 256, 0):
-                    row = f"{size} B, {callers} callers" if callers else f"{size} B, casts"
-                    expression = f"rival:client('server@127.0.0.1', {callers}, {size}, {int(seconds * 1000)})."
-                    said = subprocess.run(
-                        [*common, "-name", "client@127.0.0.1", "-eval", expression],
-                        cwd=folder,
-                        check=True,
-                        capture_output=True,
-                        text=True,
-                        timeout=120,
-                    )
-                    rows[row] = dict(zip(KEYS, map(float, said.stdout.split()), strict=True))
-        finally:
-            server.kill()
-            server.wait()
-    return rows
+        serving = [*common, "-name", "server@127.0.0.1", "-run", "rival", "server"]
+        pairs = ", ".join(f"{{{size}, {callers}}}" for size, callers in loads)
+        expression = f"rival:client('server@127.0.0.1', [{pairs}], {int(seconds * 1000)})."
+        calling = [*common, "-name", "client@127.0.0.1", "-dist_listen", "false", "-eval", expression]
+        with subprocess.Popen(serving, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=folder) as server:
+            assert server.stdout is not None
+            server.stdout.readline()
+            said = subprocess.check_output(calling, cwd=folder, stdin=subprocess.DEVNULL, text=True, timeout=300)
+    rows = (dict(zip(KEYS, map(float, line.split()), strict=True)) for line in said.splitlines())
+    return dict(zip(map(str, loads), rows, strict=True))
 
 
 def table(results: dict[str, dict[str, dict[str, float]]]) -> None:
@@ -299,11 +330,11 @@ def main() -> None:
         run(options.loop[0], serve())
         return
     sizes = [64] if options.quick else [64, 1024, 65536]
-    has_uvloop = importlib.util.find_spec("uvloop") is not None
-    kinds = options.loop or (["asyncio", "uvloop"] if has_uvloop else ["asyncio"])
+    loads = [Load(size, callers) for size in sizes for callers in (1, 64, 256, CASTS)] + [Load(64, LOCAL)]
+    kinds = options.loop or (["asyncio", "uvloop"] if is_installed("uvloop") else ["asyncio"])
     if options.rival:
         kinds.append(options.rival)
-    runs = [{kind: measure(kind, sizes, options.seconds) for kind in kinds} for _ in range(options.runs)]  # in turns
+    runs = [{kind: measure(kind, loads, options.seconds) for kind in kinds} for _ in range(options.runs)]  # in turns
     results = {kind: best([each[kind] for each in runs]) for kind in kinds}
     if options.json:
         print(json.dumps(results))

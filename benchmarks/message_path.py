@@ -1,0 +1,99 @@
+"""All benchmarks of the way of a message, with the rivals that are installed. About three minutes.
+
+python -m benchmarks.message_path                # print all tables
+python -m benchmarks.message_path --write        # and put them into docs/benchmarks.md
+python -m benchmarks.message_path calls large    # some of: calls, large, ring, actors, messages
+"""
+
+import argparse
+import asyncio
+import os
+import re
+import subprocess
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from benchmarks import calls, growth, large_values
+from benchmarks.calls import CASTS, LOCAL, Load, Rows
+from benchmarks.side_by_side import machine, markdown, verdict
+
+PAGE = Path(__file__).parents[1] / "docs" / "benchmarks.md"
+RUNS, SECONDS = 5, 0.5
+GOALS = {  # the figure that is compared, and its ratio to Erlang's
+    Load(64, 64): ("rate", 3.0),
+    Load(64, 256): ("rate", 6.0),
+    Load(64, CASTS): ("rate", 2.0),
+    Load(64, 1): ("p50", 1.5),
+    Load(1 << 10, 64): ("rate", 2.3),
+    Load(64 << 10, 64): ("rate", 0.45),
+    Load(64, LOCAL): ("rate", 1.0),
+}
+
+
+def row(load: Load, results: dict[str, Rows]) -> list[str]:
+    """Return the cells of one load; those of a missing rival are empty."""
+    key, goal = GOALS[load]
+    figures = {kind: rows[str(load)] for kind, rows in results.items()}
+    ours = figures["asyncio"]
+    cells = [f"{load}: {'per second' if key == 'rate' else 'p50, us'}", f"{ours[key]:,.0f}", "", "", "", ""]
+    if theirs := figures.get("erlang"):
+        ratio = ours[key] / theirs[key]
+        judged = verdict(ratio, least=goal) if key == "rate" else verdict(ratio, most=goal)
+        cells[2:5] = f"{theirs[key]:,.0f}", f"{ratio:.2f}", judged.lower()
+    if uvloop := figures.get("uvloop"):
+        cells[5] = f"{uvloop['rate'] / ours['rate']:.2f}"
+    return cells
+
+
+def erlang_release() -> str:
+    """Return the name of the installed Erlang."""
+    program = 'io:format("Erlang/OTP ~s", [erlang:system_info(otp_release)]), halt().'
+    return subprocess.check_output(["erl", "-noshell", "-eval", program], stdin=subprocess.DEVNULL, text=True)
+
+
+def calls_and_casts() -> str:
+    """Measure all loads, in turns with the rivals."""
+    kinds = ["asyncio"]
+    for kind, command in calls.INSTALL.items():
+        if calls.is_installed(kind):
+            kinds.append(kind)
+        else:
+            print(f"{kind} is left out; to install it: {command}")
+    runs = [{kind: calls.measure(kind, list(GOALS), SECONDS) for kind in kinds} for _ in range(RUNS)]
+    results = {kind: calls.best([each[kind] for each in runs]) for kind in kinds}
+    head = ("load", "clusterkit", erlang_release() if "erlang" in kinds else "Erlang", "ratio", "goal", "uvloop")
+    return markdown(head, (row(load, results) for load in GOALS))
+
+
+TABLES: dict[str, Callable[[], str]] = {
+    "calls": calls_and_casts,
+    "large": lambda: asyncio.run(large_values.measure()),
+    **{curve: partial(growth.measure, curve) for curve in growth.CURVES},
+}
+
+
+def write(name: str, text: str) -> None:
+    """Replace one table of the page."""
+    before, after = re.split(rf"(?s)<!-- {name} -->.*?<!-- end -->", PAGE.read_text())
+    PAGE.write_text(f"{before}<!-- {name} -->\n\n{text}\n\n<!-- end -->{after}")
+
+
+def main() -> None:
+    """Read the arguments and run."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("tables", nargs="*", default=TABLES)
+    parser.add_argument("--write", action="store_true", help="put the tables into docs/benchmarks.md")
+    options = parser.parse_args()
+    if unknown := set(options.tables) - set(TABLES):
+        parser.error(f"unknown table {unknown.pop()!r}; the tables are {', '.join(TABLES)}")
+    where = f"{machine()}, {os.cpu_count()} cores, load {os.getloadavg()[0]:.1f} at the start"
+    for name in options.tables:
+        text = f"`python -m benchmarks.message_path {name}`, {where}:\n\n{TABLES[name]()}"
+        print(text, end="\n\n", flush=True)
+        if options.write:
+            write(name, text)
+
+
+if __name__ == "__main__":
+    main()
