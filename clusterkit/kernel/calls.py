@@ -40,6 +40,7 @@ Outcome = tuple[bool, bool, Any]
 
 _REQUEST_LANE, _NEW = int(Lane.REQUEST), int(Fate.NEW)
 _TICK = 0.01  # seconds; a timeout may come this much late
+_FEW_SLOTS = 64  # before the first search for empty ones
 _NEVER = float("inf")
 _NO_SLOT: dict[Any, None] = {}  # of a call without a deadline yet
 _REFUSALS: dict[str, type[CallError]] = {
@@ -200,17 +201,26 @@ class Deadlines(Generic[T]):
         self._per_second = 1.0 / tick
         self._slots: dict[int, dict[T, None]] = {}
         self._order: list[int] = []
+        self._sweep_at = _FEW_SLOTS
 
     def add(self, thing: T, deadline: float) -> dict[T, None]:
         """Add a thing; return its slot, from which ``pop(thing, None)`` discards it."""
         number = int(deadline * self._per_second) + 1
         slot = self._slots.get(number)
         if slot is None:
+            if len(self._slots) >= self._sweep_at:
+                self._drop_empty()
             slot = self._slots[number] = {}
             heappush(self._order, number)
             self._opened()
         slot[thing] = None
         return slot
+
+    def _drop_empty(self) -> None:
+        """Free the slots whose things were discarded: with a long timeout they would pile up until it is over."""
+        self._slots = {number: slot for number, slot in self._slots.items() if slot}
+        self._order = sorted(self._slots)
+        self._sweep_at = 2 * len(self._slots) + _FEW_SLOTS
 
     @property
     def next_at(self) -> float | None:

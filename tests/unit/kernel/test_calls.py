@@ -69,3 +69,13 @@ def test_none_is_early_and_none_is_more_than_a_tick_late() -> None:
             assert wanted[thing] <= at <= wanted[thing] + TICK + 1e-9
         seen += len(things)
     assert seen == len(wanted)
+
+
+def test_calls_that_ended_long_before_their_deadlines_leave_no_slots() -> None:
+    deadlines = Deadlines[int](tick=0.01)
+    for number in range(5_000):
+        slot = deadlines.add(number, 3_600.0 - number / 10)
+        if number % 1_000:
+            slot.pop(number)
+    assert len(deadlines._slots) < 100
+    assert deadlines.due(4_000.0) == [4_000, 3_000, 2_000, 1_000, 0]
