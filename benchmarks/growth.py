@@ -7,6 +7,7 @@ Memory is read from ``/proc``, so it needs Linux. Each curve runs in a new proce
 
 import argparse
 import asyncio
+import logging
 import os
 import resource
 import subprocess
@@ -63,12 +64,14 @@ async def calls_to(node: Node, peers: int) -> tuple[str, ...]:
     return str(peers), f"{rate:,.0f}", f"{p99 / 1e3:.1f}", f"{used / rate * 1e6:.0f}"
 
 
-async def idle(node: Node, seconds: float = 4.0) -> tuple[str, ...]:
-    """Let the news of the joins pass, then do nothing."""
-    await asyncio.sleep(2.0 + len(node.ring.alive) / 32)
-    before = time.process_time()
-    await asyncio.sleep(seconds)
-    return str(len(node.ring.alive)), f"{(time.process_time() - before) / seconds * 100:.2f}"
+async def idle(node: Node) -> tuple[str, ...]:
+    """Do nothing. The quietest three seconds count, because the news of the joins takes a while to pass."""
+    used = []
+    for _ in range(2 + len(node.ring.alive) // 40):
+        before = time.process_time()
+        await asyncio.sleep(3.0)
+        used.append((time.process_time() - before) / 3.0)
+    return str(len(node.ring.alive)), f"{min(used) * 100:.2f}"
 
 
 async def ring() -> str:
@@ -87,6 +90,7 @@ async def ring() -> str:
                 if peers + 1 in MEMBERS:
                     resting.append(await idle(node))
         finally:
+            logging.disable()  # of the peers that vanish
             for process in hosts:
                 process.kill()
             await asyncio.gather(*(process.wait() for process in hosts))

@@ -25,6 +25,7 @@ logger = logging.getLogger("clusterkit.actors")
 
 Outcome = tuple[str, str | None]  # of a call, for telemetry, and the type of its error
 _NO_ARGUMENTS = "the arguments are no array and map"
+_NO_KWARGS: dict[str, Any] = {}  # only read
 _FEW_OPEN = 64  # open calls before the first search for those whose callers gave up
 _OK: Outcome = ("ok", None)
 _LATER: Outcome = ("noreply", None)
@@ -82,7 +83,7 @@ class Dispatcher:
             if request.packed:
                 request.result = signature.result
                 args = decode(args, "args", signature.arguments)
-                kwargs = {} if kwargs is None else decode(kwargs, "kwargs", signature.named)
+                kwargs = _NO_KWARGS if kwargs is None else decode(kwargs, "kwargs", signature.named)
                 if type(args) is not list or type(kwargs) is not dict:
                     raise _BadArguments(_NO_ARGUMENTS)
             if handler is None or handler.kind == "cast":
@@ -248,7 +249,7 @@ class Dispatcher:
                 method, signature = getattr(self._actor, handler.attribute), handler.signature
             if request.packed:
                 args = decode(args, "args", signature.arguments)
-                kwargs = {} if kwargs is None else decode(kwargs, "kwargs", signature.named)
+                kwargs = _NO_KWARGS if kwargs is None else decode(kwargs, "kwargs", signature.named)
                 if type(args) is not list or type(kwargs) is not dict:
                     raise _BadArguments(_NO_ARGUMENTS)
             if handler is None or handler.kind == "call":

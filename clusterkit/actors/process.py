@@ -275,7 +275,7 @@ class Process:
                 await handlers.observed(request)
             else:
                 await handlers.call(request)
-            if request not in self._running:
+            if not self._running or request not in self._running:
                 request.holder = None
             self.current = None
             if self.continues:
@@ -290,7 +290,7 @@ class Process:
 
     def _stop_if_done(self) -> None:
         """Raise `Stop` if the actor was asked to stop, and nothing is left to do before."""
-        stop = self._control and self._control.stop_request
+        stop = self._control.stop_request if self._control is not None else None
         if stop is None or self._turn_task is not None:
             return
         if not stop.drain or not (self._running or len(self.mailbox)):
@@ -317,7 +317,7 @@ class Process:
     def _next(self) -> Request | None:
         """Take the next request that may be handled now: any if no handler has the turn, else one for a concurrent handler."""
         inbox = self.mailbox
-        if (stop := self._control and self._control.stop_request) is not None and not stop.drain:
+        if self._control is not None and (stop := self._control.stop_request) is not None and not stop.drain:
             return None
         if self._turn_task is None and len(self._running) < inbox.limit:
             return inbox.take()

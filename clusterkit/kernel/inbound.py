@@ -38,6 +38,7 @@ from clusterkit.wire.session import Fate, Lane, Notice, Outgoing
 COMMAND_SERVER = "clusterkit.command"  # the one actor that a client reaches
 _QUESTIONS = (ROOM, UNTAKEN, PIECES)  # that kernels ask each other
 _NODE, _CLIENT = Role.NODE, Role.CLIENT  # an enum's attribute costs 100 ns
+_new, _init = object.__new__, Request.__init__  # calling the class does the same, in a third more time
 _REPLY, _ERROR = int(Op.REPLY), int(Op.ERROR)
 
 
@@ -169,7 +170,8 @@ class Inbound:
         ):
             raise TypeError(message)
         deadline = now + ttl / 1000
-        request = make(CALL, handler, args, kwargs, link.peer, deadline, chain, link)
+        request = _new(make)
+        _init(request, CALL, handler, args, kwargs, link.peer, deadline, chain, link)
         request.number, request.session = number, link.session
         inbox = kernel.find(to)
         if inbox is None or chain is not None or kernel.links.leaving or link.role is _CLIENT:
@@ -295,21 +297,17 @@ class Inbound:
                     inbox.holder.give_up(link, number, None)
 
     def _cast(self, link: Link, message: list[Any], woken: list[Waiter], make: type[Request] = Request) -> None:
-        kwargs: Any = None
         if len(message) == 4:
             _, to, handler, args = message
+            kwargs = None
         else:
             _, to, handler, args, kwargs = message
-            if kwargs is None:
+            if type(kwargs) not in PACKED:
                 raise TypeError(message)
-        if not (
-            type(handler) is str
-            and type(args) in PACKED
-            and (type(to) is str or type(to) is int)
-            and (kwargs is None or type(kwargs) in PACKED)
-        ):
+        if not (type(handler) is str and type(args) in PACKED and (type(to) is str or type(to) is int)):
             raise TypeError(message)
-        request = make(CAST, handler, args, kwargs, link.peer, None, None, link)
+        request = _new(make)
+        _init(request, CAST, handler, args, kwargs, link.peer, None, None, link)
         inbox = self._kernel.find(to)
         if inbox is None or link.role is not _NODE:
             self._put(link, to, request)

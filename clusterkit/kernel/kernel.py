@@ -56,9 +56,9 @@ from clusterkit.transport.links import Links
 from clusterkit.wire.channel import OVERHEAD, Reason
 from clusterkit.wire.messages import Code, Op, pack, pack_error, pack_ring
 from clusterkit.wire.payload import PayloadError, decode, encode
-from clusterkit.wire.pieces import Detached, LargeMessage
+from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Party, Role
-from clusterkit.wire.session import Fate, Lane, Outgoing
+from clusterkit.wire.session import Fate, Lane, Outgoing, Unanswered
 from clusterkit.wire.signatures import UNTYPED, Signature
 
 logger = logging.getLogger("clusterkit.kernel")
@@ -66,7 +66,7 @@ logger = logging.getLogger("clusterkit.kernel")
 _RENEW_TIMEOUT = 2.0
 _ERROR_HEAD = 64  # bytes of an ERROR beside its payload
 # Plain ints on the path of every message: an enum's attribute costs 100 ns.
-_REPLY_LANE, _REQUEST_LANE, _CONTROL_LANE = int(Lane.REPLY), int(Lane.REQUEST), int(Lane.CONTROL)
+_REPLY_LANE, _CONTROL_LANE = int(Lane.REPLY), int(Lane.CONTROL)
 _NEW, _REPLY = int(Fate.NEW), int(Op.REPLY)
 
 
@@ -198,7 +198,9 @@ class Kernel:
             if deadline <= now:
                 raise self._too_late(address, handler)
             if address.node is None:
-                if (unsent := self._call_here(call, args, kwargs, deadline)) is not None:
+                request = call.request = Request(CALL, handler, args, kwargs, self.id, deadline, chain)
+                request.call, call.inbox, call.started = call, None, False
+                if (unsent := self._put_here(address, request, call)) is not None:
                     await self._wait_for_place(*unsent, deadline)
             elif (rest := self._call_there(call, address.node, args, kwargs, now, deadline, signature)) is not None:
                 await rest
@@ -216,6 +218,7 @@ class Kernel:
         if not ok:
             raise value
         if not packed:
+            del call.request  # it refers back: without that cycle both are freed at once, and the result is not kept
             return value
         try:
             return decode(value, "reply", signature.result)
@@ -235,15 +238,6 @@ class Kernel:
         """Raise `UsageError` unless the node's own loop runs, in the node's own process."""
         self.home.check_loop()
 
-    def _call_here(
-        self, call: Call, args: tuple[Any, ...], kwargs: dict[str, Any], deadline: float
-    ) -> tuple[Inbox, Request] | None:
-        """Queue a request; return it, with its inbox, when its sender has to wait for room."""
-        request = call.request = Request(CALL, call.handler, args, kwargs, self.id, deadline, call.chain)
-        request.call = call
-        call.inbox, call.started = None, False
-        return self._put_here(call.address, request, call)
-
     def _put_here(self, address: Address, request: Request, call: Call | None = None) -> tuple[Inbox, Request] | None:
         """Put a request into the inbox of an actor of this node; return both when its sender has to wait for room."""
         inbox = self.find(address.to)
@@ -254,8 +248,8 @@ class Kernel:
             call.inbox = inbox
             if (chain := call.chain) is not None and self.is_cycle(inbox, request.handler, chain):
                 raise CallCycle(cycle_text(inbox, chain), node=self.id, target=call.target, chain=chain)
-        if call is not None and not inbox.arrival.is_done and self._inner.is_allowed:
-            return self._run_here(inbox, request)
+            if not inbox.arrival.is_done and self._inner.is_allowed:
+                return self._run_here(inbox, request)
         if inbox.put(request):
             return None
         return self._not_put(inbox, request)
@@ -328,7 +322,7 @@ class Kernel:
         elif kwargs:
             fields += (named,)
         body = call.body = pack(fields)
-        if len(body) > most or type(packed) is Detached or type(named) is Detached:
+        if len(body) > most or not packed or (kwargs and not named):  # only a `Detached` payload is empty
             return self._large.call(call, LargeMessage(fields), deadline)
         if not link.send(call):
             return wait_for_room(self, link, call, address, handler, deadline)
@@ -420,9 +414,10 @@ class Kernel:
         size = len(body)
         if self.pushback.refused:
             self.pushback.check(link, address, handler)
-        if size > most or type(packed) is Detached or type(named) is Detached:
+        if size > most or not packed or (kwargs and not named):  # only a `Detached` payload is empty
             return self._large.cast(link, LargeMessage(fields), address, handler, self._deadline(timeout))
-        message = Outgoing(body, _REQUEST_LANE)
+        message = Unanswered()
+        message.body, message.fate = body, _NEW
         flow: Flow = link.flows.get(to) or self.pushback.new_flow(link, to)
         if flow.is_held or not link.send(message):
             return send_when_room(self, link, message, address, handler, self._deadline(timeout))
@@ -450,7 +445,7 @@ class Kernel:
             return
         packed = encode(value, "reply", request.result, link.most_body)
         body = pack((_REPLY, request.number, packed))
-        if len(body) > link.most_body or type(packed) is Detached:
+        if len(body) > link.most_body or not packed:
             self._large.reply(link, LargeMessage((_REPLY, request.number, packed)), request)
             return
         request.expects_reply = False
@@ -476,7 +471,8 @@ class Kernel:
         self._send_back(request, link, pack_error(request.number, code, payload, maybe=maybe))
 
     def _send_back(self, request: Request, link: Link, body: bytes) -> None:
-        request.body, request.lane, request.by_name, request.fate = body, _REPLY_LANE, False, _NEW
+        request.body, request.lane = body, _REPLY_LANE
+        request.by_name, request.fate = False, _NEW
         if link.session is not request.session or not link.send(request):
             text = "the session that asked has ended, or its outbox is full"
             self.dead(request.peer, "reply", text, "maybe", "no_caller")

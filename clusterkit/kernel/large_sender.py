@@ -30,8 +30,8 @@ from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Role
 from clusterkit.wire.session import Lane, Notice, Outgoing
 
-PIECE_SIZE = 256 << 10  # bytes at most; a small message may have to wait for one piece
-WINDOW = 6  # pieces without an answer
+PIECE_SIZE = 120 << 10  # bytes at most; from 128 KiB on, the C library takes fresh pages for each copy
+WINDOW = 8  # pieces without an answer
 _PAUSE = 0.02  # seconds between two announcements to a full mailbox
 _TTL = 4  # the place of the time left among the elements of a CALL
 _FOREVER = 10**12  # milliseconds: a question has no deadline of its own

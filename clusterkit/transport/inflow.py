@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 _ALL = 1 << 30  # bytes: more than a stream reads ahead
-_BUFFER = 256 << 10  # bytes of one read
+_BUFFER = 124 << 10  # bytes of one read: room for a piece of a large message
 
 
 class Inflow(asyncio.StreamReaderProtocol):

@@ -15,6 +15,7 @@ Rules (docs/wire.md, "Sessions" and "State machines"):
 from collections import deque
 from collections.abc import Callable, Iterator
 from enum import IntEnum
+from struct import Struct
 from typing import Any
 
 import msgpack
@@ -38,8 +39,8 @@ _RING_MESSAGES = 64  # so many lone ring messages wait for the next record: at r
 _MAX_PONGS = 64  # further PINGs are ignored: a peer that sends so many does not wait for each answer
 _PONGS_PER_RECORD = 4
 _DATA, _ACK = int(Kind.DATA), int(Kind.ACK)  # of every record: an enum's attribute costs 100 ns
-_DATA_KIND = bytes((_DATA,))
-_ACK_HEAD = part(Kind.ACK, bytes(8))[:5]
+_pack_ack, _read_ack = Struct(">IBQ").pack, Struct(">Q").unpack  # length, kind and number; the number
+_pack_few, _pack_many = Struct(">IBB").pack, Struct(">IBBH").pack  # length, kind and the head of an array
 _OVERSLEPT = 1.0  # seconds; a check this late says nothing about the peer
 
 
@@ -190,7 +191,7 @@ class Channel:
                 if kind == _DATA:
                     yield self._data(body, now)
                 elif kind == _ACK:
-                    self._session.acknowledge(int.from_bytes(body, "big"))
+                    self._session.acknowledge(_read_ack(body)[0])
                 elif (effect := self._other(kind, body)) is not None:
                     yield effect
         self._record_from = (self._record_from or now) if reader.inside_record else None
@@ -281,7 +282,7 @@ class Channel:
 
     def _acknowledge(self) -> None:
         if self._unreported:
-            self._urgent.append(_ACK_HEAD + self._session.received.to_bytes(8, "big"))
+            self._urgent.append(_pack_ack(9, _ACK, self._session.received))
         self._unreported = self._unreported_size = 0
         self.ack_at = None
 
@@ -358,5 +359,5 @@ class Channel:
 def _data_head(bodies: list[bytes]) -> bytes:
     """Return the bytes of a DATA before its messages, which are copied only into the record."""
     count = len(bodies)
-    header = bytes((0x90 | count,)) if count < 16 else b"\xdc" + count.to_bytes(2, "big")
-    return (sum(map(len, bodies)) + len(header) + 1).to_bytes(4, "big") + _DATA_KIND + header
+    size = len(bodies[0]) if count == 1 else sum(map(len, bodies))
+    return _pack_few(size + 2, _DATA, 0x90 | count) if count < 16 else _pack_many(size + 4, _DATA, 0xDC, count)

@@ -35,6 +35,7 @@ from clusterkit.wire.payload_checks import (
     STR_ONLY,
     blame,
     check_value,
+    is_plain,
     misfit,
     unsupported,
 )
@@ -125,9 +126,12 @@ def encode(value: Any, root: str = "args", codec: LazyCodec | None = None, most:
     """
     global _pack_flat  # noqa: PLW0603 - see `_KEPT`
     kind = type(value)
-    for each in value if (kind is tuple or kind is list) and len(value) <= MAX_WIDTH else (value,):
-        if len(each) > most if type(each) is bytes else type(each) not in SCALARS:
-            return _encode_any(value, root, codec, most)
+    if (kind is tuple or kind is list) and len(value) <= MAX_WIDTH:
+        for each in value:
+            if len(each) > most if type(each) is bytes else type(each) not in SCALARS:
+                return _encode_any(value, root, codec, most)
+    elif len(value) > most if kind is bytes else kind not in SCALARS:
+        return _encode_any(value, root, codec, most)
     try:  # short scalars alone: nearly all arguments and results
         packed = _pack_flat(value)
     except (OverflowError, ValueError, TypeError):
@@ -140,12 +144,11 @@ def encode(value: Any, root: str = "args", codec: LazyCodec | None = None, most:
 
 
 def _encode_any(value: Any, root: str, codec: LazyCodec | None, most: int) -> bytes:
-    if codec is None or SCALARS.issuperset(map(type, value if type(value) in SEQUENCES else (value,))):
-        check_value(value, root, 1)
-    else:
+    is_ready = (codec is None or not codec.packs) and is_plain(value, most)
+    if not is_ready:
         value = _typed(value, root, codec)
     try:
-        if most != _UNLIMITED and holds_long(value, most):
+        if not is_ready and most != _UNLIMITED and holds_long(value, most):
             return Detached.of(segments_of(value, most, _pack))
         packed = _pack(value)
     except (OverflowError, ValueError, TypeError, Mismatch) as error:  # UnicodeEncodeError is a ValueError
@@ -154,8 +157,15 @@ def _encode_any(value: Any, root: str, codec: LazyCodec | None, most: int) -> by
     return packed if len(packed) <= most else Detached.of([packed])
 
 
-def _typed(value: Any, root: str, codec: LazyCodec) -> Any:
-    """Convert and check a value by its annotations."""
+def _is_flat(value: Any) -> bool:
+    return type(value) in SEQUENCES and len(value) <= MAX_WIDTH and SCALARS.issuperset(map(type, value))
+
+
+def _typed(value: Any, root: str, codec: LazyCodec | None) -> Any:
+    """Convert and check a value by its annotations. Scalars alone are never converted, however long they are."""
+    if codec is None or type(value) is bytes or _is_flat(value):
+        check_value(value, root, 1)
+        return value
     if not codec.packs:
         try:
             check_value(value, root, 1)
@@ -229,17 +239,15 @@ def decode(data: bytes | Segments, root: str = "args", codec: LazyCodec | None =
             value = data.read(_unpack_long, _Content) if isinstance(data, Segments) else _unpack_long(data)
     except Exception as error:  # noqa: BLE001 - StackError and others have no common base
         raise PayloadError(f"{type(error).__name__}: {error}", root) from None
-    is_flat = True
     if type(value) is list:
         for each in value:
             if type(each) not in SCALARS:
-                is_flat = False
-                break
+                return _converted(value, root, codec, is_flat=False)
     elif type(value) not in SCALARS:
-        is_flat = False
-    if is_flat and (codec is None or codec.is_plain):  # nearly all arguments and results
+        return _converted(value, root, codec, is_flat=False)
+    if codec is None or codec.is_plain:  # nearly all arguments and results
         return value
-    return _converted(value, root, codec, is_flat=is_flat)
+    return _converted(value, root, codec, is_flat=True)
 
 
 def _converted(value: Any, root: str, codec: LazyCodec | None, *, is_flat: bool) -> Any:

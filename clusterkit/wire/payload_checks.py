@@ -9,6 +9,7 @@ from clusterkit.errors import UnsupportedPayload
 from clusterkit.wire.codec import Tagged
 from clusterkit.wire.field_checks import Mismatch
 from clusterkit.wire.message_types import MessageType, type_of
+from clusterkit.wire.segments import NARROW
 
 MAX_DEPTH = 64
 MAX_WIDTH = 65_536
@@ -16,6 +17,27 @@ SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 STR_ONLY = frozenset({str})
 SEQUENCES = (list, tuple)
 _LEAVES = (str, bytes, bytearray, memoryview, int, float)
+
+
+def is_plain(value: Any, most: int, depth: int = 1) -> bool:
+    """Return whether a value is valid lists, tuples and dicts of scalars: what `check_value` finds, without making paths.
+
+    Also False if a narrow container holds `bytes` of more than ``most``.
+    """
+    kind = type(value)
+    if kind is dict and STR_ONLY.issuperset(map(type, value)):
+        value = value.values()
+    elif kind is not list and kind is not tuple:
+        return False
+    if depth > MAX_DEPTH or len(value) > MAX_WIDTH:
+        return False
+    if len(value) > NARROW and SCALARS.issuperset(map(type, value)):
+        return True
+    for each in value:
+        kind = type(each)
+        if len(each) > most if kind is bytes else kind not in SCALARS and not is_plain(each, most, depth + 1):
+            return False
+    return True
 
 
 def check_value(value: Any, path: str, depth: int) -> None:

@@ -19,6 +19,7 @@ from collections.abc import Iterable, Iterator
 from enum import IntEnum
 from hashlib import sha256
 from hmac import compare_digest
+from struct import Struct
 
 from clusterkit.errors import InvalidChecksum, ProtocolError
 
@@ -46,6 +47,9 @@ _NOTHING = (1, 0)  # bounds of ``len`` after an error: every length is invalid
 
 Part = tuple[int, bytes]
 
+# A third of the time of `int.from_bytes` with a slice.
+_read_length, _pack_length, _pack_number = Struct(">I").unpack_from, Struct(">I").pack, Struct(">Q").pack
+
 
 _BLOCK = 64  # bytes of a SHA-256 block, to which HMAC pads its key
 _INNER, _OUTER = (bytes(byte ^ pad for byte in range(256)) for pad in (0x36, 0x5C))
@@ -63,11 +67,11 @@ class _Mac:
         self._inner, self._outer = sha256(padded.translate(_INNER)), sha256(padded.translate(_OUTER))
         self._number = 0
 
-    def next(self, signed: bytes | memoryview) -> bytes:
+    def next(self, length: bytes, payload: bytes | memoryview) -> bytes:
         """Return the tag of the next record, over its number, length and payload."""
         inner, outer = self._inner.copy(), self._outer.copy()
-        inner.update(self._number.to_bytes(8, "big"))
-        inner.update(signed)
+        inner.update(_pack_number(self._number) + length)
+        inner.update(payload)
         outer.update(inner.digest())
         self._number += 1
         return outer.digest()[:TAG_SIZE]
@@ -90,9 +94,9 @@ class RecordWriter:
 
     def seal(self, parts: Iterable[bytes]) -> bytes:
         """Return the next record, made of the results of `part`, whole or cut anywhere."""
-        parts = tuple(parts)
-        signed = b"".join((sum(map(len, parts)).to_bytes(4, "big"), *parts))
-        return signed + self._mac.next(signed)
+        payload = b"".join(parts)
+        length = _pack_length(len(payload))
+        return b"".join((length, payload, self._mac.next(length, payload)))
 
 
 class RecordReader:
@@ -131,7 +135,7 @@ class RecordReader:
         while start < end:
             stop = start + 4
             if stop <= end:
-                length = int.from_bytes(data[start:stop], "big")
+                (length,) = _read_length(data, start)
                 shortest, longest = self._bounds
                 if not shortest <= length <= longest:
                     self._bounds = _NOTHING
@@ -151,14 +155,14 @@ class RecordReader:
 
     def _open(self, data: bytes, start: int, stop: int) -> list[Part]:
         payload_end = stop - TAG_SIZE
-        expected = self._mac.next(memoryview(data)[start:payload_end])
+        expected = self._mac.next(data[start : start + 4], memoryview(data)[start + 4 : payload_end])
         if not compare_digest(expected, data[payload_end:stop]):
             raise InvalidChecksum("INVALID_CHECKSUM")
         parts: list[Part] = []
         at = start + 4
         while at < payload_end:
             body = at + 5
-            end = body - 1 + int.from_bytes(data[at : at + 4], "big")
+            end = body - 1 + _read_length(data, at)[0]  # the tag follows, so these bytes exist
             if end < body or end > payload_end:
                 raise ProtocolError("the parts do not fill their record exactly", proven=True)
             parts.append((data[body - 1], data[body:end]))

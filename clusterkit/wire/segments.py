@@ -12,7 +12,7 @@ from typing import Any
 from clusterkit.wire.codec import Tagged
 
 TYPED_EXT = 2
-_NARROW = 15  # elements of a container whose head is one byte
+NARROW = 15  # elements of a container whose head is one byte
 _DEEP = 5  # levels that are searched: enough for an array in a dataclass among the arguments
 _MAP, _ARRAY, _BIN_32, _EXT_32 = 0x80, 0x90, 0xC6, 0xC9
 _SEARCHED = frozenset({bytes, list, tuple, dict, Tagged})
@@ -27,7 +27,7 @@ def holds_long(value: Any, most: int, depth: int = _DEEP) -> bool:
         return False
     if kind is Tagged:
         return holds_long(value.value, most, depth - 1)
-    if len(value) <= _NARROW:
+    if len(value) <= NARROW:
         for each in value.values() if kind is dict else value:
             if type(each) in _SEARCHED and holds_long(each, most, depth - 1):
                 return True

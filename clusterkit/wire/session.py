@@ -63,6 +63,14 @@ class Outgoing:
         self.fate: int = _NEW
 
 
+class Unanswered(Outgoing):
+    """A cast or an info. Its sender sets ``body`` and ``fate``: without an ``__init__`` it is made in half of the time."""
+
+    __slots__ = ()
+    __init__ = object.__init__
+    lane, by_name = int(Lane.REQUEST), False
+
+
 class Notice(Outgoing):
     """A message of the runtime itself. Its loss is not reported: the parties learn of the event in another way."""
 
@@ -239,7 +247,14 @@ class Session:
         They have at most ``soft`` bytes plus one message, and never more than ``hard`` unless there is only one.
         """
         control, reply, request, stream = self._lanes
-        if not (self._again or self._withdrawn or control or stream) and len(reply) + len(request) <= _SHORT:
+        count = len(reply) + len(request)
+        if not (self._again or self._withdrawn or control or stream) and count <= _SHORT:
+            if count == 1:  # a lone call, or its reply
+                message = (reply or request).pop()
+                message.fate = _WRITTEN
+                self._unacked.append(Written([message], 1, len(message.body), 0))
+                self.written += 1
+                return [message.body]
             messages = [*reply, *request]
             bodies = [message.body for message in messages]
             size = sum(map(len, bodies))

@@ -26,7 +26,7 @@ from clusterkit.gossip.replication.state import RingState
 from clusterkit.gossip.ring_events import RingEvent
 from clusterkit.gossip.sync import _PARKED
 from clusterkit.wire import messages
-from clusterkit.wire.channel import _data_part
+from clusterkit.wire.channel import _data_head
 from clusterkit.wire.record import RecordWriter
 
 ROOT = Path(__file__).parents[2]
@@ -108,7 +108,8 @@ def ring_of(members: int) -> tuple[RingState, Change]:
 
 def size(message: RingMessage) -> int:
     """The bytes of a record with nothing but this message."""
-    return len(RecordWriter(bytes(32)).seal([_data_part([messages.pack_ring(pack(message))])]))
+    body = messages.pack_ring(pack(message))
+    return len(RecordWriter(bytes(32)).seal([_data_head([body]), body]))
 
 
 def test_the_sizes() -> None:
