@@ -11,7 +11,7 @@ never silence. What comes from the links is in `clusterkit.kernel.inbound`.
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from itertools import count
 from threading import get_ident
@@ -24,7 +24,6 @@ from clusterkit.errors import (
     CallError,
     CallTimeout,
     Executed,
-    LinkFull,
     MailboxFull,
     MessageTooLarge,
     NameInUse,
@@ -38,9 +37,11 @@ from clusterkit.kernel.address import Address, missing
 from clusterkit.kernel.calls import Call, Waiting
 from clusterkit.kernel.events import DeadLetter, NodeEvent
 from clusterkit.kernel.exceptions import pack_exception, pack_text, raised_here
+from clusterkit.kernel.full_outbox import send_when_room, wait_for_room
 from clusterkit.kernel.home import Home
 from clusterkit.kernel.inbound import Inbound
 from clusterkit.kernel.inner_calls import InnerCalls
+from clusterkit.kernel.large_sender import LargeSender
 from clusterkit.kernel.listeners import Listeners
 from clusterkit.kernel.mailbox import Inbox, Mailbox
 from clusterkit.kernel.monitors import Monitors
@@ -52,12 +53,12 @@ from clusterkit.runtime import clock, entropy, task_of, wall_time
 from clusterkit.transport.base import Network
 from clusterkit.transport.link import Link
 from clusterkit.transport.links import Links
-from clusterkit.transport.senders import Room
-from clusterkit.wire.channel import Reason
-from clusterkit.wire.messages import Code, Op, pack, pack_call, pack_cast, pack_error, pack_info, pack_ring
+from clusterkit.wire.channel import OVERHEAD, Reason
+from clusterkit.wire.messages import Code, Op, pack, pack_error, pack_ring
 from clusterkit.wire.payload import PayloadError, decode, encode
+from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Party, Role
-from clusterkit.wire.session import Fate, Lane, Outgoing
+from clusterkit.wire.session import Fate, Lane, Outgoing, Unanswered
 from clusterkit.wire.signatures import UNTYPED, Signature
 
 logger = logging.getLogger("clusterkit.kernel")
@@ -65,7 +66,7 @@ logger = logging.getLogger("clusterkit.kernel")
 _RENEW_TIMEOUT = 2.0
 _ERROR_HEAD = 64  # bytes of an ERROR beside its payload
 # Plain ints on the path of every message: an enum's attribute costs 100 ns.
-_REPLY_LANE, _REQUEST_LANE, _CONTROL_LANE = int(Lane.REPLY), int(Lane.REQUEST), int(Lane.CONTROL)
+_REPLY_LANE, _CONTROL_LANE = int(Lane.REPLY), int(Lane.CONTROL)
 _NEW, _REPLY = int(Fate.NEW), int(Op.REPLY)
 
 
@@ -104,8 +105,12 @@ class Kernel:
     def __init__(self, me: NodeId, party: Party, keys: tuple[bytes, ...], network: Network, config: Config) -> None:
         self.id = me
         self.config = config
+        self.max_message = config.large_limit or config.message_limit - OVERHEAD
         self.home = Home(me.name)
         self.loop = self.home.loop
+        self.done: asyncio.Future[None] = self.loop.create_future()
+        """A finished future, which all actors that have started share."""
+        self.done.set_result(None)
         self.inbound = Inbound(self)
         self.links = Links(party, keys, network, config, self.inbound)
         self.counters: Counter[str] = Counter(dict.fromkeys(_COUNTED, 0))
@@ -123,6 +128,7 @@ class Kernel:
         self.new_number: Callable[[], int] = self._numbers.__next__  # of a call or a monitor, never used twice
         self._waiting = Waiting(me, self.loop)
         self._now = clock()
+        self._large = LargeSender(self)
         self._inner = InnerCalls(self.loop)
 
     # -- names
@@ -192,10 +198,12 @@ class Kernel:
             if deadline <= now:
                 raise self._too_late(address, handler)
             if address.node is None:
-                if (unsent := self._call_here(call, args, kwargs, deadline)) is not None:
+                request = call.request = Request(CALL, handler, args, kwargs, self.id, deadline, chain)
+                request.call, call.inbox, call.started = call, None, False
+                if (unsent := self._put_here(address, request, call)) is not None:
                     await self._wait_for_place(*unsent, deadline)
-            elif (link := self._call_there(call, address.node, args, kwargs, deadline - now, signature)) is not None:
-                await self._wait_for_room(link, call, address, handler, deadline)
+            elif (rest := self._call_there(call, address.node, args, kwargs, now, deadline, signature)) is not None:
+                await rest
         except CallError:
             await asyncio.sleep(0)  # so that a caller which retries in a loop does not starve the event loop
             raise
@@ -210,6 +218,7 @@ class Kernel:
         if not ok:
             raise value
         if not packed:
+            del call.request  # it refers back: without that cycle both are freed at once, and the result is not kept
             return value
         try:
             return decode(value, "reply", signature.result)
@@ -229,15 +238,6 @@ class Kernel:
         """Raise `UsageError` unless the node's own loop runs, in the node's own process."""
         self.home.check_loop()
 
-    def _call_here(
-        self, call: Call, args: tuple[Any, ...], kwargs: dict[str, Any], deadline: float
-    ) -> tuple[Inbox, Request] | None:
-        """Queue a request; return it, with its inbox, when its sender has to wait for room."""
-        request = call.request = Request(CALL, call.handler, args, kwargs, self.id, deadline, call.chain)
-        request.call = call
-        call.inbox, call.started = None, False
-        return self._put_here(call.address, request, call)
-
     def _put_here(self, address: Address, request: Request, call: Call | None = None) -> tuple[Inbox, Request] | None:
         """Put a request into the inbox of an actor of this node; return both when its sender has to wait for room."""
         inbox = self.find(address.to)
@@ -248,8 +248,8 @@ class Kernel:
             call.inbox = inbox
             if (chain := call.chain) is not None and self.is_cycle(inbox, request.handler, chain):
                 raise CallCycle(cycle_text(inbox, chain), node=self.id, target=call.target, chain=chain)
-        if call is not None and not inbox.arrival.is_done and self._inner.is_allowed:
-            return self._run_here(inbox, request)
+            if not inbox.arrival.is_done and self._inner.is_allowed:
+                return self._run_here(inbox, request)
         if inbox.put(request):
             return None
         return self._not_put(inbox, request)
@@ -300,10 +300,11 @@ class Kernel:
         node: NodeId,
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
-        ttl: float,
+        now: float,
+        deadline: float,
         signature: Signature,
-    ) -> Link | None:
-        """Queue a request; return the link when its outbox has no room now."""
+    ) -> Awaitable[None] | None:
+        """Queue a request; return the rest of the work if it is large, or the outbox has no room now."""
         address, handler = call.address, call.handler
         link = self.links.get(node.name)
         if link is None or link.parting or address.pinned:
@@ -312,17 +313,19 @@ class Kernel:
         if ((connection := link.connection) is None or not connection.open) and link.down:
             raise call.node_down(link.why, "no")
         number = call.number = self.new_number()
-        packed = encode(args, "args", signature.arguments)
-        if kwargs or call.chain is not None:
-            named = encode(kwargs, "kwargs", signature.named) if kwargs else None
-            body = pack_call(number, address.to, handler, ttl, packed, named, call.chain)
-        else:
-            body = pack((CALL, number, address.to, handler, int(ttl * 1000), packed))  # as `pack_call` does
-        call.body = body
-        if len(body) > link.most_body:
-            raise self.too_large(link, len(body), address, handler)
+        most = link.most_body
+        packed = encode(args, "args", signature.arguments, most)
+        named = encode(kwargs, "kwargs", signature.named, most) if kwargs else None
+        fields: tuple[Any, ...] = (CALL, number, address.to, handler, int((deadline - now) * 1000), packed)
+        if call.chain is not None:
+            fields += (named, call.chain)
+        elif kwargs:
+            fields += (named,)
+        body = call.body = pack(fields)
+        if len(body) > most or not packed or (kwargs and not named):  # only a `Detached` payload is empty
+            return self._large.call(call, LargeMessage(fields), deadline)
         if not link.send(call):
-            return link
+            return wait_for_room(self, link, call, address, handler, deadline)
         link.waiting[number] = call
         return None
 
@@ -330,35 +333,6 @@ class Kernel:
         """Make the error for a message over the peer's limit."""
         text = f"a message of {size} bytes to {address}: the maximum is {link.most_body}"
         return MessageTooLarge(text, node=link.peer, target=f"{address.to}.{handler}")
-
-    async def _wait_for_room(
-        self, link: Link, message: Outgoing, address: Address, handler: str, deadline: float
-    ) -> None:
-        """Queue a message when the full outbox has room again; raises `LinkFull` at the deadline.
-
-        Casts and infos do not wait for a peer out of reach. Calls do: the ring's verdict ends them, and frees their room.
-        """
-        call = message if isinstance(message, Call) else None
-        room = Room.CHANGED
-        while room is not Room.TAKEN:
-            hopeless = call is None and link.out_of_reach
-            room = await link.send_when_room(message, 0.0 if hopeless else deadline)
-            if room is Room.CHANGED:
-                assert address.node is not None
-                self.link_to(address, address.node, handler)  # says so when the link is closing
-                if link.down and call is not None:
-                    raise call.node_down(link.why, "no")
-            if room is Room.FULL:
-                raise self._full(link, address, handler)
-        if call is not None:
-            link.waiting[call.number] = call
-
-    def _full(self, link: Link, address: Address, handler: str) -> LinkFull:
-        name, held = link.peer.name, f"{len(link.session)} messages, {link.session.size} bytes"
-        text = f"the outbox to {name} stayed full ({held}): {address}, {handler!r}"
-        if link.out_of_reach:
-            text = f"node {name} cannot be reached ({link.why}), and the outbox to it is full ({held}): {address}, {handler!r}"
-        return LinkFull(text, node=link.peer, target=f"{address.to}.{handler}")
 
     def link_to(self, address: Address, node: NodeId, handler: str) -> Link:
         """The link that a message for ``address`` takes; raises `NodeDown` when there is none."""
@@ -394,15 +368,9 @@ class Kernel:
             if address.node is None:
                 request = Request(CAST, handler, args, kwargs, self.id)
                 if (waiting := self._put_here(address, request)) is not None:
-                    await self._wait_for_place(*waiting, inherited(self.loop.time() + timeout)[0])
-                return
-            packed = encode(args, "args", signature.arguments)
-            if kwargs:
-                body = pack_cast(address.to, handler, packed, encode(kwargs, "kwargs", signature.named))
-            else:
-                body = pack((CAST, address.to, handler, packed))  # as `pack_cast` does
-            if (unsent := self._send_there(address, address.node, handler, body)) is not None:
-                await self._send_when_room(*unsent, address, handler, timeout)
+                    await self._wait_for_place(*waiting, self._deadline(timeout))
+            elif (rest := self._send_there(CAST, address, handler, args, kwargs, timeout, signature)) is not None:
+                await rest
         except CallError:
             await asyncio.sleep(0)  # as in `call`
             raise
@@ -415,44 +383,51 @@ class Kernel:
             if address.node is None:
                 request = Request(INFO, "info", (value,), {}, self.id)
                 if (waiting := self._put_here(address, request)) is not None:
-                    await self._wait_for_place(*waiting, inherited(self.loop.time() + timeout)[0])
-                return
-            body = pack_info(address.to, encode(value, "info"))
-            if (unsent := self._send_there(address, address.node, "info", body)) is not None:
-                await self._send_when_room(*unsent, address, "info", timeout)
+                    await self._wait_for_place(*waiting, self._deadline(timeout))
+            elif (rest := self._send_there(INFO, address, "info", value, {}, timeout, UNTYPED)) is not None:
+                await rest
         except CallError:
             await asyncio.sleep(0)
             raise
 
-    def _send_there(self, address: Address, node: NodeId, handler: str, body: bytes) -> tuple[Link, Outgoing] | None:
-        """Queue a message that nobody answers; return it, with its link, when it has to wait for room."""
+    def _send_there(
+        self, op: int, address: Address, handler: str, args: Any, kwargs: Any, timeout: float, signature: Signature
+    ) -> Awaitable[None] | None:
+        """Queue a cast or an info; return the rest of the work if it is large, or has to wait for room."""
+        node, to = address.node, address.to
+        assert node is not None
         link = self.links.get(node.name)
         if link is None or link.parting or address.pinned:
             link = self.link_to(address, node, handler)
-        if len(body) > link.most_body:
-            raise self.too_large(link, len(body), address, handler)
+        most, named = link.most_body, None
+        fields: tuple[Any, ...]
+        if op == CAST:
+            packed = encode(args, "args", signature.arguments, most)
+            fields = (CAST, to, handler, packed)
+            if kwargs:
+                named = encode(kwargs, "kwargs", signature.named, most)
+                fields += (named,)
+        else:
+            packed = encode(args, "info", None, most)
+            fields = (INFO, to, packed)
+        body = pack(fields)
+        size = len(body)
         if self.pushback.refused:
             self.pushback.check(link, address, handler)
-        message = Outgoing(body, _REQUEST_LANE)
-        flow: Flow = link.flows.get(address.to) or self.pushback.new_flow(link, address.to)
+        if size > most or not packed or (kwargs and not named):  # only a `Detached` payload is empty
+            return self._large.cast(link, LargeMessage(fields), address, handler, self._deadline(timeout))
+        message = Unanswered()
+        message.body, message.fate = body, _NEW
+        flow: Flow = link.flows.get(to) or self.pushback.new_flow(link, to)
         if flow.is_held or not link.send(message):
-            return link, message
-        flow.cost += len(body) + MESSAGE_COST
+            return send_when_room(self, link, message, address, handler, self._deadline(timeout))
+        flow.cost += size + MESSAGE_COST
         if flow.cost >= flow.window:
             self.pushback.filled(link, flow, address)
         return None
 
-    async def _send_when_room(
-        self, link: Link, message: Outgoing, address: Address, handler: str, timeout: float
-    ) -> None:
-        """Queue a message when its server, and then the outbox, has room."""
-        deadline = inherited(self.loop.time() + timeout)[0]
-        await self.pushback.wait(link, address, handler, deadline)
-        await self._wait_for_room(link, message, address, handler, deadline)
-        flow: Flow = link.flows.get(address.to) or self.pushback.new_flow(link, address.to)
-        flow.cost += len(message.body) + MESSAGE_COST
-        if flow.cost >= flow.window:
-            self.pushback.filled(link, flow, address)
+    def _deadline(self, timeout: float) -> float:
+        return inherited(self.loop.time() + timeout)[0]
 
     # -- replies
 
@@ -468,9 +443,11 @@ class Kernel:
             request.expects_reply = False
             request.call.finish((False, True, value))
             return
-        body = pack((_REPLY, request.number, encode(value, "reply", request.result)))
-        if len(body) > link.most_body:
-            raise MessageTooLarge(f"a reply of {len(body)} bytes: the maximum is {link.most_body}", node=request.peer)
+        packed = encode(value, "reply", request.result, link.most_body)
+        body = pack((_REPLY, request.number, packed))
+        if len(body) > link.most_body or not packed:
+            self._large.reply(link, LargeMessage((_REPLY, request.number, packed)), request)
+            return
         request.expects_reply = False
         self._send_back(request, link, body)
 
@@ -494,7 +471,8 @@ class Kernel:
         self._send_back(request, link, pack_error(request.number, code, payload, maybe=maybe))
 
     def _send_back(self, request: Request, link: Link, body: bytes) -> None:
-        request.body, request.lane, request.by_name, request.fate = body, _REPLY_LANE, False, _NEW
+        request.body, request.lane = body, _REPLY_LANE
+        request.by_name, request.fate = False, _NEW
         if link.session is not request.session or not link.send(request):
             text = "the session that asked has ended, or its outbox is full"
             self.dead(request.peer, "reply", text, "maybe", "no_caller")

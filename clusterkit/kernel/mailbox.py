@@ -12,7 +12,7 @@ from typing import Any, Literal, get_args
 
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
-from clusterkit.kernel.request import CALL, SIGNAL, From, Holder, Request
+from clusterkit.kernel.request import CALL, SIGNAL, From, Holder, LargeRequest, Request
 from clusterkit.kernel.waiter import Waiter
 from clusterkit.transport.link import Link
 from clusterkit.transport.senders import Room, Senders
@@ -23,6 +23,7 @@ Overflow = Literal["reject", "block", "drop_oldest", "drop_newest"]
 _AHEAD, _AHEAD_SIZE = 32_768, 16 << 20  # a full outbox: a peer may send it before it learns that this mailbox blocks
 _MOST_ASKERS = 4_096  # questions of other nodes that wait for room: two of each sender on each link, and some to spare
 _CLOSED = 1 << 60  # less room than any number of messages makes
+_NONE: deque[Any] = deque(maxlen=0)  # stands for each queue that is not in use: an empty deque takes 760 bytes
 _SWEEP_PERIOD = 0.05  # seconds between two searches of a full inbox for calls whose callers gave up
 
 
@@ -34,6 +35,9 @@ class Mailbox:
     counts as a message only). ``overflow``: "reject" tells the sender `MailboxFull`; "block" lets
     senders wait, to their deadlines; "drop_oldest" and "drop_newest" drop: what is dropped is a dead letter on
     this node, a call that is dropped gets `MailboxFull`. Raises `ConfigError`.
+
+    Messages that come in pieces (over 1 MiB) have ``bytes`` of their own. While these are used up, their senders wait,
+    whatever ``overflow`` says.
 
     Not promised: the exact bound of one that blocks, to other nodes. What they sent before they knew that it
     blocks, about 80 KiB or 300 messages each and an outbox at the most, is taken beyond it, and two windows later on.
@@ -67,7 +71,9 @@ class Arrival(Waiter):
 
     def __await__(self) -> Generator[Any, None, None]:
         self.is_done = False
-        return super().__await__()
+        self._asyncio_future_blocking = True  # the next lines are those of `Waiter`, inlined
+        self._cancelled = None
+        return iter((self,))  # type: ignore[return-value]
 
 
 class Inbox:
@@ -79,20 +85,20 @@ class Inbox:
         self.limit = policy.limit
         self.most_bytes = policy.bytes
         self.overflow = policy.overflow
-        self.size = 0  # bytes of packed payload in the queue
+        self.size = 0  # bytes of packed payload in the queue, without large requests
         self.closing = False  # it accepts nothing new
         self.held = False  # suspended: the user lane waits
         self.holder: Holder | None = None
         self.concurrent: frozenset[str] = frozenset()  # the handlers that may run while another awaits
         self.watchers: dict[object, Callable[[str], None]] = {}  # monitors and links, called with the reason of its end
-        self._dropped = dropped
+        self._dropped = dropped if policy.overflow.startswith("drop") else None  # it takes memory
         self._loop = asyncio.get_running_loop()
-        self._system: deque[Request] = deque()
-        self._user: deque[Request] = deque()
+        self._system: deque[Request] = _NONE
+        self._user: deque[Request] = _NONE
         self._gone = 0  # calls in the user lane whose callers gave up
         self._room_left = policy.limit  # messages until it is full; far below 0 when it is closing
         self._line: Senders[Request] | None = Senders() if policy.overflow == "block" else None
-        self._askers: deque[Callable[[], None]] = deque()  # of senders on other nodes that wait for room
+        self._askers: deque[Callable[[], None]] = _NONE  # of senders on other nodes that wait for room
         self.arrival = Arrival(self._loop)
         """Await it for a request, or for `wake`. One reader at a time."""
         self._swept_at = 0.0
@@ -121,9 +127,14 @@ class Inbox:
         if (self._room_left <= 0 or self.size >= self.most_bytes) and not self._has_room():
             return self._overflowed(request)
         self._room_left -= 1  # the next lines are `_append`, inlined
+        if self._user is _NONE:
+            self._user = deque()
         self._user.append(request)
-        if request.packed:
-            self.size += len(request.args) + (len(request.kwargs) if request.kwargs else 0)
+        if request.packed and type(request) is not LargeRequest:
+            request.size = size = len(request.args) + (len(request.kwargs) if request.kwargs else 0)
+            self.size += size
+        else:
+            request.size = 0
         if not self.arrival.is_done:
             self.arrival.wake()
         return True
@@ -150,8 +161,16 @@ class Inbox:
         """Whether a sender on another node may send more."""
         return self.closing or len(self._askers) >= _MOST_ASKERS or not (self._is_full or self._askers)
 
+    def has_room_for_large(self) -> bool:
+        """Return whether another node may begin to send a request in pieces. O(n)."""
+        if self._gone:
+            self._sweep()
+        queued = sum(request.packed_size for request in self._user if type(request) is LargeRequest)
+        return self.closing or (queued < self.most_bytes and not (self.overflow == "block" and self._is_full))
+
     def when_room(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` once, when there is room again or the mailbox closes."""
+        self._askers = self._askers or deque()
         self._askers.append(callback)
 
     @property
@@ -162,19 +181,23 @@ class Inbox:
     def put_signal(self, request: Request) -> None:
         """Add a signal, also beyond the limits."""
         if not self.closing:
+            self._user = self._user or deque()
             self._user.append(request)
             self.wake()
 
     def put_system(self, request: Request) -> None:
         """Add to the system lane, which is read first."""
+        self._system = self._system or deque()
         self._system.append(request)
         self.wake()
 
     def _append(self, request: Request) -> None:
         self._room_left -= 1
+        if self._user is _NONE:
+            self._user = deque()
         self._user.append(request)
-        if request.packed:
-            self.size += len(request.args) + (len(request.kwargs) if request.kwargs else 0)
+        request.size = 0 if type(request) is LargeRequest else request.packed_size
+        self.size += request.size
         self.wake()
 
     def wake(self) -> None:
@@ -200,7 +223,7 @@ class Inbox:
         return not self._is_full
 
     def _overflowed(self, request: Request) -> bool:
-        if self.closing or self.overflow in ("reject", "block"):
+        if self.closing or self._dropped is None:
             return False
         if self.overflow == "drop_newest":
             self._dropped(request, self.full_text)
@@ -223,16 +246,12 @@ class Inbox:
 
     def _was_gone(self, request: Request) -> bool:
         """Count a request that left the user lane. True if its caller had given up."""
-        self._shrink(request)
+        self.size -= request.size
         if request.kind == CALL and not request.expects_reply:
             self._gone -= 1
             return True
         self._room_left += 1
         return False
-
-    def _shrink(self, request: Request) -> None:
-        if request.packed:
-            self.size -= len(request.args) + (len(request.kwargs) if request.kwargs else 0)
 
     def remove(self, request: Request) -> bool:
         """Remove a call whose caller gave up; its place is free at once. False if a handler has it. O(1)."""
@@ -259,7 +278,7 @@ class Inbox:
         kept: deque[Request] = deque()
         for request in self._user:
             if request.kind == CALL and not request.expects_reply:
-                self._shrink(request)
+                self.size -= request.size
             else:
                 kept.append(request)
         self._user = kept
@@ -273,13 +292,15 @@ class Inbox:
             return self._system.popleft()
         if self._gone:
             self._pass_over_gone()
-        if not self._user or self.held:
+        if not self._user:
+            self._user = self._system = _NONE
+            return None
+        if self.held:
             return None
         request = self._user.popleft()
         if request.kind != SIGNAL:
-            self._room_left += 1  # the next lines are `_shrink`, inlined
-            if request.packed:
-                self.size -= len(request.args) + (len(request.kwargs) if request.kwargs else 0)
+            self._room_left += 1
+            self.size -= request.size
             if self._line is not None:
                 self._let_in()
         return request
@@ -296,7 +317,7 @@ class Inbox:
         """Delete removed calls at the head of the queue."""
         user = self._user
         while user and user[0].kind == CALL and not user[0].expects_reply:
-            self._shrink(user.popleft())
+            self.size -= user.popleft().size
             self._gone -= 1
 
     def take_reentrant(self) -> Request | None:

@@ -86,13 +86,12 @@ class Activation(Process):
         await super()._go_on()
         self.commit()
 
-    async def _serve(self) -> object:
-        reason = await super()._serve()
+    async def _terminate(self, reason: object) -> None:
+        await super()._terminate(reason)
         self._cancel_timers()
         if self._context.save != "never" and not isinstance(reason, BaseException):
             self.state.save()
         await self.state.flush()
-        return reason
 
     def retire(self, reason: str = SHUTDOWN) -> None:
         """End after the handlers that are running. Queued messages go back to their senders."""
@@ -125,7 +124,8 @@ class Activation(Process):
         if not self.started.done() or self.mailbox.closing or self.current is not None or len(self.mailbox):
             return False
         time = self.kernel.loop.time()
-        return not (len(self.side.tasks) or any(request.is_awaited(time) for request in self.handlers.open))
+        has_tasks = self._side is not None and len(self._side.tasks)
+        return not (has_tasks or any(request.is_awaited(time) for request in self.handlers.open))
 
     # -- state
 

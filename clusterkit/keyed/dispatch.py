@@ -93,13 +93,12 @@ class KeyedDispatcher(Dispatcher):
     def __init__(self, process: KeyedLife) -> None:
         super().__init__(process)
         self._replies = ReplyGate(process)
-        self._handlers = type(process.actor).__handlers__
 
     def call(self, request: Request) -> Coroutine[Any, Any, Outcome]:  # not `async`: that spares a coroutine
         """Answer a call, or handle a cast that came as one."""
         if not self._process.is_verified:
             return self._verify_and_call(request)
-        if (handler := self._handlers.get(request.handler)) is not None and handler.kind == "cast":
+        if (handler := self._table.get(request.handler)) is not None and handler.kind == "cast":
             return self._cast(request)
         return Dispatcher.call(self, request)
 

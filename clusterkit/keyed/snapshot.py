@@ -1,6 +1,6 @@
 """What the store has for one key. Pure.
 
-Format 1 is bytes: the msgpack of ``[1, saves, fields, types, alarms]``: the fields of `Snapshot`, with each alarm as ``[at, period]``.
+Format 1 is bytes: the msgpack of ``[1, saves, fields, types, alarms]``: the fields of `ActorSnapshot`, with each alarm as ``[at, period]``.
 Alarms are saved with the fields, so that the changes of an alarm's handler and the end of that alarm are one write.
 """
 
@@ -35,10 +35,10 @@ class Alarm(NamedTuple):
         return Alarm(self.at + (missed + 1) * self.period, self.period)
 
 
-class Snapshot(NamedTuple):
+class ActorSnapshot(NamedTuple):
     """The saved state of an actor.
 
-    >>> snapshot = Snapshot(3, b"", {}, {"expire": Alarm(100.0)})
+    >>> snapshot = ActorSnapshot(3, b"", {}, {"expire": Alarm(100.0)})
     >>> unpack_snapshot(pack_snapshot(snapshot)) == snapshot
     True
     """
@@ -68,17 +68,17 @@ def first_due(alarms: Mapping[str, Alarm]) -> float | None:
     return min(alarm.at for alarm in alarms.values()) if alarms else None
 
 
-def pack_snapshot(snapshot: Snapshot) -> bytes:
+def pack_snapshot(snapshot: ActorSnapshot) -> bytes:
     """Return a snapshot as a value of a store."""
     packed: bytes = msgpack.packb((FORMAT, *snapshot))
     return packed
 
 
-def unpack_snapshot(value: Any) -> Snapshot:
+def unpack_snapshot(value: Any) -> ActorSnapshot:
     """Read a value of a store. Raises `ValueError`."""
     match msgpack.unpackb(value) if isinstance(value, bytes) else None:
         case [1, int(saves), bytes(fields), dict(types), dict(alarms)]:
-            return Snapshot(saves, fields, types, {tag: _unpack_alarm(each) for tag, each in alarms.items()})
+            return ActorSnapshot(saves, fields, types, {tag: _unpack_alarm(each) for tag, each in alarms.items()})
         case [int(number), *_] if number > FORMAT:
             raise ValueError(f"a later release saved it, in format {number}: upgrade clusterkit")
     raise ValueError("the value in the store is not the state of an actor")

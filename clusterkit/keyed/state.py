@@ -14,7 +14,7 @@ from clusterkit.core.foreign_errors import name_of, text_of
 from clusterkit.core.text import one_line
 from clusterkit.errors import Conflict, NoQuorum, NotSaved, StateUnreadable, StoreError, UsageError
 from clusterkit.keyed.schema import Schema
-from clusterkit.keyed.snapshot import Alarm, Snapshot
+from clusterkit.keyed.snapshot import ActorSnapshot, Alarm
 from clusterkit.keyed.storage import SnapshotStore
 from clusterkit.runtime import Tasks
 
@@ -41,7 +41,7 @@ class ActorState:
         self.failure: NotSaved | None = None
         self.is_deleted = False
         """Whether the next write deletes the snapshot."""
-        self.saved = self._latest = Snapshot(0, persistence.defaults, persistence.schema.types, {})
+        self.saved = self._latest = ActorSnapshot(0, persistence.defaults, persistence.schema.types, {})
         self._persistence = persistence
         self._actor = actor
         self._key = key
@@ -103,7 +103,7 @@ class ActorState:
             self._refuse_changes(_not_saved(self._shown, error))  # those of earlier handlers are still written
             return False
         if fields != latest.fields or self.alarms != latest.alarms or (self.is_deleted and self._version):
-            self._latest = Snapshot(latest.saves + 1, fields, schema.types, dict(self.alarms))
+            self._latest = ActorSnapshot(latest.saves + 1, fields, schema.types, dict(self.alarms))
             if self._writer is None:
                 self._writer = self._persistence.tasks.spawn(self._write_all(), self._shown)
         return self._writer is None
@@ -141,7 +141,7 @@ class ActorState:
         finally:
             self._writer = None
 
-    async def _write(self, snapshot: Snapshot) -> None:
+    async def _write(self, snapshot: ActorSnapshot) -> None:
         store, had_alarms = self._persistence.store, bool(self.saved.alarms)
         deletes = self.is_deleted and not snapshot.alarms
         if had_alarms or not deletes:

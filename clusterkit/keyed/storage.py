@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 
 from clusterkit.errors import Conflict, NoQuorum
-from clusterkit.keyed.snapshot import Snapshot, pack_snapshot, unpack_snapshot
+from clusterkit.keyed.snapshot import ActorSnapshot, pack_snapshot, unpack_snapshot
 from clusterkit.store.placement import USUAL_COPIES
 from clusterkit.store.stores import MAX_NAME, Stores
 
@@ -36,7 +36,7 @@ class SnapshotStore:
         """Return the version of a key's snapshot."""
         return (await self._states.item(key)).version
 
-    async def read(self, key: str) -> tuple[Snapshot | None, str]:
+    async def read(self, key: str) -> tuple[ActorSnapshot | None, str]:
         """Return the snapshot of a key, if it has one, and its version. Raises `ValueError`.
 
         Two rings that have merged may each bring a snapshot: the one with the longer history counts.
@@ -46,7 +46,7 @@ class SnapshotStore:
             return None, item.version
         return max(map(unpack_snapshot, (item.value, *item.siblings)), key=lambda each: each.saves), item.version
 
-    async def write(self, key: str, snapshot: Snapshot, version: str, *, had_alarms: bool) -> str:
+    async def write(self, key: str, snapshot: ActorSnapshot, version: str, *, had_alarms: bool) -> str:
         """Replace one version of a snapshot, and return the new version. Raises `Conflict`."""
         if snapshot.alarms and not had_alarms:
             await self._index.put(key, None)

@@ -307,3 +307,11 @@ async def test_an_attribute_that_will_be_lost_is_logged(caplog: pytest.LogCaptur
     async with ring_of(Forgetful, "a") as sim:
         await asyncio.gather(*(sim["a"].actors(Forgetful)[key].read() for key in "xy"))
     assert caplog.text.count("Forgetful.total is not saved") == 1
+
+
+async def test_a_call_does_not_overtake_a_large_cast() -> None:
+    async with ring_of(Cart, "az", save="never") as sim:
+        cart = sim["z"].actors(Cart)["ada"]
+        await cart.drop_in("x" * (2 << 20))
+        await cart.add("pear")
+        assert [len(item) for item in await cart.read()] == [2 << 20, 4]
