@@ -13,7 +13,7 @@ from clusterkit.core.foreign_errors import text_of
 from clusterkit.errors import MailboxFull
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.turns import inherited
-from clusterkit.keyed.copies import copied
+from clusterkit.keyed.copies import copied, size_of
 from clusterkit.keyed.holder import shown_key
 from clusterkit.keyed.sender import KeySender
 from clusterkit.runtime import Tasks, now, until
@@ -53,7 +53,8 @@ class CastOutbox:
                 raise MailboxFull(
                     f"earlier casts of this node are not handled yet: no room for {target}", target=target
                 )
-        if sender.is_closing:  # nothing runs in the background any more
+        is_large = size_of(args, kwargs, signature) > self._kernel.config.message_limit // 2
+        if is_large or sender.is_closing:  # the sender's next message would pass the pieces of a large one
             await sender.call(key, handler, args, kwargs, timeout, signature)
             return
         call = sender.call(key, handler, args, kwargs, _LIFETIME, signature, sender.reserve(key))

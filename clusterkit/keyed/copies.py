@@ -15,3 +15,8 @@ def as_received(value: Any, root: str, codec: LazyCodec) -> Any:
 def copied(args: Any, kwargs: dict[str, Any], signature: Signature) -> tuple[Any, dict[str, Any]]:
     """Return arguments as another node would get them. Raises `UnsupportedPayload`."""
     return as_received(args, "args", signature.arguments), kwargs and as_received(kwargs, "kwargs", signature.named)
+
+
+def size_of(args: Any, kwargs: dict[str, Any], signature: Signature) -> int:
+    """Return the bytes of arguments when they are packed."""
+    return len(encode(args, "args", signature.arguments)) + len(kwargs and encode(kwargs, "kwargs", signature.named))
