@@ -5,10 +5,11 @@ import inspect
 import logging
 from collections.abc import Callable
 from functools import cached_property
+from types import MethodType
 from typing import Any
 
 from clusterkit.actors.ending import ENDS_ALL
-from clusterkit.actors.gen_server import NOREPLY, NoReply, Stop, _NotHandled
+from clusterkit.actors.gen_server import NOREPLY, GenServer, NoReply, Stop, _NotHandled
 from clusterkit.actors.handlers import Handler
 from clusterkit.actors.life import Life
 from clusterkit.actors.parameters import fits
@@ -19,10 +20,12 @@ from clusterkit.kernel.telemetry import CALL_START, CALL_STOP
 from clusterkit.wire.messages import Code
 from clusterkit.wire.payload import PayloadError, decode
 from clusterkit.wire.segments import PACKED
-from clusterkit.wire.signatures import UNTYPED
+from clusterkit.wire.signatures import UNTYPED, Signature
 
 logger = logging.getLogger("clusterkit.actors")
 
+_Entry = tuple[Handler | None, Any, Signature]  # with a function that is not bound yet
+_NOBODY: _Entry = (None, lambda *_args, **_kwargs: None, UNTYPED)
 Outcome = tuple[str, str | None]  # of a call, for telemetry, and the type of its error
 _NO_ARGUMENTS = "the arguments are no array and map"
 _NO_KWARGS: dict[str, Any] = {}  # only read
@@ -41,7 +44,7 @@ class Dispatcher:
         self._process = process
         self._actor = process.actor
         self._kernel = process.kernel
-        self._table = type(self._actor).__handlers__
+        self._table = _table_of(self._actor)
         self._concurrent, self._cancellable = type(self._actor).__concurrent__, type(self._actor).__cancellable__
         self.splits = bool(self._concurrent or self._cancellable)
         process.mailbox.concurrent = self._concurrent
@@ -70,16 +73,14 @@ class Dispatcher:
         """Answer a call, or leave it open. Raises `Stop`, and an error that is in ``crash_on``."""
         name, args, kwargs = request.handler, request.args, request.kwargs
         request.args = request.kwargs = None  # a request that is answered later does not keep its payload
-        method: Callable[..., Any] = _no_method
+        method = _NOBODY[1]
         is_sure = request.link is not None and not self.splits and request.deadline >= self._process.since  # type: ignore[operator]
         if not is_sure and self._nobody_waits(request):
             self._kernel.counters["expired"] += 1
             return _UNWANTED
         try:
-            if (handler := self._table.get(name)) is None:
-                signature = UNTYPED
-            else:
-                method, signature = getattr(self._actor, handler.attribute), handler.signature
+            handler, function, signature = self._table.get(name) or _NOBODY
+            method = function.__get__(self._actor)
             if request.packed:
                 request.result = signature.result
                 args = decode(args, "args", signature.arguments)
@@ -237,16 +238,14 @@ class Dispatcher:
         """Handle a cast, an info or a signal. Raises what the handler raised."""
         name, args, kwargs = request.handler, request.args, request.kwargs
         request.args = request.kwargs = None  # as in `call`
-        method: Callable[..., Any] = _no_method
+        method = _NOBODY[1]
         try:
             if request.kind >= INFO:
                 if request.kind == INFO or request.is_wanted is None or request.is_wanted():
                     await _value_of(self._actor.handle_info(decode(args, "info") if request.packed else args[0]))
                 return
-            if (handler := self._table.get(name)) is None:
-                signature = UNTYPED
-            else:
-                method, signature = getattr(self._actor, handler.attribute), handler.signature
+            handler, function, signature = self._table.get(name) or _NOBODY
+            method = function.__get__(self._actor)
             if request.packed:
                 args = decode(args, "args", signature.arguments)
                 kwargs = _NO_KWARGS if kwargs is None else decode(kwargs, "kwargs", signature.named)
@@ -296,8 +295,24 @@ class _BadArguments(TypeError):
     """The arguments do not fit the handler: it was not started."""
 
 
-def _no_method(*_args: Any, **_kwargs: Any) -> None:
-    """Stand for the method of a message that has none: all arguments fit."""
+def _table_of(actor: GenServer) -> dict[str, _Entry]:
+    """Return the handlers as they are at the start: later a field may hide one. Actors of a class share the table."""
+    cls = type(actor)
+    table: dict[str, _Entry] = {
+        name: (handler, _unbound(actor, getattr(actor, handler.attribute)), handler.signature)
+        for name, handler in cls.__handlers__.items()
+    }
+    shared: dict[str, _Entry] = vars(cls).get("_clusterkit_table", {})
+    if table == shared:
+        return shared
+    cls._clusterkit_table = table
+    return table
+
+
+def _unbound(actor: GenServer, method: Any) -> Any:
+    """Return what gives ``method`` when it is bound to the actor. The object may have a replacement of its own."""
+    is_usual = type(method) is MethodType and method.__self__ is actor and inspect.isfunction(method.__func__)
+    return method.__func__ if is_usual else staticmethod(method)
 
 
 def _is_packed(args: Any, kwargs: Any) -> bool:

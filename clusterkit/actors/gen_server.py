@@ -91,6 +91,7 @@ class GenServer:
     __cancellable__: ClassVar[frozenset[str]] = frozenset()
     __calls__: ClassVar[dict[Any, Target]] = {}
     __casts__: ClassVar[dict[Any, Target]] = {}
+    _clusterkit_table: ClassVar[Any]  # the functions of its handlers, shared by its dispatchers
     _clusterkit_process: Any = None  # the `Process` that runs it; that is built on this class, as the node is
 
     def __init_subclass__(cls, **kwargs: Any) -> None:

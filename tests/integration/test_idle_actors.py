@@ -33,3 +33,14 @@ async def test_an_idle_actor_takes_at_most_3_kib(start_node: NodeFactory) -> Non
         sum(line.size for line in lines if line.count >= COUNT // 2 and "weakref" not in str(line)) / COUNT + tables
         <= 3 << 10
     )
+
+
+async def test_actors_share_handlers_and_each_keeps_those_of_its_start(start_node: NodeFactory) -> None:
+    async def replacement() -> bytes:
+        return b"replaced"
+
+    node, usual, special = await start_node("a"), Page(), Page()
+    vars(special)["read"] = replacement
+    refs = [await node.start(each) for each in (usual, special, Page())]
+    vars(usual)["read"] = "a field that hides the method"
+    assert [await ref.call(Page.read) for ref in refs] == [bytes(10_000), b"replaced", bytes(10_000)]

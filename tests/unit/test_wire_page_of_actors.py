@@ -17,7 +17,7 @@ from tests.unit.wire_page import page_client
 
 COOKIE = "the cookie of the wire page"
 ROOM = "clusterkit.room"
-RING, CALL, CAST, _, REPLY, ERROR, REFUSED, CANCEL, MONITOR, LINK, DEMONITOR, DOWN, EXIT, LINKED = map(int, Op)
+RING, CALL, CAST, _, REPLY, ERROR, REFUSED, CANCEL, MONITOR, LINK, DEMONITOR, DOWN, EXIT, LINKED, _, _ = map(int, Op)
 
 
 class Worker(GenServer):

@@ -22,7 +22,7 @@ VALUES: dict[str, Any] = {
     "typed": [Tagged("Photo", {"data": LONG}), Tagged("Model", {"data": LONG}, ["size"])],
     "text": "ä" * MOST,
     "bytearray": bytearray(LONG),
-    "wide": [LONG, *range(15)],
+    "wide": [LONG, [LONG, *range(15)]],
     "deep": [[[[[[LONG]]]]]],
 }
 
