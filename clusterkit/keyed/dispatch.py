@@ -98,7 +98,7 @@ class KeyedDispatcher(Dispatcher):
         """Answer a call, or handle a cast that came as one."""
         if not self._process.is_verified:
             return self._verify_and_call(request)
-        if (handler := self._table.get(request.handler)) is not None and handler.kind == "cast":
+        if (handler := self._actor.__handlers__.get(request.handler)) is not None and handler.kind == "cast":
             return self._cast(request)
         return Dispatcher.call(self, request)
 
