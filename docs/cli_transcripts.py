@@ -20,7 +20,7 @@ from typing import Any, Self
 
 import click
 
-from clusterkit.cli.ask.question import Question, Session, Target, ask
+from clusterkit.cli.ask.question import NodeSession, Question, Target, ask
 from clusterkit.cli.ask.tables import table
 from tests.integration.cli_runs import Run, run_in_turn
 
@@ -128,7 +128,7 @@ class Cluster:
     def until(self, question: Question, holds: Callable[[Any], object]) -> None:
         """Ask the first node again and again, until its answer is as it should be."""
 
-        async def repeated(asked: Session) -> None:
+        async def repeated(asked: NodeSession) -> None:
             while not holds(await question(asked)):  # noqa: ASYNC110 - a node does not tell when all agree
                 await asyncio.sleep(0.05)
 

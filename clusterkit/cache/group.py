@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 from clusterkit.actors.host import Host
 from clusterkit.cache.handover import Handover
 from clusterkit.cache.invalidations import ALL, KEY, PREFIX, Invalidation, InvalidationLog
-from clusterkit.cache.loads import Failed, Loaded, Loader, Loads, Outcome
+from clusterkit.cache.loads import Loaded, Loader, LoadFailure, Loads, Outcome
 from clusterkit.cache.peers import CachePeers, PeerPicker
 from clusterkit.cache.propagation import Messenger, Propagation
 from clusterkit.cache.questions import Questions
@@ -277,7 +277,7 @@ class CacheGroup:
         return self._kernel.call(address, event, args, {}, timeout)
 
     def _settle(self, outcome: Outcome) -> Loaded:
-        if isinstance(outcome, Failed):
+        if isinstance(outcome, LoadFailure):
             self._check_open()
             raise outcome.error()
         return outcome

@@ -21,7 +21,7 @@ from clusterkit.runtime import Tasks, Threads, now
 Loader = Callable[[str], Awaitable[Any] | Any]
 
 
-class Failed(NamedTuple):
+class LoadFailure(NamedTuple):
     """The reason why there is no value. Each caller gets its own error object."""
 
     text: str
@@ -42,10 +42,10 @@ class Loaded:
     source: Source
 
 
-Outcome = Loaded | Failed
+Outcome = Loaded | LoadFailure
 _MAX_TEXT = 1_000  # characters of an error's text
 _IDLE = 5.0  # seconds until an idle thread ends
-_CLOSED = Failed("the cache group was closed")  # other nodes get no reply: they see that the actor ended
+_CLOSED = LoadFailure("the cache group was closed")  # other nodes get no reply: they see that the actor ended
 Callback = Callable[[Outcome | None], object]
 
 
@@ -126,7 +126,7 @@ class Loads:
             del self._running[key]
 
     async def aclose(self) -> None:
-        """Cancel all loads. Their callers get a `Failed`."""
+        """Cancel all loads. Their callers get a `LoadFailure`."""
         await self._tasks.aclose()
         self._threads.close()
 
@@ -213,7 +213,7 @@ class Loads:
         if (stale := self._store.find_stale(key, now())) is not None:
             self.counts.stale += 1
             return Loaded(stale, "hit")
-        return Failed(f"{key!r} of cache {self._group!r} could not be loaded: {_text_of(error)}", error)
+        return LoadFailure(f"{key!r} of cache {self._group!r} could not be loaded: {_text_of(error)}", error)
 
 
 def _text_of(error: Exception) -> str:

@@ -8,7 +8,7 @@ the asker should keep a copy. With FAILED, ``body`` is the error's text.
 from collections.abc import Callable
 from typing import Any
 
-from clusterkit.cache.loads import Failed, Loaded, Outcome
+from clusterkit.cache.loads import Loaded, LoadFailure, Outcome
 from clusterkit.cache.store import CacheEntry, ValueKind
 from clusterkit.errors import UnsupportedPayload
 
@@ -34,7 +34,7 @@ def read_reply(reply: Any, time: Callable[[], float]) -> tuple[int, Outcome | No
         return LOADED, Loaded(read_entry(kind, body, left, time), "load"), hot is True
     if code == FAILED:
         text = str(body)
-        return FAILED, Failed(text, UnsupportedPayload(text) if kind == UNFIT else None), False
+        return FAILED, LoadFailure(text, UnsupportedPayload(text) if kind == UNFIT else None), False
     if code not in (LOADING, ABSENT):
         raise ValueError(f"unknown reply code {code!r} of a cache")
     return code, None, False

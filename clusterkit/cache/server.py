@@ -28,7 +28,7 @@ from typing import Any
 from clusterkit.actors.gen_server import GenServer, NoReply, running
 from clusterkit.actors.handlers import call
 from clusterkit.cache.invalidations import Invalidation, pack_invalidations, unpack_invalidations
-from clusterkit.cache.loads import Failed, Loads, Outcome
+from clusterkit.cache.loads import LoadFailure, Loads, Outcome
 from clusterkit.cache.replies import ABSENT, FAILED, HIT, LOADED, LOADING, MAX_BATCH, MAX_OFFERED, UNFIT, Reply
 from clusterkit.cache.store import CacheStore
 from clusterkit.core.dataclass import dataclass
@@ -100,7 +100,7 @@ class CacheServer(GenServer):
     def _reply(self, outcome: Outcome | None, times: int) -> Reply:
         if outcome is None:
             return _LOADING
-        if isinstance(outcome, Failed):
+        if isinstance(outcome, LoadFailure):
             return FAILED, UNFIT if isinstance(outcome.cause, UnsupportedPayload) else 0, outcome.text, None, False
         entry, at = outcome.entry, now()
         code = LOADED if outcome.source == "load" else HIT

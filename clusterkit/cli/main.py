@@ -14,7 +14,7 @@ import click
 from click.core import ParameterSource
 
 from clusterkit.cli.ask.duration import Duration
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.output import print_failure, print_json_failure
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.options import PortOption, apply_output_options
@@ -34,7 +34,7 @@ def run_line(argv: Sequence[str], settings: Settings) -> int:
     It prints as a command does, and may run in any thread. An empty line does nothing.
     """
     given = replace(settings, origins=dict(settings.origins), in_session=True, speaks_json=False)
-    return _run(argv, given)[0] if argv else Exit.OK
+    return _run(argv, given)[0] if argv else ExitCode.OK
 
 
 def _run(arguments: Sequence[str], settings: Settings) -> tuple[int, bool]:
@@ -43,27 +43,27 @@ def _run(arguments: Sequence[str], settings: Settings) -> tuple[int, bool]:
         outcome = cli.main(list(arguments), prog_name=name, standalone_mode=False, obj=settings)
     except Failure as failure:
         _report(failure, settings)
-        return failure.exit_code, failure.exit_code is Exit.TIMEOUT
+        return failure.exit_code, failure.exit_code is ExitCode.TIMEOUT
     except click.exceptions.NoArgsIsHelpError as no_command:
         no_command.show()
-        return Exit.USAGE, False
+        return ExitCode.USAGE, False
     except click.ClickException as mistake:
-        _report(Failure(Exit.USAGE, "usage", mistake.format_message(), _help_of(mistake)), settings)
-        return Exit.USAGE, False
+        _report(Failure(ExitCode.USAGE, "usage", mistake.format_message(), _help_of(mistake)), settings)
+        return ExitCode.USAGE, False
     except (KeyboardInterrupt, click.Abort):
-        return Exit.INTERRUPTED, False
+        return ExitCode.INTERRUPTED, False
     except BrokenPipeError:
         _drop_stdout()
-        return Exit.REFUSED, False
+        return ExitCode.REFUSED, False
     except BaseException as error:
         if _is_cancelled(error):  # Ctrl-C, anywhere in the loop
-            return Exit.INTERRUPTED, False
+            return ExitCode.INTERRUPTED, False
         if settings.debug or not isinstance(error, Exception):
             raise
         hint = "--debug shows the traceback; please report it"
-        _report(Failure(Exit.REFUSED, "fault", f"internal error: {error!r}", hint), settings)
-        return Exit.REFUSED, False
-    return outcome if isinstance(outcome, int) else Exit.OK, False
+        _report(Failure(ExitCode.REFUSED, "fault", f"internal error: {error!r}", hint), settings)
+        return ExitCode.REFUSED, False
+    return outcome if isinstance(outcome, int) else ExitCode.OK, False
 
 
 def _is_cancelled(error: BaseException) -> bool:

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import click
 
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.options import accept_global
 from clusterkit.cli.suggestions import SuggestingGroup
 
@@ -92,10 +92,10 @@ def load(name: str) -> click.Command:
 def _missing(name: str, module: str) -> Failure:
     if module.startswith("clusterkit"):
         message = f"`clusterkit {name}` is not part of this installation: module {module} is missing"
-        return Failure(Exit.REFUSED, "missing", message, "`clusterkit --help` lists the commands")
+        return Failure(ExitCode.REFUSED, "missing", message, "`clusterkit --help` lists the commands")
     message = f"`clusterkit {name}` needs {module.partition('.')[0]}, which is not installed"
     packages = _WEB if module.partition(".")[0] in _WEB else _CLI
-    return Failure(Exit.REFUSED, "extra", message, f"pip install {' '.join(packages)}")
+    return Failure(ExitCode.REFUSED, "extra", message, f"pip install {' '.join(packages)}")
 
 
 class LazyGroup(SuggestingGroup):

@@ -40,7 +40,7 @@ from clusterkit.command.locks import describe_locks
 from clusterkit.command.metrics import Metrics, Sample
 from clusterkit.command.questions import Others
 from clusterkit.command.sending import call_actor, cast_to_actor, checked_arguments
-from clusterkit.command.status import Status
+from clusterkit.command.status import StatusRows
 from clusterkit.command.stores import StoreCommands
 from clusterkit.command.topics import describe_topics
 from clusterkit.command.views import (
@@ -92,7 +92,7 @@ class CommandServer(GenServer):
         self._others = Others(kernel, ring)
         self._shares = command_ring.Shares(ring)
         self._reporter = EventReporter(node, self._services)
-        self._status = Status(node)
+        self._status = StatusRows(node)
         self._stores = StoreCommands(self.node.store, kernel.config.message_limit)
         self.metrics_of_node = Metrics(self.node)
 

@@ -58,7 +58,7 @@ class Row(Protocol):
         """List the present problems, and those after ``since``; the latest first."""
 
 
-class Status:
+class StatusRows:
     """The rows of one node."""
 
     def __init__(self, node: Host) -> None:

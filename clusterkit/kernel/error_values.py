@@ -52,11 +52,11 @@ _READERS: dict[str, Callable[[Any], Any]] = {
     "timedelta": lambda parts: timedelta(*parts),
     "path": Path,
     "purepath": PurePath,
-    "absent": lambda texts: Absent(*texts),
+    "absent": lambda texts: Placeholder(*texts),
 }
 
 
-class Absent(str):
+class Placeholder(str):
     """The text in place of an argument that could not cross."""
 
     __slots__ = ("_shown",)
@@ -72,7 +72,7 @@ class Absent(str):
         return self._shown
 
 
-_WRITERS[Absent] = "absent", lambda value: [str(value), repr(value)]
+_WRITERS[Placeholder] = "absent", lambda value: [str(value), repr(value)]
 
 
 def is_payload(value: Any, deeper: int = _MOST_DEEP) -> bool:
@@ -97,7 +97,7 @@ def is_exact(value: Any) -> bool:
 def add_tags(value: Any, deeper: int = _MOST_DEEP, *, whole: bool = True) -> Any:
     """Return a value with the tags of its types.
 
-    Raises `TypeError` if a part of it cannot cross; without ``whole`` there is an `Absent` in the place of that part.
+    Raises `TypeError` if a part of it cannot cross; without ``whole`` there is an `Placeholder` in the place of that part.
     """
     kind = type(value)
     if kind is str and not _has_utf8(value):

@@ -30,7 +30,7 @@ from clusterkit.core.foreign_errors import (
 from clusterkit.core.module_names import shared_name
 from clusterkit.errors import CallError, RemoteError
 from clusterkit.kernel.error_classes import builtin_base, constructor_args, find_class, make
-from clusterkit.kernel.error_values import Absent, add_tags, is_exact, is_payload, remove_tags
+from clusterkit.kernel.error_values import Placeholder, add_tags, is_exact, is_payload, remove_tags
 from clusterkit.wire.payload import PayloadError, decode, decode_without_messages, encode
 
 _TEXT_LIMIT = 16 << 10
@@ -277,7 +277,7 @@ def _read_values(fields: dict[str, Any], exact: dict[str, Any]) -> tuple[list[An
 def _has_text(error: Exception, text: str) -> bool:
     """Return whether an exception has the original text, and not by the text of absent arguments."""
     is_plain = type(error).__str__ is BaseException.__str__
-    return _short(text_of(error)) == text and not (is_plain and Absent in map(type, args_of(error)))
+    return _short(text_of(error)) == text and not (is_plain and Placeholder in map(type, args_of(error)))
 
 
 @lru_cache(256)

@@ -23,7 +23,18 @@ from clusterkit.errors import (
 )
 from clusterkit.runtime import Tasks, now
 from clusterkit.transport.base import Stream
-from clusterkit.transport.redial import CallDown, Dial, DialFailed, Event, Hurry, Opened, Parted, Reach, Tick, Unwanted
+from clusterkit.transport.redial import (
+    CallDown,
+    Dial,
+    DialFailed,
+    Event,
+    Hurry,
+    Opened,
+    Parted,
+    Reach,
+    RedialTick,
+    Unwanted,
+)
 from clusterkit.wire.handshake import Proven
 
 logger = logging.getLogger("clusterkit.transport")
@@ -116,7 +127,7 @@ class Dialler:
             self._timer.cancel()
             self._timer = None
         if (at := self._redial.next_deadline) is not None and not self._closed:
-            self._timer = asyncio.get_running_loop().call_at(at, self.step, Tick())
+            self._timer = asyncio.get_running_loop().call_at(at, self.step, RedialTick())
 
     def judge(self, why: str | None) -> bool:
         """Take the ring's verdict: why the peer is down, or None. Return whether that is new."""

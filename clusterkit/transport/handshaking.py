@@ -11,18 +11,18 @@ from clusterkit.wire.handshake import (
     Admit,
     Admitted,
     Challenged,
-    Closed,
     Effect,
     Event,
     Failed,
+    HandshakeTick,
     Initiator,
     Judge,
     Judged,
+    PeerClosed,
     Proven,
     Received,
     Rejected,
     Responder,
-    Tick,
     Write,
 )
 from clusterkit.wire.proof import Party
@@ -80,8 +80,8 @@ async def respond(
 
 
 def _step(machine: Initiator | Responder, event: Event) -> list[Effect]:
-    """Step a machine. For a `Tick` the time is at least the deadline: some loops fire timers up to a millisecond early."""
-    at = max(now(), machine.next_deadline or 0.0) if isinstance(event, Tick) else now()
+    """Step a machine. For a `HandshakeTick` the time is at least the deadline: some loops fire timers up to a millisecond early."""
+    at = max(now(), machine.next_deadline or 0.0) if isinstance(event, HandshakeTick) else now()
     return machine.step(event, at)
 
 
@@ -92,10 +92,12 @@ async def until_admitted(stream: Stream, machine: Responder, wait: float) -> Eve
         async with asyncio.timeout_at(min(admitted_at, deadline)):
             data = await stream.read(1)
     except TimeoutError:
-        return Admitted() if admitted_at <= deadline else Tick()  # compared with each other, not with the clock
+        return (
+            Admitted() if admitted_at <= deadline else HandshakeTick()
+        )  # compared with each other, not with the clock
     except OSError:
-        return Closed()
-    return Received(data) if data else Closed()
+        return PeerClosed()
+    return Received(data) if data else PeerClosed()
 
 
 async def _next_event(stream: Stream, machine: Initiator | Responder) -> Event:
@@ -103,9 +105,9 @@ async def _next_event(stream: Stream, machine: Initiator | Responder) -> Event:
         async with asyncio.timeout_at(machine.next_deadline):
             data = await stream.read(machine.wants)
     except TimeoutError:
-        return Tick()
+        return HandshakeTick()
     except OSError as error:
         if isinstance(error, ssl.SSLError) and isinstance(machine, Initiator):
             raise  # it has the reason of the other end, for example a refused certificate
-        return Closed()
-    return Received(data) if data else Closed()
+        return PeerClosed()
+    return Received(data) if data else PeerClosed()

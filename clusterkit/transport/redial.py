@@ -8,7 +8,7 @@ Rules:
 - A connection that lasted a second is redialled at once when it is lost. A shorter one waits for the backoff, or it would
   be opened and lost in a loop.
 
-The caller carries out the effects, and steps the machine with `Tick` at ``next_deadline``.
+The caller carries out the effects, and steps the machine with `RedialTick` at ``next_deadline``.
 """
 
 from enum import Enum
@@ -66,11 +66,11 @@ class Hurry:
 
 
 @dataclass(frozen=True, slots=True)
-class Tick:
+class RedialTick:
     """A deadline may have passed."""
 
 
-Event = Wanted | Unwanted | DialFailed | Opened | Lost | Parted | Hurry | Tick
+Event = Wanted | Unwanted | DialFailed | Opened | Lost | Parted | Hurry | RedialTick
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +129,7 @@ class Reach:
 
     @property
     def next_deadline(self) -> float | None:
-        """When to step with `Tick`; None if no timer is needed."""
+        """When to step with `RedialTick`; None if no timer is needed."""
         give_up = self._since + self._patience if self._since is not None and not self.down else None
         return min((at for at in (give_up, self._dial_at) if at is not None), default=None)
 

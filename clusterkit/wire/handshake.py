@@ -3,7 +3,7 @@
 The messages are HELLO, CHAL, AUTH_I and AUTH_R; `clusterkit.wire.proof` has their bytes and keys. The initiator proves
 itself first, so a stranger gets 37 bytes without information. `Initiator` and `Responder` are two machines with one
 interface: ``step(event, now)`` returns effects, ``wants`` is the number of bytes to read next, ``next_deadline`` the
-time for a `Tick`. After `Failed` or `Rejected`, close the connection.
+time for a `HandshakeTick`. After `Failed` or `Rejected`, close the connection.
 
 Rules: before a MAC is checked, only fixed sizes and ``len`` are read; fields are parsed after it. Comparisons take
 constant time. Every accepted cookie is tried.
@@ -54,12 +54,12 @@ class Received:
 
 
 @dataclass(frozen=True, slots=True)
-class Closed:
+class PeerClosed:
     """The peer closed the connection, or it was lost."""
 
 
 @dataclass(frozen=True, slots=True)
-class Tick:
+class HandshakeTick:
     """The deadline may have passed."""
 
 
@@ -76,7 +76,7 @@ class Judged:
     boot: int
 
 
-Event = Received | Closed | Tick | Admitted | Judged
+Event = Received | PeerClosed | HandshakeTick | Admitted | Judged
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,9 +161,9 @@ class _Handshake:
         match event:
             case Received(data=data):
                 return self._collect(data)
-            case Closed():
+            case PeerClosed():
                 return self._fail(self._closed())
-            case Tick() if self.next_deadline is not None and now >= self.next_deadline:
+            case HandshakeTick() if self.next_deadline is not None and now >= self.next_deadline:
                 return self._fail(ProtocolError("the handshake took too long"))
         return []
 

@@ -15,18 +15,18 @@ from clusterkit.wire.channel import Channel, Deliver, Health, Resumed
 from clusterkit.wire.handshake import (
     Admit,
     Admitted,
-    Closed,
     Effect,
     Event,
     Failed,
+    HandshakeTick,
     Initiator,
     Judge,
     Judged,
+    PeerClosed,
     Proven,
     Received,
     Rejected,
     Responder,
-    Tick,
     Write,
 )
 from clusterkit.wire.proof import Party, RecordKeys, Status
@@ -94,14 +94,14 @@ class End:
 
     def closed(self) -> None:
         """The other end closed."""
-        self._step(Closed())
+        self._step(PeerClosed())
         if self.error is None and self._channel is not None:
             self.error = ConnectionResetError()
 
     def expire(self) -> None:
         """The handshake's deadline passes."""
         if (deadline := self._machine.next_deadline) is not None:
-            self._carry_out(self._machine.step(Tick(), deadline))
+            self._carry_out(self._machine.step(HandshakeTick(), deadline))
 
     def _step(self, event: Event) -> bytes:
         return self._carry_out(self._machine.step(event, 0.0))

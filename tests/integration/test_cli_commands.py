@@ -22,7 +22,7 @@ from unittest.mock import patch
 import pytest
 
 from clusterkit.cli.ask.failure import Failure
-from clusterkit.cli.ask.question import Session, Target, ask
+from clusterkit.cli.ask.question import NodeSession, Target, ask
 from clusterkit.cli.main import run
 from tests.integration.test_cli import COMMAND, COOKIE, PATIENCE, START_UP, Started, environment, eventually
 from tests.support import forked
@@ -523,7 +523,7 @@ def target(node: Started, timeout: float = SECONDS) -> Target:
 
 
 def test_an_answer_that_came_counts_though_the_node_hangs_then(other: Started) -> None:
-    async def asking(asked: Session) -> Any:
+    async def asking(asked: NodeSession) -> Any:
         told = await asked.call("ping")
         other.process.send_signal(signal.SIGSTOP)  # and so it says no goodbye
         return told
@@ -532,13 +532,13 @@ def test_an_answer_that_came_counts_though_the_node_hangs_then(other: Started) -
 
 
 def test_a_fault_on_this_side_is_not_laid_on_the_node(other: Started) -> None:
-    async def faulty(asked: Session) -> Any:
+    async def faulty(asked: NodeSession) -> Any:
         return (await asked.call("ping"))["no such part"]
 
     with pytest.raises(KeyError):
         ask(target(other), faulty)
 
-    async def called_wrongly(asked: Session) -> Any:
+    async def called_wrongly(asked: NodeSession) -> Any:
         return await asked.call("ping", "too much")
 
     with pytest.raises(Failure, match="other reports: TypeError") as caught:

@@ -9,7 +9,7 @@ import click
 import pytest
 
 from clusterkit import Client, Config, GenServer, Node, NoSuchMethod, cast
-from clusterkit.cli.ask.question import Session, Target
+from clusterkit.cli.ask.question import NodeSession, Target
 from clusterkit.cli.commands.status import show_status
 from clusterkit.cli.commands.status_reports import ask_status
 from clusterkit.command import status
@@ -37,7 +37,7 @@ async def look(node: Node, timeout: float = 5.0, period: float = 600.0, through:
     """Ask as the command line does; see that what it says can be shown."""
     async with Client("127.0.0.1", node.id.port, cookie=COOKIE) as client:
         target = Target("127.0.0.1", node.id.port, COOKIE.encode(), timeout, through=through)
-        told = await ask_status(Session(client, target, now() + timeout), period)
+        told = await ask_status(NodeSession(client, target, now() + timeout), period)
     assert all(line.isprintable() for line in click.unstyle(show_status(told)).splitlines())
     return told
 

@@ -2,7 +2,7 @@
 
 import re
 
-from clusterkit.cli.ask.failure import Exit
+from clusterkit.cli.ask.failure import ExitCode
 from clusterkit.cli.table import TABLE
 from docs.make_cli_page import PAGE, REFERENCE, blocks_of, reference
 
@@ -35,4 +35,4 @@ def test_nothing_of_this_machine_or_of_a_terminal_is_in_it() -> None:
 
 
 def test_every_exit_code_is_explained() -> None:
-    assert re.findall(r"^\| (\d+) \|", TEXT, re.MULTILINE) == [str(int(code)) for code in Exit]
+    assert re.findall(r"^\| (\d+) \|", TEXT, re.MULTILINE) == [str(int(code)) for code in ExitCode]

@@ -24,7 +24,7 @@ from dataclasses import field, fields, replace
 from pathlib import Path
 from typing import Any
 
-from clusterkit.cli.ask.failure import Exit, Failure, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.toml_text import parse_toml
 from clusterkit.core.dataclass import dataclass
@@ -70,7 +70,7 @@ class Contexts:
         """Return a context; raises `Failure` for an unknown name."""
         if name not in self.by_name:
             known = ", ".join(sorted(self.by_name)) or "none; `clusterkit context add NAME` saves one"
-            raise Failure(Exit.USAGE, "context", f"unknown context {name!r}", f"known contexts: {known}")
+            raise Failure(ExitCode.USAGE, "context", f"unknown context {name!r}", f"known contexts: {known}")
         return self.by_name[name]
 
     def put(self, name: str, context: Context) -> "Contexts":
@@ -231,14 +231,14 @@ def _check_trust(path: Path, status: os.stat_result) -> None:
     mode = stat.S_IMODE(status.st_mode)
     if mode & _OTHERS_WRITE:
         message = f"other users may write {path} (mode {mode:04o})"
-        raise Failure(Exit.USAGE, "context", message, f"chmod go-w {path}, after checking what it says")
+        raise Failure(ExitCode.USAGE, "context", message, f"chmod go-w {path}, after checking what it says")
     if status.st_uid not in {0, os.geteuid()}:
         hint = "set XDG_CONFIG_HOME to a directory of your own, or change the owner"
-        raise Failure(Exit.USAGE, "context", f"{path} belongs to another user (uid {status.st_uid})", hint)
+        raise Failure(ExitCode.USAGE, "context", f"{path} belongs to another user (uid {status.st_uid})", hint)
 
 
 def _bad(path: Path, why: str) -> Failure:
-    return Failure(Exit.USAGE, "context", f"cannot use {path}: {why}", "correct the file, or move it away")
+    return Failure(ExitCode.USAGE, "context", f"cannot use {path}: {why}", "correct the file, or move it away")
 
 
 def _parse(path: Path, text: bytes) -> Contexts:
@@ -319,7 +319,7 @@ class Draft:
 
 
 def _unwritten(path: Path, error: OSError) -> Failure:
-    return Failure(Exit.REFUSED, "file", f"cannot write {path}: {error.strerror or error}")
+    return Failure(ExitCode.REFUSED, "file", f"cannot write {path}: {error.strerror or error}")
 
 
 def _alone(folder: int, path: Path) -> None:
@@ -331,7 +331,7 @@ def _alone(folder: int, path: Path) -> None:
     try:
         fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        raise Failure(Exit.REFUSED, "busy", f"another process is writing {path}", "try again") from None
+        raise Failure(ExitCode.REFUSED, "busy", f"another process is writing {path}", "try again") from None
 
 
 def _write(path: Path, contexts: Contexts) -> None:

@@ -11,7 +11,7 @@ import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from clusterkit.cli.ask.failure import Exit, Failure, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 from clusterkit.runtime import entropy
@@ -87,7 +87,7 @@ def read_cookie_file(path: Path) -> bytes:
 
 
 def _refused(message: str, hint: str) -> Failure:
-    return Failure(Exit.COOKIE, "cookie", message, hint)
+    return Failure(ExitCode.COOKIE, "cookie", message, hint)
 
 
 async def new_cookie() -> str:
@@ -107,4 +107,4 @@ def write_cookie_file(path: Path, cookie: str, *, force: bool) -> None:
         if force:
             fresh.replace(path)
     except OSError as error:
-        raise Failure(Exit.REFUSED, "file", f"cannot write {path}: {error.strerror or error}") from None
+        raise Failure(ExitCode.REFUSED, "file", f"cannot write {path}: {error.strerror or error}") from None

@@ -43,7 +43,7 @@ _MOST_NAMED = 12  # members that a hint names
 SAME_AUTHORITY = "both sides need TLS, and a certificate signed by the other side's --tls-ca"
 
 
-class Exit(IntEnum):
+class ExitCode(IntEnum):
     """The exit codes of every command."""
 
     OK = 0
@@ -62,7 +62,7 @@ class Exit(IntEnum):
 class Failure(Exception):
     """A failed command. ``code`` is a word for scripts, ``hint`` the next step for people."""
 
-    def __init__(self, exit_code: Exit, code: str, message: str, hint: str = "") -> None:
+    def __init__(self, exit_code: ExitCode, code: str, message: str, hint: str = "") -> None:
         super().__init__(message)
         self.exit_code = exit_code
         self.code = code
@@ -72,13 +72,13 @@ class Failure(Exception):
 
 def usage(message: str, hint: str = "") -> Failure:
     """Create the failure for wrong usage."""
-    return Failure(Exit.USAGE, "usage", message, hint)
+    return Failure(ExitCode.USAGE, "usage", message, hint)
 
 
 def no_answer(where: str, timeout: float) -> Failure:
     """Create the failure for a node that did not answer in time."""
     hint = "the node may be hung or overloaded; -t SECONDS waits longer"
-    return Failure(Exit.TIMEOUT, "timeout", f"no answer from {where} within {timeout:g} s", hint)
+    return Failure(ExitCode.TIMEOUT, "timeout", f"no answer from {where} within {timeout:g} s", hint)
 
 
 def of_question(error: OSError | ClusterError, where: str, timeout: float) -> Failure:
@@ -87,54 +87,54 @@ def of_question(error: OSError | ClusterError, where: str, timeout: float) -> Fa
         case CallTimeout() | TimeoutError():
             return no_answer(where, timeout)
         case AuthFailed():
-            return Failure(Exit.COOKIE, "cookie", f"authentication with {where} failed: {error}", SAME_COOKIE)
+            return Failure(ExitCode.COOKIE, "cookie", f"authentication with {where} failed: {error}", SAME_COOKIE)
         case WrongNode():
             hint = "-I requires a node of that name; without it any node may answer"
-            return Failure(Exit.WRONG, "wrong-node", f"the wrong node answers at {where}: {error}", hint)
+            return Failure(ExitCode.WRONG, "wrong-node", f"the wrong node answers at {where}: {error}", hint)
         case WrongRing() | VersionMismatch() | NameConflict():
             hint = "it is in another cluster, or runs another version of clusterkit"
-            return Failure(Exit.WRONG, "wrong-cluster", f"the node at {where} is incompatible: {error}", hint)
+            return Failure(ExitCode.WRONG, "wrong-cluster", f"the node at {where} is incompatible: {error}", hint)
         case NodeDown():
             hint = "the node stopped, or the connection broke; try again"
-            return Failure(Exit.UNREACHABLE, "unreachable", f"the connection to {where} was lost: {error}", hint)
+            return Failure(ExitCode.UNREACHABLE, "unreachable", f"the connection to {where} was lost: {error}", hint)
         case ProtocolError():
             hint = _OTHER_PROTOCOL
-            return Failure(Exit.WRONG, "wrong-protocol", f"{where} is not a clusterkit node: {error}", hint)
+            return Failure(ExitCode.WRONG, "wrong-protocol", f"{where} is not a clusterkit node: {error}", hint)
         case ConfigError():
             return usage(str(error), "`clusterkit --help` shows the usage")
         case OSError():
             return _unreachable(error, where)
     return Failure(
-        Exit.REFUSED, "refused", f"the node at {where} refused: {error}", "it may be busy or stopping; try again"
+        ExitCode.REFUSED, "refused", f"the node at {where} refused: {error}", "it may be busy or stopping; try again"
     )
 
 
-_ANSWERS: tuple[tuple[type[Exception], Exit, str, str], ...] = (  # the first match counts
-    (AlreadyInRing, Exit.REFUSED, "already-in-ring", "run `clusterkit leave` first"),
-    (NotInRing, Exit.REFUSED, "not-in-ring", _INTO_A_RING),
-    (NameConflict, Exit.REFUSED, "name-conflict", _NAME_OF_ITS_OWN),
-    (AuthFailed, Exit.COOKIE, "cookie", SAME_COOKIE),
-    (WrongNode, Exit.WRONG, "wrong-node", "another node answers at that address"),
-    (WrongRing, Exit.WRONG, "wrong-cluster", "both rings must have the same ID"),
+_ANSWERS: tuple[tuple[type[Exception], ExitCode, str, str], ...] = (  # the first match counts
+    (AlreadyInRing, ExitCode.REFUSED, "already-in-ring", "run `clusterkit leave` first"),
+    (NotInRing, ExitCode.REFUSED, "not-in-ring", _INTO_A_RING),
+    (NameConflict, ExitCode.REFUSED, "name-conflict", _NAME_OF_ITS_OWN),
+    (AuthFailed, ExitCode.COOKIE, "cookie", SAME_COOKIE),
+    (WrongNode, ExitCode.WRONG, "wrong-node", "another node answers at that address"),
+    (WrongRing, ExitCode.WRONG, "wrong-cluster", "both rings must have the same ID"),
     (
         VersionMismatch,
-        Exit.WRONG,
+        ExitCode.WRONG,
         "wrong-protocol",
         "all nodes need versions of clusterkit that speak the same protocol",
     ),
-    (ProtocolError, Exit.WRONG, "wrong-protocol", _OTHER_PROTOCOL),
+    (ProtocolError, ExitCode.WRONG, "wrong-protocol", _OTHER_PROTOCOL),
     (
         NoQuorum,
-        Exit.TIMEOUT,
+        ExitCode.TIMEOUT,
         "no-quorum",
         "`clusterkit members` shows who is down; keys need a majority of their copies",
     ),
-    (JoinTimeout, Exit.TIMEOUT, "timeout", "the node keeps trying, so it may still succeed"),
-    (TimeoutError, Exit.TIMEOUT, "timeout", "-t SECONDS waits longer; it may still succeed"),
-    (NodeDown, Exit.UNREACHABLE, "unreachable", "`clusterkit members` shows since when, and why"),
-    (OSError, Exit.UNREACHABLE, "unreachable", _ITS_OWN_WAY),
-    (LookupError, Exit.REFUSED, "not-found", _AS_IT_SEES_IT),
-    (ConfigError, Exit.USAGE, "usage", "`clusterkit --help` lists the commands"),
+    (JoinTimeout, ExitCode.TIMEOUT, "timeout", "the node keeps trying, so it may still succeed"),
+    (TimeoutError, ExitCode.TIMEOUT, "timeout", "-t SECONDS waits longer; it may still succeed"),
+    (NodeDown, ExitCode.UNREACHABLE, "unreachable", "`clusterkit members` shows since when, and why"),
+    (OSError, ExitCode.UNREACHABLE, "unreachable", _ITS_OWN_WAY),
+    (LookupError, ExitCode.REFUSED, "not-found", _AS_IT_SEES_IT),
+    (ConfigError, ExitCode.USAGE, "usage", "`clusterkit --help` lists the commands"),
 )
 
 
@@ -143,12 +143,12 @@ def of_answer(error: OSError | ClusterError, name: str, where: str, timeout: flo
     if not is_remote(error):
         return _of_call(error, name, where, timeout)
     if type(error) is JoinError:  # its own dial failed
-        return Failure(Exit.UNREACHABLE, "unreachable", f"{name} reports: {error}", _ITS_OWN_WAY)
+        return Failure(ExitCode.UNREACHABLE, "unreachable", f"{name} reports: {error}", _ITS_OWN_WAY)
     why = re.sub(r": `(await |retry=).*", "", str(error))  # the rest is advice for programs
     for kind, exit_code, code, hint in _ANSWERS:
         if isinstance(error, kind):
             return Failure(exit_code, code, f"{name} reports: {why}", hint)
-    return Failure(Exit.REFUSED, "refused", f"{name} reports: {why}", "--debug shows the traceback")
+    return Failure(ExitCode.REFUSED, "refused", f"{name} reports: {why}", "--debug shows the traceback")
 
 
 def is_remote(error: Exception) -> bool:
@@ -159,7 +159,7 @@ def is_remote(error: Exception) -> bool:
 def _of_call(error: OSError | ClusterError, name: str, where: str, timeout: float) -> Failure:
     if isinstance(error, NoSuchMethod | NoSuchServer):
         hint = "it may run another version: `clusterkit doctor` compares them"
-        return Failure(Exit.WRONG, "wrong-protocol", f"{name} at {where} does not know this command", hint)
+        return Failure(ExitCode.WRONG, "wrong-protocol", f"{name} at {where} does not know this command", hint)
     if isinstance(error, UnsupportedPayload | MessageTooLarge):
         return usage(
             f"cannot send the arguments: {error}", "they may be texts, numbers, lists and maps, up to 1 MiB in total"
@@ -169,7 +169,7 @@ def _of_call(error: OSError | ClusterError, name: str, where: str, timeout: floa
 
 def not_in_ring(name: str) -> Failure:
     """Create the failure for a command that needs a ring, on a node without one."""
-    return Failure(Exit.REFUSED, "not-in-ring", f"{name} is not in a ring", _INTO_A_RING)
+    return Failure(ExitCode.REFUSED, "not-in-ring", f"{name} is not in a ring", _INTO_A_RING)
 
 
 def not_found(error: UnknownNode, name: str, sought: Sequence[str], known: Sequence[str]) -> Failure:
@@ -181,19 +181,19 @@ def not_found(error: UnknownNode, name: str, sought: Sequence[str], known: Seque
     shown = f"{', '.join(known[:_MOST_NAMED])}{', ...' * (len(known) > _MOST_NAMED)}"
     many = f"{len(known)} members are" if len(known) != 1 else "1 member is"
     hint = f"{meant}{many} known: {shown}" if known else "`clusterkit members` lists the members"
-    return Failure(Exit.REFUSED, "not-found", f"{error}, as {name} sees it", hint)
+    return Failure(ExitCode.REFUSED, "not-found", f"{error}, as {name} sees it", hint)
 
 
 def _unreachable(error: OSError, where: str) -> Failure:
     import ssl  # noqa: PLC0415 - loaded already where there can be such an error
 
     if isinstance(error, ssl.SSLError):
-        return Failure(Exit.COOKIE, "tls", str(error), SAME_AUTHORITY)
+        return Failure(ExitCode.COOKIE, "tls", str(error), SAME_AUTHORITY)
     if isinstance(error, ConnectionRefusedError):
         hint = f"start one with `clusterkit start NAME@{where} --ring ID`, or give its address with -H and -p"
-        return Failure(Exit.UNREACHABLE, "unreachable", f"nothing listens on {where} (connection refused)", hint)
+        return Failure(ExitCode.UNREACHABLE, "unreachable", f"nothing listens on {where} (connection refused)", hint)
     hint = "-H and -p give the address of the node"
-    return Failure(Exit.UNREACHABLE, "unreachable", f"cannot reach {where}: {error.strerror or error}", hint)
+    return Failure(ExitCode.UNREACHABLE, "unreachable", f"cannot reach {where}: {error.strerror or error}", hint)
 
 
 def of_start(error: ClusterError) -> Failure:
@@ -201,22 +201,24 @@ def of_start(error: ClusterError) -> Failure:
     match error:
         case ListenError():
             hint = "choose another port, or 0 for a free one"
-            return Failure(Exit.REFUSED, "listen", str(error), hint)
+            return Failure(ExitCode.REFUSED, "listen", str(error), hint)
         case AuthFailed():
-            return Failure(Exit.COOKIE, "cookie", f"the seed refused the cookie ({error})", SAME_COOKIE)
+            return Failure(ExitCode.COOKIE, "cookie", f"the seed refused the cookie ({error})", SAME_COOKIE)
         case WrongRing():
             hint = "--ring must be the ring of the seed: `clusterkit -H HOST -p PORT ping` shows it"
-            return Failure(Exit.WRONG, "wrong-ring", str(error), hint)
+            return Failure(ExitCode.WRONG, "wrong-ring", str(error), hint)
         case WrongNode():
-            return Failure(Exit.WRONG, "wrong-node", str(error), "--seed HOST:PORT, without a name, accepts any node")
+            return Failure(
+                ExitCode.WRONG, "wrong-node", str(error), "--seed HOST:PORT, without a name, accepts any node"
+            )
         case VersionMismatch():
             hint = "all nodes of a ring need versions of clusterkit that speak the same protocol"
-            return Failure(Exit.WRONG, "wrong-protocol", str(error), hint)
+            return Failure(ExitCode.WRONG, "wrong-protocol", str(error), hint)
         case NameConflict():
-            return Failure(Exit.REFUSED, "name-conflict", str(error), _NAME_OF_ITS_OWN)
+            return Failure(ExitCode.REFUSED, "name-conflict", str(error), _NAME_OF_ITS_OWN)
         case StateError():
             hint = "give each node its own --state-dir; move a damaged one away, and join through --seed"
-            return Failure(Exit.REFUSED, "state", str(error), hint)
+            return Failure(ExitCode.REFUSED, "state", str(error), hint)
         case ConfigError():
             return usage(str(error), "`clusterkit start --help` shows the usage")
-    return Failure(Exit.REFUSED, "refused", str(error))
+    return Failure(ExitCode.REFUSED, "refused", str(error))

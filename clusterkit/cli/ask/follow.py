@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack
 from typing import Any, TypeVar
 
-from clusterkit.cli.ask.failure import Exit, Failure, no_answer, not_found, of_answer, of_question
+from clusterkit.cli.ask.failure import ExitCode, Failure, no_answer, not_found, of_answer, of_question
 from clusterkit.cli.ask.interrupts import run_work
 from clusterkit.cli.ask.question import config_beyond
 from clusterkit.command.client import Client
@@ -25,7 +25,7 @@ CONNECTED = "Connected"
 MISSED = "Missed"
 
 _WAIT = 4.0  # seconds that the node waits for an event
-_LOST = (Exit.UNREACHABLE, Exit.TIMEOUT)  # failures after which the connection is reopened
+_LOST = (ExitCode.UNREACHABLE, ExitCode.TIMEOUT)  # failures after which the connection is reopened
 _FIRST, _MOST = 0.1, 2.0  # seconds between two attempts to connect: the first, and the maximum
 
 
@@ -166,7 +166,7 @@ def run_following(work: Coroutine[Any, Any, T]) -> T:
     try:
         outcome = run_work(runner, work)
     except Failure as failure:
-        if failure.exit_code is not Exit.TIMEOUT:
+        if failure.exit_code is not ExitCode.TIMEOUT:
             runner.close()
         raise
     except BaseException:

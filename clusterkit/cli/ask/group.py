@@ -9,7 +9,7 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
-from clusterkit.cli.ask.failure import Exit, Failure, of_question, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, of_question, usage
 from clusterkit.command.client import Client
 from clusterkit.core.identity import NodeId, format_host_port
 from clusterkit.errors import ClusterError, ConfigError, StateError
@@ -51,16 +51,16 @@ def _running(group: str, name: str | None) -> tuple[list[NodeId], bytes]:
     except ConfigError as error:
         raise usage(str(error)) from None
     except StateError as error:
-        raise Failure(Exit.REFUSED, "state", str(error)) from None
+        raise Failure(ExitCode.REFUSED, "state", str(error)) from None
     if not addresses:
         here = ", ".join(running_groups(os.environ)) or "none"
         hint = f"start one with Node({group!r}), as the user that asks; -H and -p address a node elsewhere"
         message = f"no node of group {group!r} runs on this machine; groups here: {here}"
-        raise Failure(Exit.UNREACHABLE, "unreachable", message, hint)
+        raise Failure(ExitCode.UNREACHABLE, "unreachable", message, hint)
     nodes = [NodeId.parse(address) for address in addresses]
     chosen = [node for node in nodes if name in (None, node.name)]
     if not chosen:
         names = ", ".join(node.name for node in nodes[:_MOST_NAMED]) + ", ..." * (len(nodes) > _MOST_NAMED)
         message = f"no node {name!r} of group {group!r} runs on this machine; its nodes here: {names}"
-        raise Failure(Exit.WRONG, "wrong-node", message, "without -I any of them may answer")
+        raise Failure(ExitCode.WRONG, "wrong-node", message, "without -I any of them may answer")
     return chosen, cookie

@@ -39,7 +39,7 @@ class Target:
         return format_host_port(self.host, self.port)
 
 
-class Session:
+class NodeSession:
     """A connection to the node that is asked: the addressed one, or another member through it."""
 
     def __init__(self, client: Client, target: Target, end: float) -> None:
@@ -109,7 +109,7 @@ class Session:
         return None
 
 
-Question = Callable[[Session], Awaitable[Any]]
+Question = Callable[[NodeSession], Awaitable[Any]]
 Outcome = tuple[Any, Failure | None]
 
 
@@ -164,12 +164,12 @@ async def _ask_within(target: Target, question: Question, outcomes: list[Outcome
         async with Client(
             target.host, target.port, cookie=target.cookie, tls=target.tls, config=config, expect=target.instance
         ) as client:
-            outcomes.append(await _outcome_of(Session(client, target, end), question, target))
+            outcomes.append(await _outcome_of(NodeSession(client, target, end), question, target))
     except (OSError, ClusterError) as error:
         outcomes.append((None, _from(error, of_question(error, target.where, target.timeout))))
 
 
-async def _outcome_of(session: Session, question: Question, target: Target) -> Outcome:
+async def _outcome_of(session: NodeSession, question: Question, target: Target) -> Outcome:
     """Ask over an open connection; return the answer or the failure."""
     try:
         return await question(session), None

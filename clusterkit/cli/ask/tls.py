@@ -1,6 +1,6 @@
 """Read the certificates of the command line: three files, all or none."""
 
-from clusterkit.cli.ask.failure import Exit, Failure, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.errors import ConfigError
 from clusterkit.transport.tls import TLS
 
@@ -18,5 +18,5 @@ def find_tls(certificate: str | None, key: str | None, authority: str | None) ->
         return TLS.from_files(certificate, key, authority)
     except ConfigError as error:
         raise Failure(
-            Exit.COOKIE, "tls", str(error), "all three must be PEM files, and only the owner may read the key"
+            ExitCode.COOKIE, "tls", str(error), "all three must be PEM files, and only the owner may read the key"
         ) from None

@@ -14,7 +14,7 @@ from clusterkit.errors import ConfigError
 _FORMS = "write a node as NAME@HOST:PORT, or as three words: NAME HOST PORT"
 
 
-class Named(NamedTuple):
+class NamedMember(NamedTuple):
     """The name of a member, and the address typed with it, if any."""
 
     name: str
@@ -43,11 +43,11 @@ def read_node(words: Sequence[str]) -> str:
     return found[0]
 
 
-def read_members(words: Sequence[str]) -> list[Named]:
+def read_members(words: Sequence[str]) -> list[NamedMember]:
     """Read members; three words of which the last is a number are a triple. Raises `Failure`.
 
     >>> read_members(["a", "b", "127.0.0.1", "7023", "c@127.0.0.1:7024"])[1:]
-    [Named(name='b', address='127.0.0.1:7023'), Named(name='c', address='127.0.0.1:7024')]
+    [NamedMember(name='b', address='127.0.0.1:7023'), NamedMember(name='c', address='127.0.0.1:7024')]
     """
     found, rest = [], list(words)
     while rest:
@@ -58,7 +58,7 @@ def read_members(words: Sequence[str]) -> list[Named]:
     return found
 
 
-def read_member(words: Sequence[str]) -> Named:
+def read_member(words: Sequence[str]) -> NamedMember:
     """Read one member: its name, a triple, or ``NAME@HOST:PORT``; raises `Failure`."""
     return _member(words)
 
@@ -104,11 +104,11 @@ def _dialable(node: NodeId) -> str:
     return str(node)
 
 
-def _member(words: Sequence[str]) -> Named:
+def _member(words: Sequence[str]) -> NamedMember:
     if len(words) == 1 and "@" not in words[0]:
-        return Named(_name(words[0]))
+        return NamedMember(_name(words[0]))
     name, _, address = _node(words).partition("@")
-    return Named(name, address)
+    return NamedMember(name, address)
 
 
 def _name(word: str) -> str:
@@ -118,6 +118,6 @@ def _name(word: str) -> str:
         raise usage(str(error), _FORMS) from None
 
 
-def other_address(named: Named, known: str) -> Failure:
+def other_address(named: NamedMember, known: str) -> Failure:
     """Create the failure for a member with another address than typed."""
     return usage(f"{named.name} is at {known}, not at {named.address}", "its name alone is enough")

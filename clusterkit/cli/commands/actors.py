@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clusterkit.cli.ask.failure import Exit, Failure, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.cli.ask.output import plain
 from clusterkit.cli.ask.session import answer, read_stdin
 from clusterkit.cli.ask.settings import Settings
@@ -18,16 +18,16 @@ from clusterkit.core.text import one_line
 from clusterkit.errors import RemoteError
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Session
+    from clusterkit.cli.ask.question import NodeSession
 
 _MARGIN = 0.2  # of the timeout, for the way there and back
-_FAILURES: Mapping[str, tuple[Exit, str]] = {
-    "CallTimeout": (Exit.TIMEOUT, "timeout"),
-    "NodeDown": (Exit.UNREACHABLE, "unreachable"),
-    "NoSuchServer": (Exit.REFUSED, "not-found"),
-    "NoSuchMethod": (Exit.REFUSED, "not-found"),
-    "UnknownNode": (Exit.REFUSED, "not-found"),
-    "UnsupportedPayload": (Exit.USAGE, "usage"),
+_FAILURES: Mapping[str, tuple[ExitCode, str]] = {
+    "CallTimeout": (ExitCode.TIMEOUT, "timeout"),
+    "NodeDown": (ExitCode.UNREACHABLE, "unreachable"),
+    "NoSuchServer": (ExitCode.REFUSED, "not-found"),
+    "NoSuchMethod": (ExitCode.REFUSED, "not-found"),
+    "UnknownNode": (ExitCode.REFUSED, "not-found"),
+    "UnsupportedPayload": (ExitCode.USAGE, "usage"),
 }
 
 
@@ -49,7 +49,7 @@ def actors(settings: Settings, name: str | None, limit: int) -> None:
         answer(settings, partial(ask_class, name, limit), show_class)
         return
 
-    async def question(session: "Session") -> list[Node]:
+    async def question(session: "NodeSession") -> list[Node]:
         return [dict(each) for each in await session.call("actors")]
 
     answer(settings, question, show_actors)
@@ -101,7 +101,7 @@ def call(settings: Settings, node: str, actor: str, event: str, arguments: tuple
     """
     data = read_arguments(arguments)
 
-    async def question(session: "Session") -> Any:
+    async def question(session: "NodeSession") -> Any:
         return (await _send(session, "ask", node, actor, event, *data)).get("value")
 
     answer(settings, question, show_value)
@@ -121,7 +121,7 @@ def cast(settings: Settings, node: str, actor: str, event: str, arguments: tuple
     data = read_arguments(arguments)
     arrived = [True]
 
-    async def question(session: "Session") -> None:
+    async def question(session: "NodeSession") -> None:
         await session.call("get", node)  # raises for an unknown member, which a cast does not
         arrived[0] = (await _send(session, "tell", node, actor, event, *data)).get("arrived", True)
 
@@ -129,7 +129,7 @@ def cast(settings: Settings, node: str, actor: str, event: str, arguments: tuple
 
 
 async def _send(
-    session: "Session", command: str, node: str, actor: str, event: str, args: list[Any], kwargs: dict[str, Any]
+    session: "NodeSession", command: str, node: str, actor: str, event: str, args: list[Any], kwargs: dict[str, Any]
 ) -> Mapping[str, Any]:
     """Send to an actor; return the reply of the node, or raise its failure."""
     reply = await _send_through(session, command, (node, actor, event), args, kwargs)
@@ -141,7 +141,7 @@ async def _send(
 
 
 async def _send_through(
-    session: "Session", command: str, to: tuple[str, ...], args: list[Any], kwargs: dict[str, Any]
+    session: "NodeSession", command: str, to: tuple[str, ...], args: list[Any], kwargs: dict[str, Any]
 ) -> Mapping[str, Any]:
     """Ask a node to send; a single argument is sent in the form that older releases accept."""
     timeout = session.left * (1 - _MARGIN)
@@ -154,7 +154,7 @@ async def _send_through(
             raise
         hint = "pass several values in one list or map"
         raise Failure(
-            Exit.WRONG, "wrong-protocol", f"{session.name} runs an older release, which takes one argument", hint
+            ExitCode.WRONG, "wrong-protocol", f"{session.name} runs an older release, which takes one argument", hint
         ) from error
     return reply
 
@@ -205,7 +205,7 @@ def read_json(text: str | None) -> Any:
 
 
 def _failure_of(reply: Mapping[str, Any], what: str) -> Failure:
-    exit_code, code = _FAILURES.get(reply["error"], (Exit.REFUSED, "refused"))
+    exit_code, code = _FAILURES.get(reply["error"], (ExitCode.REFUSED, "refused"))
     hint = "the handler may have run" if reply["executed"] == "maybe" else "the handler did not run"
     if code == "not-found":
         hint = f"{hint}; `clusterkit -d NODE actors` lists the actors of a node"
@@ -232,7 +232,7 @@ def show_value(value: Any) -> str:
 def services(settings: Settings) -> None:
     """List the services that each member offers and requires, as the node that is asked sees them."""
 
-    async def question(session: "Session") -> list[Node]:
+    async def question(session: "NodeSession") -> list[Node]:
         return [addressed(each) for each in await session.call("services")]
 
     answer(settings, question, show_services)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from clusterkit.cli.ask.duration import Duration
-from clusterkit.cli.ask.failure import Exit, Failure, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.cli.ask.session import answer
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, table
@@ -18,7 +18,7 @@ from clusterkit.cli.suggestions import SuggestingGroup
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Session
+    from clusterkit.cli.ask.question import NodeSession
 
 _SECONDS = Duration(0, min_open=True)
 _KEPT = ("max_bytes", "ttl", "negative_ttl", "stale_if_error")
@@ -94,7 +94,7 @@ def serve(settings: Settings, /, groups: tuple[str, ...], http: str | None, *, n
 def stats(settings: Settings, group: str | None) -> None:
     """Show the counters and the size of each cache group on a node."""
 
-    async def question(session: "Session") -> list[Node]:
+    async def question(session: "NodeSession") -> list[Node]:
         found = [dict(each) for each in await session.call("caches")]
         if group is None:
             return found
@@ -108,7 +108,7 @@ def stats(settings: Settings, group: str | None) -> None:
 
 def _no_group(name: str, group: str, found: Sequence[Node]) -> Failure:
     hint = f"its groups: {', '.join(each['group'] for each in found) or 'none'}; -d NAME asks another member"
-    return Failure(Exit.REFUSED, "not-found", f"{name} does not serve cache group {group!r}", hint)
+    return Failure(ExitCode.REFUSED, "not-found", f"{name} does not serve cache group {group!r}", hint)
 
 
 def show_stats(data: Sequence[Mapping[str, Any]]) -> str:
@@ -131,7 +131,7 @@ def _figure(value: object) -> str:
 def get(settings: Settings, group: str, key: str) -> None:
     """Get a value as a program does, and show its source: hit, peer or load."""
 
-    async def question(session: "Session") -> Node:
+    async def question(session: "NodeSession") -> Node:
         return dict(await session.call("fetch", group, key))
 
     answer(settings, question, lambda data: f"{show_value(data['value'])}\n({data['source']})")
@@ -151,11 +151,11 @@ def invalidate(settings: Settings, group: str, key: str | None, prefix: str | No
     if (key is not None) + (prefix is not None) + everything != 1:
         raise usage("give one of KEY, --prefix PREFIX and --all", "for example: clusterkit cache invalidate GROUP KEY")
 
-    async def question(session: "Session") -> Node:
+    async def question(session: "NodeSession") -> Node:
         return dict(await session.call("invalidate", group, key, prefix, everything))
 
     result = answer(settings, question, show_invalidated)
-    return Exit.REFUSED if result["missed"] else Exit.OK
+    return ExitCode.REFUSED if result["missed"] else ExitCode.OK
 
 
 def show_invalidated(data: Mapping[str, Any]) -> str:

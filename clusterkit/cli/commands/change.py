@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clusterkit.cli.ask.failure import Exit, Failure, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.cli.ask.output import wants_json
 from clusterkit.cli.ask.session import answer, target_of
 from clusterkit.cli.ask.settings import Settings
@@ -19,8 +19,8 @@ from clusterkit.cli.commands.ring import Node, addressed
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Session
-    from clusterkit.cli.ask.words import Named
+    from clusterkit.cli.ask.question import NodeSession
+    from clusterkit.cli.ask.words import NamedMember
 
 _NODE = "NAME HOST PORT | NAME@HOST:PORT"
 _MEMBER = "NAME [HOST PORT]"
@@ -48,13 +48,13 @@ _weight = click.option(
 def join(settings: Settings, ring: str, seeds: tuple[str, ...]) -> None:
     """Make the node join a ring through one of its members, or start a new ring."""
 
-    async def question(session: "Session") -> Node:
+    async def question(session: "NodeSession") -> Node:
         return await _joined(session, await session.call("join", ring, list(seeds)))
 
     answer(settings, question, _show_joined)
 
 
-async def _joined(session: "Session", reply: Node) -> Node:
+async def _joined(session: "NodeSession", reply: Node) -> Node:
     return addressed(reply) | {"members": len(await session.call("nodes"))}
 
 
@@ -71,7 +71,7 @@ def meet(settings: Settings, node: tuple[str, ...]) -> None:
 
     address = read_address(node)
 
-    async def question(session: "Session") -> Node:
+    async def question(session: "NodeSession") -> Node:
         return await _joined(session, await session.call("meet", address))
 
     answer(settings, question, lambda reply: f"met {address}: {_show_joined(reply)}")
@@ -86,7 +86,7 @@ def leave(settings: Settings, *, force: bool, yes: bool) -> None:
     if not (force or yes):
         _confirm_leave(settings)
 
-    async def question(session: "Session") -> Node:
+    async def question(session: "NodeSession") -> Node:
         return addressed(await session.call("leave", force))
 
     answer(settings, question, lambda reply: one_line(f"{reply['name']} has left its ring"))
@@ -100,7 +100,7 @@ def _confirm_leave(settings: Settings) -> None:
     settings.instance = target.instance  # of a group, another node might answer next time
     question = f"Take {settings.node or f'the node at {target.where}'} out of its ring?"
     if not click.confirm(question, err=True):
-        raise Failure(Exit.REFUSED, "not-confirmed", "nothing was done", "--yes skips the question")
+        raise Failure(ExitCode.REFUSED, "not-confirmed", "nothing was done", "--yes skips the question")
 
 
 # -- other nodes
@@ -131,7 +131,7 @@ def minsert(settings: Settings, nodes: tuple[str, ...], *, force: bool, weight: 
 
 
 def _insert(settings: Settings, nodes: Sequence[str], weight: int | None) -> None:
-    async def question(session: "Session") -> list[Node]:
+    async def question(session: "NodeSession") -> list[Node]:
         return [addressed(each) for each in await session.call("insert", list(nodes), weight)]
 
     answer(settings, question, show_after)
@@ -151,7 +151,7 @@ def update(settings: Settings, words: tuple[str, ...], *, force: bool, weight: i
         raise usage(f"two weights were given: {typed} and {weight}", "give it either as the last word or with -w")
     named = read_member(node)
 
-    async def question(session: "Session") -> list[Node]:
+    async def question(session: "NodeSession") -> list[Node]:
         await _check_addresses(session, [named])
         return [
             addressed(each) for each in await session.call("update", named.name, typed or weight or _DEFAULT_WEIGHT)
@@ -195,8 +195,8 @@ def mremove(settings: Settings, nodes: tuple[str, ...], *, force: bool) -> None:
     _remove(settings, read_members(with_stdin(nodes)))
 
 
-def _remove(settings: Settings, named: Sequence["Named"]) -> None:
-    async def question(session: "Session") -> list[Node]:
+def _remove(settings: Settings, named: Sequence["NamedMember"]) -> None:
+    async def question(session: "NodeSession") -> list[Node]:
         if any(each.name == session.name for each in named):
             raise usage(f"{session.name} cannot remove itself", "`clusterkit leave` takes it out of its ring")
         await _check_addresses(session, named)
@@ -205,7 +205,7 @@ def _remove(settings: Settings, named: Sequence["Named"]) -> None:
     answer(settings, question, show_after)
 
 
-async def _check_addresses(session: "Session", named: Sequence["Named"]) -> None:
+async def _check_addresses(session: "NodeSession", named: Sequence["NamedMember"]) -> None:
     """Check that the addresses that were typed are those of the members; raises `Failure`."""
     from clusterkit.cli.ask.words import other_address  # noqa: PLC0415 - so that a command costs only what it needs
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clusterkit.cli.ask.failure import Exit, not_in_ring
+from clusterkit.cli.ask.failure import ExitCode, not_in_ring
 from clusterkit.cli.ask.session import answer
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import percent, table
@@ -17,7 +17,7 @@ from clusterkit.cli.commands.ring import Node, addressed
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Session
+    from clusterkit.cli.ask.question import NodeSession
 
 OK, ABSENT, NO_LINK, SELF, UNKNOWN = "ok", "absent", "no link", ".", "?"
 _WELL = frozenset({OK, SELF})
@@ -34,10 +34,10 @@ _MOST_NAMED = 8
 def check(settings: Settings) -> int:
     """Check that all members agree on the ring; if not, show who sees whom, with exit code 1."""
     result = answer(settings, ask_check, show_check)
-    return Exit.OK if result["agree"] else Exit.REFUSED
+    return ExitCode.OK if result["agree"] else ExitCode.REFUSED
 
 
-async def ask_check(session: "Session") -> Node:
+async def ask_check(session: "NodeSession") -> Node:
     """Ask all members through one."""
     reply = await session.call("check", min(_EACH, session.left * 0.6))
     return judge(reply["views"], reply["silent"], session.name)
@@ -146,7 +146,7 @@ def ring() -> None:
 def owner(settings: Settings, key: str, count: int) -> None:
     """List the members that own a key, in order of preference."""
 
-    async def question(session: "Session") -> Node:
+    async def question(session: "NodeSession") -> Node:
         reply: Node = await session.call("owner", key, count)
         available = reply["available"]
         owners = [addressed(each) for each in reply["owners"]]
@@ -175,7 +175,7 @@ def show_owner(data: Mapping[str, Any]) -> str:
 def balance(settings: Settings) -> None:
     """Compare the key share of each member with the ideal for its weight."""
 
-    async def question(session: "Session") -> Node:
+    async def question(session: "NodeSession") -> Node:
         return dict(await session.call("balance"))
 
     answer(settings, question, show_balance)
@@ -202,12 +202,12 @@ def show_balance(data: Mapping[str, Any]) -> str:
 def diff(settings: Settings, name: str) -> int:
     """Compare a member's view of the ring with that of the node that is asked; exit code 1 if they differ."""
 
-    async def question(session: "Session") -> Node:
+    async def question(session: "NodeSession") -> Node:
         reply = await session.call("diff", name)
         return compare(reply["here"], reply["there"])
 
     result = answer(settings, question, show_diff)
-    return Exit.OK if result["same"] else Exit.REFUSED
+    return ExitCode.OK if result["same"] else ExitCode.REFUSED
 
 
 def compare(here: Mapping[str, Any], there: Mapping[str, Any]) -> Node:

@@ -22,7 +22,7 @@ import click
 
 from clusterkit.cli.ask.context import Context, effective, find, path_of, read
 from clusterkit.cli.ask.cookie import Cookies, find_cookies
-from clusterkit.cli.ask.failure import Exit, Failure, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.run.configuration import package_version
 from clusterkit.core.dataclass import dataclass
@@ -35,7 +35,7 @@ from clusterkit.wire.cookies import plain
 from clusterkit.wire.proof import VERSION
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Session
+    from clusterkit.cli.ask.question import NodeSession
 
 State = Literal["ok", "warn", "fail"]
 
@@ -285,13 +285,13 @@ def _node(settings: Settings, environ: Mapping[str, str]) -> Iterator[Finding]:
     try:
         reply, before, after = ask(target, _ping_and_check)
     except Failure as failure:
-        nobody_meant = failure.exit_code is Exit.UNREACHABLE and _is_default(settings, environ)
+        nobody_meant = failure.exit_code is ExitCode.UNREACHABLE and _is_default(settings, environ)
         yield Finding("node", "warn" if nobody_meant else "fail", failure.message, failure.hint)
         return
     yield from _judge_node(reply, before, after)
 
 
-async def _ping_and_check(session: "Session") -> tuple[Mapping[str, Any], float, float]:
+async def _ping_and_check(session: "NodeSession") -> tuple[Mapping[str, Any], float, float]:
     """Ping the node between two readings of the clock, then check whether all members answer."""
     from clusterkit.cli.commands.ring import ask_ping  # noqa: PLC0415 - so that a command costs only what it needs
 

@@ -3,11 +3,11 @@
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.tables import span, table
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Session
+    from clusterkit.cli.ask.question import NodeSession
 
 _HOT_RATE = 10.0  # messages per second
 _HOT_FACTOR = 10.0  # times the average of the other keys
@@ -15,12 +15,12 @@ _HOT_FACTOR = 10.0  # times the average of the other keys
 Report = Mapping[str, Any]
 
 
-async def ask_class(name: str, limit: int, session: "Session") -> list[Report]:
+async def ask_class(name: str, limit: int, session: "NodeSession") -> list[Report]:
     """Return the report of each member that holds a class; raises `Failure` if there is none."""
     found = await session.call("actors_by_key", name, limit)
     if not found["members"]:
         hint = f"members hold {', '.join(found['classes'])}" if found["classes"] else "no member has called node.actors"
-        raise Failure(Exit.REFUSED, "not-found", f"no member holds actors of {name!r}", hint)
+        raise Failure(ExitCode.REFUSED, "not-found", f"no member holds actors of {name!r}", hint)
     return list(found["members"])
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from clusterkit.cli.ask.context import NAMES, PATHS, Context, Contexts, changing, path_of, read
-from clusterkit.cli.ask.failure import Exit, usage
+from clusterkit.cli.ask.failure import ExitCode, usage
 from clusterkit.cli.ask.output import print_answer, wants_json
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.suggestions import SuggestingGroup
@@ -62,7 +62,7 @@ def doctor(settings: Settings, listen: str | None) -> int:
     settings.speaks_json = wants_json(settings.output)
     findings = examine(settings, os.environ, listen)
     print_answer(summarize(findings), show_findings, settings.output)
-    return Exit.REFUSED if any(each.state == "fail" for each in findings) else Exit.OK
+    return ExitCode.REFUSED if any(each.state == "fail" for each in findings) else ExitCode.OK
 
 
 @click.command()

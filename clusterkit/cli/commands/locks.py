@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.session import answer
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, span, table
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Session
+    from clusterkit.cli.ask.question import NodeSession
 
 
 @click.command()
@@ -28,11 +28,11 @@ def locks(settings: Settings, free: str | None, admit: str | None) -> None:
     when the lease is over.
     """
 
-    async def question(session: "Session") -> dict[str, Any]:
+    async def question(session: "NodeSession") -> dict[str, Any]:
         found: dict[str, Any] = await session.call("locks", free, admit)
         if found.get("was") == "free":
             message = f"no such lock: nobody holds {free!r}, and no job of this name is done"
-            raise Failure(Exit.REFUSED, "not-found", message, "`clusterkit locks` lists them")
+            raise Failure(ExitCode.REFUSED, "not-found", message, "`clusterkit locks` lists them")
         return {"at": (await session.call("ping"))["at"], **found}
 
     answer(settings, question, partial(show_locks, free=free))

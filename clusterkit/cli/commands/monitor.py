@@ -17,7 +17,7 @@ from typing import Any
 import click
 
 from clusterkit.cli.ask.event_lines import as_json, as_line
-from clusterkit.cli.ask.failure import Exit
+from clusterkit.cli.ask.failure import ExitCode
 from clusterkit.cli.ask.follow import CONNECTED, DISCONNECTED, MISSED, Event, Wire, closing, follow, run_following
 from clusterkit.cli.ask.output import plain, wants_json
 from clusterkit.cli.ask.session import client_of
@@ -94,7 +94,7 @@ def monitor(settings: Settings, /, types: tuple[str, ...], nodes: tuple[str, ...
     wire = Wire(client_of(settings), settings.timeout, settings.node)
     with suppress(Enough):
         run_following(closing(wire, while_read(follow(wire, Printer(printed, aside, types, nodes, count)))))
-    return Exit.OK
+    return ExitCode.OK
 
 
 async def while_read(work: Coroutine[Any, Any, None]) -> None:

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clusterkit.cli.ask.failure import Exit
+from clusterkit.cli.ask.failure import ExitCode
 from clusterkit.cli.ask.session import answer
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, percent, span, table
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Session
+    from clusterkit.cli.ask.question import NodeSession
 
 Node = dict[str, Any]
 _PINGS = 1.5  # seconds that must be left to measure round trips, which takes up to one
@@ -38,7 +38,7 @@ def ping(settings: Settings) -> None:
     answer(settings, ask_ping, show_ping)
 
 
-async def ask_ping(session: "Session") -> Node:
+async def ask_ping(session: "NodeSession") -> Node:
     """Ping the node, and measure the time."""
     before = session.left
     reply = await session.call("ping")
@@ -61,7 +61,7 @@ def show_ping(data: Mapping[str, Any]) -> str:
 def get(settings: Settings, name: str) -> None:
     """Show the name and address of a member; exit code 1 if there is no such member."""
 
-    async def question(session: "Session") -> Node:
+    async def question(session: "NodeSession") -> Node:
         return addressed(await session.call("get", name))
 
     answer(settings, question, lambda node: f"{node['name']}@{node['address']}")
@@ -73,11 +73,11 @@ def get(settings: Settings, name: str) -> None:
 def has(settings: Settings, name: str) -> int:
     """Check whether a node is in the ring; print true or false, with exit code 0 or 1."""
 
-    async def question(session: "Session") -> bool:
+    async def question(session: "NodeSession") -> bool:
         return bool(await session.call("has", name))
 
     found = answer(settings, question, lambda there: "true" if there else "false")
-    return Exit.OK if found else Exit.REFUSED
+    return ExitCode.OK if found else ExitCode.REFUSED
 
 
 @click.command()
@@ -86,7 +86,7 @@ def has(settings: Settings, name: str) -> int:
 def weight(settings: Settings, name: str) -> None:
     """Show the weight of a member, which sets its share of the keys."""
 
-    async def question(session: "Session") -> int:
+    async def question(session: "NodeSession") -> int:
         return int(await session.call("weight", name))
 
     answer(settings, question, str)
@@ -106,7 +106,7 @@ def members(settings: Settings) -> None:
     answer(settings, ask_members, show_members)
 
 
-async def ask_members(session: "Session") -> list[Node]:
+async def ask_members(session: "NodeSession") -> list[Node]:
     """List the members; with round-trip times, if there is time to measure them."""
     found = await session.call("members", session.left >= _PINGS)
     return [addressed(each) for each in found]
@@ -153,7 +153,7 @@ def _reasons(data: Sequence[Mapping[str, Any]]) -> list[str]:
 def nodes(settings: Settings) -> None:
     """List the name and address of each member."""
 
-    async def question(session: "Session") -> list[Node]:
+    async def question(session: "NodeSession") -> list[Node]:
         return [addressed(each) for each in await session.call("nodes")]
 
     answer(settings, question, show_nodes)
@@ -171,7 +171,7 @@ def show_nodes(data: Sequence[Mapping[str, Any]]) -> str:
 def weights(settings: Settings) -> None:
     """List the weight of each member."""
 
-    async def question(session: "Session") -> Node:
+    async def question(session: "NodeSession") -> Node:
         return dict(await session.call("weights"))
 
     answer(settings, question, lambda data: table(("NAME", "WEIGHT"), sorted(data.items())))
@@ -183,7 +183,7 @@ def weights(settings: Settings) -> None:
 def inspect(settings: Settings, *, full: bool) -> None:
     """Show the hash ring: its digest, its tokens, and the key share of each member."""
 
-    async def question(session: "Session") -> Node:
+    async def question(session: "NodeSession") -> Node:
         return dict(await session.call("inspect", full))
 
     answer(settings, question, show_ring)

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clusterkit.cli.ask.failure import Exit
+from clusterkit.cli.ask.failure import ExitCode
 from clusterkit.cli.ask.session import answer
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import span
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Session
+    from clusterkit.cli.ask.question import NodeSession
 
 _COLOURS: Mapping[str, str] = {"ok": "green", "part": "yellow", "warn": "yellow", "fail": "red"}
 _MOST_LINES = 8  # of one row
@@ -45,14 +45,14 @@ def status(settings: Settings, minutes: int) -> int:
     It asks every member. Exit code 0 if all answer and nothing is wrong, else 1.
     """
 
-    async def question(session: "Session") -> dict[str, Any]:
+    async def question(session: "NodeSession") -> dict[str, Any]:
         from clusterkit.cli.commands.status_reports import ask_status  # noqa: PLC0415 - so that a command costs only what it needs
 
         return await ask_status(session, minutes * _MINUTE)
 
     columns = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     result = answer(settings, question, lambda data: show_status(data, columns))
-    return Exit.OK if result["well"] else Exit.REFUSED
+    return ExitCode.OK if result["well"] else ExitCode.REFUSED
 
 
 # -- showing

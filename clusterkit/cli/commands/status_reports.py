@@ -16,7 +16,7 @@ from clusterkit.errors import NoSuchMethod
 from clusterkit.runtime import now, until
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Session
+    from clusterkit.cli.ask.question import NodeSession
 
 Fields = dict[str, Any]
 State = Literal["ok", "part", "warn", "fail"]
@@ -32,7 +32,7 @@ _AT_ONCE = 100  # members that are asked at a time: a node handles 128 calls of 
 # -- asking the members
 
 
-async def ask_status(session: "Session", period: float) -> Fields:
+async def ask_status(session: "NodeSession", period: float) -> Fields:
     """List the members, then ask each for its rows."""
     ring = (await session.call("ping"))["ring"]
     members = [each for each in await session.call("members") if each["state"] != "left"]
@@ -46,7 +46,7 @@ async def ask_status(session: "Session", period: float) -> Fields:
     return judge(ring, session.name, [member | each for member, each in zip(members, reports, strict=True)], copies)
 
 
-async def _copies(session: "Session") -> Fields | None:
+async def _copies(session: "NodeSession") -> Fields | None:
     """Return the state of the ring's stores, or ``silent``; None if it has none."""
     within = min(_ALL, session.left * _PART)
     try:
@@ -60,7 +60,7 @@ async def _copies(session: "Session") -> Fields | None:
     return copies if copies["used"] else None
 
 
-async def _report(session: "Session", name: str, period: float) -> Fields:
+async def _report(session: "NodeSession", name: str, period: float) -> Fields:
     """Return the report of a member, or ``silent`` with the reason."""
     within = min(_EACH, session.left * _PART)
     try:
@@ -77,7 +77,7 @@ async def _report(session: "Session", name: str, period: float) -> Fields:
         return {"silent": "its answer cannot be read"}
 
 
-async def _report_of_old(session: "Session", name: str, within: float) -> Fields:
+async def _report_of_old(session: "NodeSession", name: str, within: float) -> Fields:
     """Return the version and the counters of a member of an older release."""
     try:
         who, stats = await asyncio.gather(

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import click
 
 from clusterkit.cli.ask.duration import Duration
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.output import short_json
 from clusterkit.cli.ask.session import answer
 from clusterkit.cli.ask.settings import Settings
@@ -15,7 +15,7 @@ from clusterkit.cli.commands.actors import read_json, show_value
 from clusterkit.cli.suggestions import SuggestingGroup
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Session
+    from clusterkit.cli.ask.question import NodeSession
 
 _copies = click.option(
     "--copies",
@@ -43,11 +43,11 @@ def _options(copies: int | None, **options: Any) -> dict[str, Any]:
 def get(settings: Settings, /, store: str, key: str, copies: int | None) -> None:
     """Show the value of a key; exit code 1 if it is missing."""
 
-    async def question(session: "Session") -> Mapping[str, Any]:
+    async def question(session: "NodeSession") -> Mapping[str, Any]:
         item: Mapping[str, Any] = await session.call("store", "get", store, _options(copies, key=key))
         if not item["exists"]:
             hint = f"`clusterkit store list {store}` lists the keys"
-            raise Failure(Exit.REFUSED, "not-found", f"store {store!r} has no key {key!r}", hint)
+            raise Failure(ExitCode.REFUSED, "not-found", f"store {store!r} has no key {key!r}", hint)
         return item
 
     answer(settings, question, show_item)
@@ -78,7 +78,7 @@ def put(settings: Settings, /, store: str, key: str, value: str, ttl: float | No
     """
     data = read_json(value)
 
-    async def question(session: "Session") -> Any:
+    async def question(session: "NodeSession") -> Any:
         return await session.call("store", "put", store, {"value": data} | _options(copies, key=key, ttl=ttl))
 
     answer(settings, question, lambda _: "written")
@@ -92,7 +92,7 @@ def put(settings: Settings, /, store: str, key: str, value: str, ttl: float | No
 def delete(settings: Settings, /, store: str, key: str, copies: int | None) -> None:
     """Delete a key; a missing one is no error."""
 
-    async def question(session: "Session") -> Any:
+    async def question(session: "NodeSession") -> Any:
         return await session.call("store", "delete", store, _options(copies, key=key))
 
     answer(settings, question, lambda _: "deleted")
@@ -109,7 +109,7 @@ def delete(settings: Settings, /, store: str, key: str, copies: int | None) -> N
 def list_keys(settings: Settings, /, store: str, prefix: str | None, limit: int, copies: int | None) -> None:
     """List the keys and their values, in order; with PREFIX only the keys that begin with it."""
 
-    async def question(session: "Session") -> Mapping[str, Any]:
+    async def question(session: "NodeSession") -> Mapping[str, Any]:
         items: list[Any] = []
         more = True
         while more and len(items) < limit:
@@ -155,7 +155,7 @@ def watch(settings: Settings, /, store: str, prefix: str | None, count: int | No
     from clusterkit.cli.commands.store_watch import watch_store  # noqa: PLC0415 - so that a command costs only what it needs
 
     watch_store(settings, store, _options(copies, prefix=prefix), count)
-    return Exit.OK
+    return ExitCode.OK
 
 
 @store.command()
@@ -166,11 +166,11 @@ def status(settings: Settings) -> int:
     In a rolling restart, wait for it before you stop the next member.
     """
 
-    async def question(session: "Session") -> Mapping[str, Any]:
+    async def question(session: "NodeSession") -> Mapping[str, Any]:
         found: Mapping[str, Any] = await session.call("store", "status")
         return found
 
-    return Exit.OK if answer(settings, question, show_status)["can_stop"] else Exit.REFUSED
+    return ExitCode.OK if answer(settings, question, show_status)["can_stop"] else ExitCode.REFUSED
 
 
 def show_status(data: Mapping[str, Any]) -> str:

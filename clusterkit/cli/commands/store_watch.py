@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.follow import Wire, closing, reconnect, run_following
 from clusterkit.cli.ask.output import plain, print_failure, short_json, wants_json
 from clusterkit.cli.ask.session import client_of
@@ -20,7 +20,7 @@ from clusterkit.cli.commands.monitor import Enough, while_read
 from clusterkit.core.text import one_line
 
 _WAIT = 4.0  # seconds that the node waits for a change
-_LOST = (Exit.UNREACHABLE, Exit.TIMEOUT)  # failures after which the watch begins again
+_LOST = (ExitCode.UNREACHABLE, ExitCode.TIMEOUT)  # failures after which the watch begins again
 _NONE = 0  # is the number of no watch: the node begins again
 _COUNTED = ("KeyPut", "KeyDeleted")
 

@@ -10,7 +10,7 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, table
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Session
+    from clusterkit.cli.ask.question import NodeSession
 
 _MOST_NODES = 64  # that are asked for the counts of their subscribers
 _PART = 0.5  # of the time that is left
@@ -26,7 +26,7 @@ def topics(settings: Settings, topic: str | None) -> None:
     most 64 are) or did not answer.
     """
 
-    async def question(session: "Session") -> dict[str, Any]:
+    async def question(session: "NodeSession") -> dict[str, Any]:
         asked = [] if topic is None else [topic]
         found = await session.call("topics", *asked)
         await _add_counts(session, found["topics"], asked)
@@ -35,7 +35,7 @@ def topics(settings: Settings, topic: str | None) -> None:
     answer(settings, question, show_topics)
 
 
-async def _add_counts(session: "Session", found: Sequence[Mapping[str, Any]], asked: Sequence[str]) -> None:
+async def _add_counts(session: "NodeSession", found: Sequence[Mapping[str, Any]], asked: Sequence[str]) -> None:
     """Ask the other nodes for the counts of their subscribers."""
     import asyncio  # noqa: PLC0415 - so that a command costs only what it needs
 

@@ -12,11 +12,11 @@ import tempfile
 from pathlib import Path
 
 from clusterkit.cli.ask.cookie import new_cookie
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.demo.play import Play
 from clusterkit.cli.demo.process import Broken, NodeProcess, child_environment, end_all
 from clusterkit.cli.demo.show import Show
-from clusterkit.cli.demo.watch import Watch
+from clusterkit.cli.demo.watch import DemoWatch
 from clusterkit.runtime import Tasks
 from clusterkit.signals import wait_for_signal
 
@@ -50,7 +50,7 @@ def run_demo(*, nodes: int, once: bool, patience: float, pause: float) -> int:
     try:
         code = asyncio.run(_perform(folder, nodes, once=once, patience=patience, pause=pause))
     except Broken as why:
-        raise Failure(Exit.REFUSED, "demo", str(why), f"the logs are kept in {folder}") from why
+        raise Failure(ExitCode.REFUSED, "demo", str(why), f"the logs are kept in {folder}") from why
     except BaseException:
         shutil.rmtree(folder, ignore_errors=True)
         raise
@@ -62,7 +62,7 @@ async def _perform(folder: Path, count: int, *, once: bool, patience: float, pau
     cookie = await new_cookie()
     environment = child_environment(cookie, os.environ)
     nodes = [NodeProcess(name, folder, environment) for name in _NAMES[:count]]
-    watch = Watch(cookie, count)
+    watch = DemoWatch(cookie, count)
     tasks = Tasks("demo")
     with Show(nodes, watch) as show:
         play = Play(nodes, watch, show, patience)
@@ -92,9 +92,9 @@ def _outcome(show: Show, play: Play, signalled: "asyncio.Task[str]", played: "as
         if (why := played.result()) is not None:
             play.tell_broken(why)
             raise why
-        return Exit.OK
+        return ExitCode.OK
     show.say(f"\n{signalled.result()}: stopping all processes")
     if play.rounds:
         show.say(f"Every step of {play.rounds} round{'s' * (play.rounds > 1)} held.", "bold green")
-        return Exit.OK
+        return ExitCode.OK
     return 128 + signal.Signals[signalled.result()]

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 
 from clusterkit.cli.demo.process import Broken, NodeProcess
 from clusterkit.cli.demo.show import Show, differing, listing
-from clusterkit.cli.demo.watch import Answer, Listed, Watch
+from clusterkit.cli.demo.watch import CallResult, DemoWatch, Listed
 from clusterkit.runtime import Tasks, now
 
 _LOOK = 0.01  # seconds between two questions whether something has begun
@@ -21,7 +21,7 @@ _LOOK = 0.01  # seconds between two questions whether something has begun
 class Play:
     """The steps, and the nodes that they use."""
 
-    def __init__(self, nodes: Sequence[NodeProcess], watch: Watch, show: Show, patience: float) -> None:
+    def __init__(self, nodes: Sequence[NodeProcess], watch: DemoWatch, show: Show, patience: float) -> None:
         self.show = show
         self.rounds = 0
         self._nodes = nodes
@@ -115,7 +115,7 @@ class Play:
         self.show.detail(f"one takes {statistics.median(took):.1f} ms, the slowest took {max(took):.1f} ms")
         self.show.detail(f"{nodes[-1].name} told {nodes[0].name}: {answers[len(nodes) - 1].value['text']!r}")
 
-    async def _greeted(self, caller: NodeProcess, to: NodeProcess) -> Answer:
+    async def _greeted(self, caller: NodeProcess, to: NodeProcess) -> CallResult:
         """Call the greeter, and retry until it runs: it starts a moment after its node has joined."""
         deadline = self._deadline()
         answer = await self._watch.call(caller.name, to.name, "hello", caller.name)
@@ -158,7 +158,9 @@ class Play:
     def _down(listed: Listed | None) -> bool:
         return listed is not None and not listed.alive
 
-    def _tell_refused(self, answers: Sequence[Answer], count: int, executed: str, meaning: str, seconds: float) -> None:
+    def _tell_refused(
+        self, answers: Sequence[CallResult], count: int, executed: str, meaning: str, seconds: float
+    ) -> None:
         wrong = [each for each in answers if (each.error, each.executed) != ("NodeDown", executed)]
         if wrong or len(answers) != count:
             raise Broken(

@@ -11,7 +11,7 @@ from rich.table import Table
 from rich.text import Text
 
 from clusterkit.cli.demo.process import NodeProcess
-from clusterkit.cli.demo.watch import Listed, View, Watch
+from clusterkit.cli.demo.watch import DemoWatch, Listed, View
 
 _WIDE = 12  # nodes; with more the table is drawn closer, to fit into 80 columns
 
@@ -19,7 +19,7 @@ _WIDE = 12  # nodes; with more the table is drawn closer, to fit into 80 columns
 class Show:
     """The output of the demo. The table shows ``nodes``, as ``watch`` sees them."""
 
-    def __init__(self, nodes: Sequence[NodeProcess], watch: Watch) -> None:
+    def __init__(self, nodes: Sequence[NodeProcess], watch: DemoWatch) -> None:
         self._console = Console(highlight=False, soft_wrap=True, emoji=False)
         unicode = (sys.stdout.encoding or "").lower().startswith("utf")
         self._marks = ("✓", "✗", "●", "✗", "·") if unicode else ("ok", "NO", "o", "x", ".")

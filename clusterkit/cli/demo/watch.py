@@ -46,7 +46,7 @@ View = Mapping[str, Listed]
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class CallResult:
     """The result of a call from one node to another: a value, or the name of an error."""
 
     caller: str
@@ -57,7 +57,7 @@ class Answer:
     executed: str = ""
 
 
-class Watch:
+class DemoWatch:
     """The latest answer of each node, and a connection to it."""
 
     def __init__(self, cookie: str, count: int) -> None:
@@ -119,7 +119,7 @@ class Watch:
             except TimeoutError:
                 raise Broken(why) from None
 
-    async def call(self, caller: str, to: str, event: str, data: Any = None, timeout: float = 5.0) -> Answer:
+    async def call(self, caller: str, to: str, event: str, data: Any = None, timeout: float = 5.0) -> CallResult:
         """Let one node call the greeter of another, and return the result."""
         client = self._clients.get(caller)
         if client is None:
@@ -130,4 +130,4 @@ class Watch:
         except ClusterError as error:
             raise Broken(f"{caller}, asked to call {to}, does not answer: {type(error).__name__}: {error}") from error
         seconds = said.get("seconds", now() - start)
-        return Answer(caller, to, seconds, said.get("value"), said.get("error", ""), said.get("executed", ""))
+        return CallResult(caller, to, seconds, said.get("value"), said.get("error", ""), said.get("executed", ""))

@@ -17,7 +17,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any, TypeVar
 
-from clusterkit.cli.ask.failure import Exit, Failure, of_question, of_start, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, of_question, of_start, usage
 from clusterkit.command.client import Client
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId, format_host_port
@@ -130,7 +130,7 @@ class HostedNode:
         if node.ring.id:
             if len(node.ring) > 1:
                 message = f"{node.id.name} is in ring {node.ring.id} with others, and the node at {seed} in ring {ring}"
-                raise Failure(Exit.REFUSED, "in-ring", message, "run `leave` first")
+                raise Failure(ExitCode.REFUSED, "in-ring", message, "run `leave` first")
             await node.ring.leave(timeout=0.5)
         try:
             await node.ring.join(ring, [seed], timeout=self._timeout)
@@ -149,7 +149,7 @@ class HostedNode:
             raise of_question(error, where, self._timeout) from error
         if not told["ring"]:
             raise Failure(
-                Exit.REFUSED,
+                ExitCode.REFUSED,
                 "not-in-ring",
                 f"{told['name']} at {where} is not in a ring",
                 "run start_cluster there first",

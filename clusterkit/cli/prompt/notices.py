@@ -11,7 +11,7 @@ from clusterkit.cli.ask.follow import CONNECTED, DISCONNECTED, Event, Wire, foll
 _AGAIN = 1.0  # seconds between two attempts to reach a node for the first time
 
 
-class Watch:
+class NoticeWatch:
     """Follows one node. ``post`` gets the notices; the first connection gives none if the name is ``known``."""
 
     def __init__(self, given: Mapping[str, Any], timeout: float, post: Callable[[str], None], known: str = "") -> None:

@@ -22,14 +22,14 @@ from prompt_toolkit.history import FileHistory, History, InMemoryHistory
 
 from clusterkit.cli.ask.context import effective, user_path
 from clusterkit.cli.ask.cookie import find_cookies
-from clusterkit.cli.ask.failure import Exit, Failure, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.cli.ask.output import print_failure
 from clusterkit.cli.ask.session import client_of, target_of
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.prompt.board import Board, logged_on
 from clusterkit.cli.prompt.completion import Names, PromptCompleter
 from clusterkit.cli.prompt.host import RING, BackgroundLoop, HostedNode
-from clusterkit.cli.prompt.notices import Watch
+from clusterkit.cli.prompt.notices import NoticeWatch
 from clusterkit.cli.prompt.words import BUILT_IN, split
 from clusterkit.core.text import one_line
 
@@ -68,7 +68,7 @@ class Prompt:
 
         self._board = board
         self._is_terminal = _is_terminal()
-        self._watch: Watch | None = None
+        self._watch: NoticeWatch | None = None
         self._host: HostedNode | None = None
         self._addressed: Callable[[], None] = lambda: None
         self._built_in: dict[str, Callable[[Sequence[str]], int]] = {
@@ -83,7 +83,7 @@ class Prompt:
 
     def run(self, read: Callable[[], str]) -> int:
         """Run lines until the input ends; return 0, or into a pipe the exit code of the last line."""
-        code: int = Exit.OK
+        code: int = ExitCode.OK
         self._greet()
         while True:
             self._board.flush()
@@ -102,7 +102,7 @@ class Prompt:
                 break
             if words:
                 code = self._run(words)
-        return Exit.OK if self._is_terminal else code
+        return ExitCode.OK if self._is_terminal else code
 
     def _greet(self) -> None:
         if self._is_terminal:
@@ -122,7 +122,7 @@ class Prompt:
             run = self._built_in.get(words[0])
             return run(words[1:]) if run is not None else self._line(words)
         except KeyboardInterrupt:
-            return Exit.INTERRUPTED
+            return ExitCode.INTERRUPTED
         except click.exceptions.Exit as shown:  # a help text
             return shown.exit_code
         except Failure as failure:
@@ -134,14 +134,14 @@ class Prompt:
         from clusterkit.cli.main import run_line  # noqa: PLC0415 - it loads this file
 
         code = run_line(words, self.settings)
-        if code == Exit.UNREACHABLE and self.hosts and self._host is None:
+        if code == ExitCode.UNREACHABLE and self.hosts and self._host is None:
             click.echo("hint: no node runs in this prompt yet: start_cluster, or join_cluster IP PORT", err=True)
         return code
 
     def _help(self, words: Sequence[str]) -> int:
         if words[:1] and words[0] in BUILT_IN:
             click.echo(BUILT_IN[words[0]])
-            return Exit.OK
+            return ExitCode.OK
         code = self._line([*words, "--help"])
         if not words:
             click.echo("\nOnly in the prompt:")
@@ -177,7 +177,7 @@ class Prompt:
         self.settings = settings
         if not self._is_terminal:  # no terminal for notices and completion
             return
-        self._watch = Watch(client_of(settings), settings.timeout, self._board.post, known)
+        self._watch = NoticeWatch(client_of(settings), settings.timeout, self._board.post, known)
         self.backstage.begin(self._watch.run(), "watch")
         self._addressed()
 
@@ -191,7 +191,7 @@ class Prompt:
         self._host_it(host)
         click.echo(f"{me} is the first member of ring {ring}")
         click.echo(f"  next: join_cluster {me.host} {me.port} at another prompt")
-        return Exit.OK
+        return ExitCode.OK
 
     def _join_cluster(self, words: Sequence[str]) -> int:
         where = [click.Argument(["ip"]), click.Argument(["port"], type=click.IntRange(1, 65535))]
@@ -201,7 +201,7 @@ class Prompt:
         self._host_it(host)
         names = ", ".join(each.name for each in node.ring.nodes)
         click.echo(f"{node.id} joined ring {node.ring.id}: {len(node.ring)} members: {names}")
-        return Exit.OK
+        return ExitCode.OK
 
     def _hosting(self) -> HostedNode:
         """Return the host of the prompt's node, also before it runs; raises `Failure`."""

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from clusterkit.cli.ask.context import user_path
-from clusterkit.cli.ask.failure import Exit, Failure, of_start, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, of_start, usage
 from clusterkit.cli.ask.toml_text import parse_toml
 from clusterkit.cli.run.node import say
 from clusterkit.cli.run.packages import check_packages
@@ -46,22 +46,24 @@ def run_agent(plan: AgentPlan, *, debug: bool) -> int:
     try:
         asyncio.run(_run(plan, read_file(plan.file)))
     except NameConflict as error:
-        raise Failure(Exit.REFUSED, "name-conflict", str(error), "`clusterkit agent HOST-NAME` chooses it") from None
+        raise Failure(
+            ExitCode.REFUSED, "name-conflict", str(error), "`clusterkit agent HOST-NAME` chooses it"
+        ) from None
     except StateError as error:
         raise _of_folder(error, plan) from error
     except ClusterError as error:
         raise of_start(error) from error
-    return Exit.OK
+    return ExitCode.OK
 
 
 def _of_folder(error: StateError, plan: AgentPlan) -> Failure:
     """Create the failure for a folder that another agent has, or that cannot be used."""
     if not isinstance(error.__cause__, BlockingIOError):
-        return Failure(Exit.REFUSED, "state", str(error), "choose a folder that can be written: --state-dir DIR")
+        return Failure(ExitCode.REFUSED, "state", str(error), "choose a folder that can be written: --state-dir DIR")
     if plan.state_dir is not None:
-        return Failure(Exit.REFUSED, "state", str(error), "choose another --state-dir, or stop that agent")
+        return Failure(ExitCode.REFUSED, "state", str(error), "choose another --state-dir, or stop that agent")
     message = f"an agent named {plan.host} already runs here"
-    return Failure(Exit.REFUSED, "state", message, "choose another HOST-NAME, or stop that agent")
+    return Failure(ExitCode.REFUSED, "state", message, "choose another HOST-NAME, or stop that agent")
 
 
 class _Lines(logging.Handler):

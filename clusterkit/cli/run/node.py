@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from clusterkit.cli.ask.cookie import Cookies
-from clusterkit.cli.ask.failure import Exit, Failure, of_start, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, of_start, usage
 from clusterkit.cli.run.metrics import serve_metrics
 from clusterkit.config import Config
 from clusterkit.core.dataclass import dataclass
@@ -76,7 +76,7 @@ def run_node(plan: StartPlan) -> int:
         asyncio.run(_run(plan, plan.cookies.read()))
     except ClusterError as error:
         raise of_start(error) from error
-    return Exit.OK
+    return ExitCode.OK
 
 
 def _check_dialable(address: str) -> None:
@@ -148,7 +148,7 @@ async def _run_app(node: Node, plan: StartPlan) -> None:
     except Exception as error:
         message = f"the app {plan.app_name} ended in {type(error).__name__}: {error}"
         raise Failure(
-            Exit.REFUSED, "app", message, "the node has left the ring; --debug shows the traceback"
+            ExitCode.REFUSED, "app", message, "the node has left the ring; --debug shows the traceback"
         ) from error
 
 
@@ -240,7 +240,7 @@ def _end_within(seconds: float) -> None:
     def end(waited: Callable[[float], bool]) -> None:
         waited(seconds)
         say(f"ended after {seconds:g} s with work undone")
-        os._exit(Exit.OK)
+        os._exit(ExitCode.OK)
 
     Daemon("the end", end)
 

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from importlib import import_module
 
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 
 
 def check_packages(what: str, packages: Mapping[str, str]) -> None:
@@ -16,4 +16,4 @@ def check_packages(what: str, packages: Mapping[str, str]) -> None:
             import_module(module)
         except ModuleNotFoundError:
             message = f"{what} needs {name}, which is not installed"
-            raise Failure(Exit.REFUSED, "extra", message, f"pip install {' '.join(packages.values())}") from None
+            raise Failure(ExitCode.REFUSED, "extra", message, f"pip install {' '.join(packages.values())}") from None

@@ -12,7 +12,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TypeAlias
 
-from clusterkit.cli.ask.failure import Exit, of_start, usage
+from clusterkit.cli.ask.failure import ExitCode, of_start, usage
 from clusterkit.cli.run.node import StartPlan, log_warnings, run_node, say
 from clusterkit.core.identity import parse_host_port
 from clusterkit.errors import ClusterError
@@ -97,7 +97,7 @@ def run_alone(data: str | None, servers: Sequence[Server], *, debug: bool) -> in
         asyncio.run(_run(path, servers))
     except ClusterError as error:
         raise of_start(error) from error
-    return Exit.OK
+    return ExitCode.OK
 
 
 async def _run(path: Path | None, servers: Sequence[Server]) -> None:

@@ -20,7 +20,7 @@ from rich.console import Console
 from rich.live import Live
 
 from clusterkit.cli.ask.duration import Duration
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.follow import Event, Wire, closing, follow, recent, run_following
 from clusterkit.cli.ask.output import wants_json
 from clusterkit.cli.ask.session import answer, client_of
@@ -30,7 +30,7 @@ from clusterkit.cli.top.screen import draw
 from clusterkit.runtime import Tasks, now
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import Session
+    from clusterkit.cli.ask.question import NodeSession
 
 _ENDS = [getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)]
 _KEPT = 100  # events
@@ -66,11 +66,11 @@ def top(settings: Settings, /, interval: float, *, once: bool) -> int:
 
 def _one_frame(settings: Settings, interval: float) -> int:
     answer(settings, _question(min(interval, settings.timeout / 4)), _shown)
-    return Exit.OK
+    return ExitCode.OK
 
 
 def _question(between: float) -> Any:
-    async def question(session: "Session") -> dict[str, Any]:
+    async def question(session: "NodeSession") -> dict[str, Any]:
         before = await _take_snapshot(session.call, rtt=False)
         await asyncio.sleep(between)
         after = await _take_snapshot(session.call, rtt=session.left > _RTT)
@@ -132,7 +132,7 @@ class _Live:
                 await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         finally:
             await tasks.aclose()
-        return 128 + signalled.result() if signalled.done() else Exit.OK
+        return 128 + signalled.result() if signalled.done() else ExitCode.OK
 
     async def _watch(self, interval: float) -> None:
         while True:

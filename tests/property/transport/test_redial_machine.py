@@ -16,7 +16,7 @@ from clusterkit.transport.redial import (
     Opened,
     Parted,
     Reach,
-    Tick,
+    RedialTick,
     Unwanted,
     Wanted,
 )
@@ -26,7 +26,9 @@ PATIENCE, MOST = 3.0, 5.0
 
 def events(machine: Reach, dialling: bool) -> list[Event]:
     """What may happen to a machine in its state."""
-    possible: list[Event] = [Wanted(), Unwanted(), Tick()] if not machine.open else [Wanted(), Lost("l"), Parted("p")]
+    possible: list[Event] = (
+        [Wanted(), Unwanted(), RedialTick()] if not machine.open else [Wanted(), Lost("l"), Parted("p")]
+    )
     if dialling:
         possible += [DialFailed(refused=True, why="r"), DialFailed(refused=False, why="t")]
     return possible if machine.open else [*possible, Opened()]

@@ -12,12 +12,12 @@ from clusterkit.wire.channel import Channel, Health, Resumed
 from clusterkit.wire.handshake import (
     Admit,
     Admitted,
-    Closed,
     Effect,
     Failed,
     Initiator,
     Judge,
     Judged,
+    PeerClosed,
     Received,
     Responder,
     Write,
@@ -83,7 +83,7 @@ def converse(machine: Initiator | Responder, stream: bytes, sizes: Iterable[int]
             piece, rest = rest[: machine.wants], rest[machine.wants :]
             for effect in machine.step(Received(piece), 0.0):
                 effects += answered(machine, effect)
-    effects += machine.step(Closed(), 0.0)
+    effects += machine.step(PeerClosed(), 0.0)
     return effects
 
 

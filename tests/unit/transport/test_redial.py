@@ -16,7 +16,7 @@ from clusterkit.transport.redial import (
     Opened,
     Parted,
     Reach,
-    Tick,
+    RedialTick,
     Unwanted,
     Wanted,
 )
@@ -59,7 +59,7 @@ def test_a_refused_dial_is_down_at_once_and_said_once() -> None:
     machine = after((Wanted(), 0.0))
     assert machine.step(REFUSED, 0.0) == [CallDown("refused")]
     assert (machine.down, machine.why) == (True, "refused")
-    assert machine.step(Tick(), 0.1) == [Dial()]
+    assert machine.step(RedialTick(), 0.1) == [Dial()]
     assert machine.step(REFUSED, 0.1) == []
 
 
@@ -69,7 +69,7 @@ def test_dials_go_on_for_ever_with_back_off() -> None:
         machine.step(REFUSED, now)
         deadline = machine.next_deadline
         assert deadline is not None
-        assert machine.step(Tick(), deadline) == [Dial()]
+        assert machine.step(RedialTick(), deadline) == [Dial()]
         gaps.append(deadline - now)
         now = deadline
     assert gaps == pytest.approx([0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 5, 5, 5, 5])
@@ -78,25 +78,25 @@ def test_dials_go_on_for_ever_with_back_off() -> None:
 def test_an_unanswered_dial_is_down_after_three_seconds() -> None:
     machine = after((Wanted(), 0.0))
     assert machine.next_deadline == 3.0
-    assert machine.step(Tick(), 2.99) == []
-    assert machine.step(Tick(), 3.0) == [CallDown("no answer for 3 s")]
+    assert machine.step(RedialTick(), 2.99) == []
+    assert machine.step(RedialTick(), 3.0) == [CallDown("no answer for 3 s")]
     assert machine.next_deadline is None
 
 
 def test_it_is_down_for_the_reason_of_the_last_failure() -> None:
     machine = after((Wanted(), 0.0))
     assert machine.step(SILENT, 2.95) == []
-    assert machine.step(Tick(), 3.0) == [CallDown("timed out")]
-    assert machine.step(Tick(), 3.1) == [Dial()]
+    assert machine.step(RedialTick(), 3.0) == [CallDown("timed out")]
+    assert machine.step(RedialTick(), 3.1) == [Dial()]
 
 
 def test_one_late_tick_both_calls_down_and_dials() -> None:
     machine = after((Wanted(), 0.0), (SILENT, 2.95))
-    assert machine.step(Tick(), 9.0) == [CallDown("timed out"), Dial()]
+    assert machine.step(RedialTick(), 9.0) == [CallDown("timed out"), Dial()]
 
 
 def test_an_open_link_unsays_down_and_starts_the_back_off_anew() -> None:
-    machine = after((Wanted(), 0.0), (REFUSED, 0.0), (Tick(), 0.1), (REFUSED, 0.1), (Opened(), 0.2))
+    machine = after((Wanted(), 0.0), (REFUSED, 0.0), (RedialTick(), 0.1), (REFUSED, 0.1), (Opened(), 0.2))
     assert (machine.down, machine.open, machine.why, machine.next_deadline) == (False, True, "", None)
     machine.step(Lost("reset"), 1.0)
     assert machine.next_deadline == pytest.approx(1.1)
@@ -105,7 +105,7 @@ def test_an_open_link_unsays_down_and_starts_the_back_off_anew() -> None:
 def test_a_break_whose_redial_succeeds_is_never_down() -> None:
     machine = opened()
     effects: list[Effect] = machine.step(Lost("reset"), 1.0)
-    effects += machine.step(Tick(), 1.1)
+    effects += machine.step(RedialTick(), 1.1)
     effects += machine.step(Opened(), 1.2)
     assert effects == [Dial()]
 
@@ -113,8 +113,8 @@ def test_a_break_whose_redial_succeeds_is_never_down() -> None:
 def test_a_break_whose_redial_is_unanswered_is_down_after_three_seconds() -> None:
     machine = opened()
     machine.step(Lost("reset"), 1.0)
-    machine.step(Tick(), 1.1)
-    assert machine.step(Tick(), 4.0) == [CallDown("reset")]
+    machine.step(RedialTick(), 1.1)
+    assert machine.step(RedialTick(), 4.0) == [CallDown("reset")]
 
 
 def test_a_lost_link_to_a_peer_that_nobody_wants_is_down_and_not_redialled() -> None:
@@ -132,7 +132,7 @@ def test_a_goodbye_is_down_at_once_and_ends_the_dialling() -> None:
 
 def test_an_unwanted_peer_is_dialled_no_more() -> None:
     machine = after((Wanted(), 0.0), (SILENT, 0.0), (Unwanted(), 0.0))
-    assert machine.step(Tick(), 99.0) == []
+    assert machine.step(RedialTick(), 99.0) == []
     assert not machine.wanted
     assert machine.step(Wanted(), 100.0) == [Dial()]
 
@@ -153,7 +153,7 @@ def test_a_tick_at_the_deadline_told_does_what_is_due() -> None:
     machine = after((Wanted(), 1.001))  # (1.001 + 3.0) - 1.001 < 3.0
     deadline = machine.next_deadline
     assert deadline is not None
-    assert machine.step(Tick(), deadline)
+    assert machine.step(RedialTick(), deadline)
 
 
 def test_an_open_link_stays_open_when_the_peer_is_not_wanted_for_a_while() -> None:
@@ -184,7 +184,7 @@ def test_a_link_that_stood_is_dialled_again_at_once_and_one_that_did_not_waits_i
 
 
 def test_in_a_hurry_a_dial_that_is_due_later_is_made_now() -> None:
-    machine = after((Wanted(), 0.0), (REFUSED, 0.0), (Tick(), 0.1), (REFUSED, 0.1))
+    machine = after((Wanted(), 0.0), (REFUSED, 0.0), (RedialTick(), 0.1), (REFUSED, 0.1))
     assert machine.step(Hurry(), 0.15) == [Dial()]
     assert machine.step(Hurry(), 0.15) == []  # it is on its way
 

@@ -31,18 +31,18 @@ from clusterkit.wire.handshake import (
     Admit,
     Admitted,
     Challenged,
-    Closed,
     Effect,
     Event,
     Failed,
+    HandshakeTick,
     Initiator,
     Judge,
     Judged,
+    PeerClosed,
     Proven,
     Received,
     Rejected,
     Responder,
-    Tick,
     Write,
 )
 from clusterkit.wire.proof import Party, RecordKeys, Role, Status, expand, opening, parse_proof, prepare_cookies, proof
@@ -477,14 +477,14 @@ def test_a_proof_reads_back_what_was_said() -> None:
 
 @pytest.mark.parametrize("make", [initiator, responder])
 def test_a_close_in_the_first_step_says_nothing_of_cookies(make: Callable[[], Initiator | Responder]) -> None:
-    error = failed(make().step(Closed(), 0.0))
+    error = failed(make().step(PeerClosed(), 0.0))
     assert isinstance(error, ProtocolError)
 
 
 def test_a_close_after_our_proof_hints_at_another_cookie() -> None:
     dialler = initiator()
     feed(dialler, opening(2, b"\x22" * 32))
-    error = failed(dialler.step(Closed(), 0.0))
+    error = failed(dialler.step(PeerClosed(), 0.0))
     assert isinstance(error, AuthFailed)
     assert "another cookie" in str(error)
 
@@ -501,14 +501,14 @@ def test_a_tick_ends_the_machine_at_its_deadline_and_not_before(make: Callable[[
     machine = make()
     deadline = machine.next_deadline
     assert deadline is not None
-    assert machine.step(Tick(), deadline - 0.001) == []
-    assert "too long" in str(failed(machine.step(Tick(), deadline)))
+    assert machine.step(HandshakeTick(), deadline - 0.001) == []
+    assert "too long" in str(failed(machine.step(HandshakeTick(), deadline)))
 
 
-@pytest.mark.parametrize("event", [Received(b"x"), Closed(), Tick(), Judged(Status.ACCEPT, 1)])
+@pytest.mark.parametrize("event", [Received(b"x"), PeerClosed(), HandshakeTick(), Judged(Status.ACCEPT, 1)])
 def test_an_ended_machine_answers_nothing(event: Event) -> None:
     listener = responder()
-    listener.step(Closed(), 0.0)
+    listener.step(PeerClosed(), 0.0)
     assert listener.step(event, 99.0) == []
     assert listener.wants == 0
 
@@ -527,12 +527,12 @@ def test_a_proof_is_checked_when_it_is_admitted_and_within_its_deadline() -> Non
     assert (listener.next_deadline, listener.wants) == (5.0, 0)
     assert listener.step(Admitted(), 4.9) == [Judge(A)]
     assert listener.step(Admitted(), 4.9) == []
-    assert "too long" in str(failed(asking().step(Tick(), 5.0)))
+    assert "too long" in str(failed(asking().step(HandshakeTick(), 5.0)))
 
 
 def test_a_byte_that_comes_while_a_proof_waits_closes() -> None:
     assert "more bytes" in str(failed(asking().step(Received(b"x"), 1.0)))
-    assert isinstance(failed(asking().step(Closed(), 1.0)), ProtocolError)
+    assert isinstance(failed(asking().step(PeerClosed(), 1.0)), ProtocolError)
 
 
 def test_an_admission_that_nobody_asked_for_is_ignored() -> None:

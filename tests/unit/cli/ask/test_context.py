@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from clusterkit.cli.ask.context import Context, Contexts, Setting, changing, dump, effective, find, path_of, read
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.settings import Settings
 
 STAGING = Context("10.0.0.7", 7030, "alpha", "/secret/cookie", "/tls/cert", "/tls/key", "/tls/ca")
@@ -71,7 +71,7 @@ def test_a_file_that_others_may_write_is_refused(environ: dict[str, str], mode: 
     for trying in (lambda: read(path), lambda: find(settings(), environ), lambda: changing(environ).__enter__()):
         with pytest.raises(Failure, match=f"other users may write .*{mode:04o}") as caught:
             trying()
-        assert caught.value.exit_code is Exit.USAGE
+        assert caught.value.exit_code is ExitCode.USAGE
         assert caught.value.hint.startswith(f"chmod go-w {path}")
 
 
@@ -171,7 +171,7 @@ def test_two_who_write_at_once_do_not_wait_for_each_other(environ: dict[str, str
             changing(environ).__enter__()
     finally:
         os.close(holder)
-    assert caught.value.exit_code is Exit.REFUSED
+    assert caught.value.exit_code is ExitCode.REFUSED
     assert read(path).get("a") == STAGING
 
 
@@ -179,7 +179,7 @@ def test_a_folder_that_cannot_be_made_is_said(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(Failure, match="cannot write") as caught:
         changing({"XDG_CONFIG_HOME": str(tmp_path / "file")}).__enter__()
-    assert caught.value.exit_code is Exit.REFUSED
+    assert caught.value.exit_code is ExitCode.REFUSED
 
 
 def test_what_a_killed_one_left_is_no_hindrance(environ: dict[str, str]) -> None:
@@ -224,7 +224,7 @@ def test_what_is_wrong_in_it_is_said(environ: dict[str, str], text: str, said: s
         read(path)
     assert said in caught.value.message
     assert str(path) in caught.value.message
-    assert caught.value.exit_code is Exit.USAGE
+    assert caught.value.exit_code is ExitCode.USAGE
     assert "0123456789abcdef" not in caught.value.message
 
 

@@ -15,7 +15,7 @@ from clusterkit.cli.ask.cookie import (
     read_cookie_file,
     write_cookie_file,
 )
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.storage.local_group import LocalGroup
 
 GOOD = "0123456789abcdef"
@@ -49,7 +49,7 @@ def test_a_file_that_others_may_touch_is_refused(tmp_path: Path, mode: int) -> N
     path = cookie_file(tmp_path, GOOD.encode(), mode)
     with pytest.raises(Failure, match=f"{mode:04o}") as caught:
         find_cookie([str(path)], {})
-    assert caught.value.exit_code is Exit.COOKIE
+    assert caught.value.exit_code is ExitCode.COOKIE
     assert caught.value.hint == f"chmod 600 {path}"
 
 
@@ -83,7 +83,7 @@ def test_a_value_of_the_environment_is_used_as_it_stands() -> None:
 def test_no_cookie_is_exit_5_with_a_hint(environ: dict[str, str], message: str) -> None:
     with pytest.raises(Failure, match=message) as caught:
         find_cookie([], environ)
-    assert caught.value.exit_code is Exit.COOKIE
+    assert caught.value.exit_code is ExitCode.COOKIE
     assert "clusterkit keygen" in caught.value.hint
 
 
@@ -118,7 +118,7 @@ def test_a_cookie_file_is_replaced_only_by_force(tmp_path: Path) -> None:
     path = cookie_file(tmp_path, b"old", 0o644)
     with pytest.raises(Failure, match="exists, and may hold") as caught:
         write_cookie_file(path, GOOD, force=False)
-    assert (caught.value.exit_code, path.read_bytes()) == (Exit.USAGE, b"old")
+    assert (caught.value.exit_code, path.read_bytes()) == (ExitCode.USAGE, b"old")
     write_cookie_file(path, GOOD, force=True)
     assert read_cookie_file(path) == GOOD.encode()
     assert list(tmp_path.iterdir()) == [path]
@@ -179,7 +179,7 @@ def test_a_fault_in_any_file_is_named(tmp_path: Path) -> None:
 def test_more_than_four_files_are_a_mistake_of_usage() -> None:
     with pytest.raises(Failure, match="5 cookie files were given: the maximum is 4") as caught:
         find_cookies([f"cookie-{number}" for number in range(5)], {})
-    assert caught.value.exit_code is Exit.USAGE
+    assert caught.value.exit_code is ExitCode.USAGE
 
 
 def test_a_value_is_the_only_one() -> None:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.tls import find_tls
 from tests.certificates import Authority
 
@@ -32,7 +32,7 @@ def test_three_files_make_tls_that_checks_names(tmp_path: Path) -> None:
 def test_one_file_without_the_others_is_a_mistake_of_usage(given: tuple[str | None, ...], missing: str) -> None:
     with pytest.raises(Failure, match=missing) as caught:
         find_tls(*given)
-    assert caught.value.exit_code is Exit.USAGE
+    assert caught.value.exit_code is ExitCode.USAGE
 
 
 def test_a_file_that_cannot_be_used_is_exit_5(tmp_path: Path) -> None:
@@ -40,4 +40,4 @@ def test_a_file_that_cannot_be_used_is_exit_5(tmp_path: Path) -> None:
     files.key.chmod(0o644)
     with pytest.raises(Failure, match=f"chmod 600 {files.key}") as caught:
         find_tls(str(files.certificate), str(files.key), str(files.authority))
-    assert (caught.value.exit_code, caught.value.code) == (Exit.COOKIE, "tls")
+    assert (caught.value.exit_code, caught.value.code) == (ExitCode.COOKIE, "tls")

@@ -4,8 +4,16 @@ import io
 
 import pytest
 
-from clusterkit.cli.ask.failure import Exit, Failure
-from clusterkit.cli.ask.words import Named, read_address, read_member, read_members, read_node, read_nodes, with_stdin
+from clusterkit.cli.ask.failure import ExitCode, Failure
+from clusterkit.cli.ask.words import (
+    NamedMember,
+    read_address,
+    read_member,
+    read_members,
+    read_node,
+    read_nodes,
+    with_stdin,
+)
 
 
 @pytest.mark.parametrize(
@@ -42,7 +50,7 @@ def test_a_node_that_lacks_a_part_is_a_slip(typed: str, said: str) -> None:
     with pytest.raises(Failure) as caught:
         read_nodes(typed.split())
     assert said in caught.value.message
-    assert caught.value.exit_code is Exit.USAGE
+    assert caught.value.exit_code is ExitCode.USAGE
     assert caught.value.hint
 
 
@@ -55,20 +63,20 @@ def test_one_node_is_one() -> None:
 @pytest.mark.parametrize(
     ("typed", "read"),
     [
-        ("a b c", [Named("a"), Named("b"), Named("c")]),
-        ("a h 1", [Named("a", "h:1")]),
-        ("a h 1 b", [Named("a", "h:1"), Named("b")]),
-        ("a@h:1 b c h 2", [Named("a", "h:1"), Named("b"), Named("c", "h:2")]),
-        ("a b", [Named("a"), Named("b")]),
+        ("a b c", [NamedMember("a"), NamedMember("b"), NamedMember("c")]),
+        ("a h 1", [NamedMember("a", "h:1")]),
+        ("a h 1 b", [NamedMember("a", "h:1"), NamedMember("b")]),
+        ("a@h:1 b c h 2", [NamedMember("a", "h:1"), NamedMember("b"), NamedMember("c", "h:2")]),
+        ("a b", [NamedMember("a"), NamedMember("b")]),
     ],
 )
-def test_members_are_named_with_their_address_or_without(typed: str, read: list[Named]) -> None:
+def test_members_are_named_with_their_address_or_without(typed: str, read: list[NamedMember]) -> None:
     assert read_members(typed.split()) == read
 
 
 def test_one_member_is_a_name_or_whole() -> None:
-    assert read_member(["a"]) == Named("a")
-    assert read_member(["a", "h", "1"]) == read_member(["a@h:1"]) == Named("a", "h:1")
+    assert read_member(["a"]) == NamedMember("a")
+    assert read_member(["a", "h", "1"]) == read_member(["a@h:1"]) == NamedMember("a", "h:1")
     for typed in (["a", "h"], ["a", "h", "1", "b"], ["a b"]):
         with pytest.raises(Failure):
             read_member(typed)

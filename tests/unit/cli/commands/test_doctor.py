@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.commands.doctor import (
     PACKAGES,
@@ -76,7 +76,7 @@ def test_a_check_that_hangs_fails_when_the_time_is_up_and_the_others_do_not_wait
 
 def test_a_check_that_fails_by_itself_is_a_finding() -> None:
     def refused() -> Iterator[Finding]:
-        raise Failure(Exit.COOKIE, "cookie", "no cookie", "make one")
+        raise Failure(ExitCode.COOKIE, "cookie", "no cookie", "make one")
         yield
 
     def faulty() -> Iterator[Finding]:
@@ -267,7 +267,7 @@ def test_an_address_that_is_taken_or_not_ours(
 def test_what_is_no_address_is_a_slip(settings: Settings, environ: dict[str, str]) -> None:
     with pytest.raises(Failure, match="--listen nonsense") as caught:
         examine(settings, environ, "nonsense")
-    assert caught.value.exit_code is Exit.USAGE
+    assert caught.value.exit_code is ExitCode.USAGE
 
 
 def test_few_descriptors_are_a_warning(

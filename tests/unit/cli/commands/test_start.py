@@ -6,7 +6,7 @@ from typing import Any
 import click
 import pytest
 
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.commands.cache import serve
 from clusterkit.cli.commands.start import plan_of, start
@@ -118,7 +118,7 @@ def test_a_fault_in_the_file_is_told(tmp_path: Path, text: str, said: str) -> No
     with pytest.raises(Failure) as caught:
         context_of(start, "--config", str(file))
     assert said in caught.value.message
-    assert (caught.value.exit_code, bool(caught.value.hint)) == (Exit.USAGE, "must be" not in said)
+    assert (caught.value.exit_code, bool(caught.value.hint)) == (ExitCode.USAGE, "must be" not in said)
 
 
 def test_a_file_that_cannot_be_read_is_two_lines(capsys: pytest.CaptureFixture[str]) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 import click
 import pytest
 
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.commands.store import show_item, show_items
 from clusterkit.cli.commands.store_watch import _follow, as_line
 
@@ -42,8 +42,8 @@ class Wire:
 
 
 async def test_a_watch_begins_again_when_an_answer_may_be_lost(capsys: pytest.CaptureFixture[str]) -> None:
-    lost = Failure(Exit.UNREACHABLE, "unreachable", "the connection was lost", "")
-    over = Failure(Exit.REFUSED, "refused", "no more", "")
+    lost = Failure(ExitCode.UNREACHABLE, "unreachable", "the connection was lost", "")
+    over = Failure(ExitCode.REFUSED, "refused", "no more", "")
     wire = Wire({"watch": 7, "events": [PUT]}, {"watch": 7, "events": []}, lost, {"watch": 9, "events": [PUT]}, over)
     shown: list[Mapping[str, Any]] = []
     with pytest.raises(Failure, match="no more"):
@@ -55,4 +55,4 @@ async def test_a_watch_begins_again_when_an_answer_may_be_lost(capsys: pytest.Ca
 
 async def test_the_first_question_may_fail_for_good() -> None:
     with pytest.raises(Failure):
-        await _follow(Wire(Failure(Exit.UNREACHABLE, "unreachable", "nobody", "")), "x", {}, print)  # type: ignore[arg-type]
+        await _follow(Wire(Failure(ExitCode.UNREACHABLE, "unreachable", "nobody", "")), "x", {}, print)  # type: ignore[arg-type]

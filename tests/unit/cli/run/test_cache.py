@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.main import run
 from clusterkit.cli.run.cache import read_groups, read_http
 
@@ -38,7 +38,7 @@ def test_without_the_extra_it_says_what_to_install(missing: str, monkeypatch: py
     monkeypatch.setitem(sys.modules, missing, None)
     with pytest.raises(Failure, match=f"--http needs {missing}, which is not installed") as caught:
         read_http("127.0.0.1:0")
-    assert caught.value.exit_code is Exit.REFUSED
+    assert caught.value.exit_code is ExitCode.REFUSED
     assert caught.value.hint == "pip install starlette uvicorn"
 
 
@@ -89,7 +89,7 @@ def test_without_a_cookie_it_does_not_start(
     for name in ("COOKIE", "COOKIE_FILE"):
         monkeypatch.delenv(f"CLUSTERKIT_{name}", raising=False)
     code, _ = run([*NODE.split(), "--group", LOADER])
-    assert code == Exit.COOKIE
+    assert code == ExitCode.COOKIE
     assert "no cookie was given" in capsys.readouterr().err
 
 

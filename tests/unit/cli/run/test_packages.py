@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from clusterkit.cli.ask.failure import Exit, Failure
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.commands.portal import _transfer
 from clusterkit.cli.run.metrics import read_metrics
 from clusterkit.cli.run.packages import check_packages
@@ -14,7 +14,7 @@ def test_a_missing_package_is_named_with_the_line_that_installs_it(monkeypatch: 
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
     with pytest.raises(Failure, match="--metrics needs prometheus-client, which is not installed") as caught:
         read_metrics("127.0.0.1:0")
-    assert (caught.value.exit_code, caught.value.hint) == (Exit.REFUSED, "pip install prometheus-client")
+    assert (caught.value.exit_code, caught.value.hint) == (ExitCode.REFUSED, "pip install prometheus-client")
 
 
 @pytest.mark.parametrize("missing", ["starlette", "uvicorn", "psutil"])
