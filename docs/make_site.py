@@ -66,6 +66,7 @@ REFERENCE = {
     "node": "Node",
     "config": "Settings",
     "actors": "Actors",
+    "keyed": "Actors by key",
     "gossip": "Membership",
     "topics": "Topics",
     "store": "Store",
