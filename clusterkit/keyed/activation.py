@@ -102,7 +102,8 @@ class Activation(Process):
             return
         self.kernel.unregister(self.mailbox)
         self.stop(reason)
-        self._grace_timer = self.kernel.loop.call_later(_GRACE, lambda: self.stop(reason, drain=False))
+        if self.current is not None or self._running:
+            self._grace_timer = self.kernel.loop.call_later(_GRACE, lambda: self.stop(reason, drain=False))
 
     def _close(self, reason: object) -> None:
         if self.state.is_saving:

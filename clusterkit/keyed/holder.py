@@ -5,17 +5,18 @@ Messages do not pass through here. A sender asks once where a key runs, and then
 
 import asyncio
 import logging
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from heapq import nsmallest
-from itertools import count
+from itertools import count, islice
 from typing import Any, Literal
 
 from clusterkit.actors.gen_server import GenServer, running
 from clusterkit.actors.handlers import call
 from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
-from clusterkit.actors.signals import NORMAL, reason_text
+from clusterkit.actors.signals import NORMAL, SHUTDOWN, reason_text
 from clusterkit.core.foreign_errors import printable
 from clusterkit.core.text import one_line
 from clusterkit.errors import GivenUp, NoQuorum, StateUnreadable
@@ -36,6 +37,7 @@ Location = tuple[Literal["here", "elsewhere", "ending", "full"], str]
 """Where a key runs: "here" comes with the name of its run, "elsewhere" with that of its owner."""
 
 _SWEEP = 5.0  # seconds between two searches for idle actors, at most
+_BATCH = 200
 _YOUNG = 1.0  # seconds that a new actor is kept for its first message
 _SPARE = 0.05  # of a limit is freed at once, because the search for the oldest actors reads all of them
 
@@ -176,9 +178,8 @@ class ClassHolder(GenServer):
     def handle_info(self, _: object) -> None:
         """End idle actors, and forget old failures."""
         time = now()
-        for activation in self._running.values():
-            if time - activation.since >= self._options.idle_timeout and activation.is_idle:
-                activation.retire(NORMAL)
+        oldest = time - self._options.idle_timeout
+        self._retire((each for each in [*self._running.values()] if each.since <= oldest and each.is_idle), NORMAL)
         self._usage.sample(time)
         self._make_room(0)
         self._crashes.forget_old(time)
@@ -187,10 +188,17 @@ class ClassHolder(GenServer):
     def _holders_changed(self) -> None:
         self._handover.begin_epoch()
         self._alarm_clock.reload()
-        for key, activation in self._running.items():
-            if not self._owners.is_mine(key):
-                self._moving.add(key)
-                activation.retire()
+        moving = [each for key, each in self._running.items() if not self._owners.is_mine(key)]
+        self._moving.update(each.key for each in moving)
+        self._retire(iter(moving), SHUTDOWN)
+
+    def _retire(self, activations: Iterator[Activation], reason: str) -> None:
+        """End actors, some in each iteration of the loop: 20,000 at once would block it for a second."""
+        batch = list(islice(activations, _BATCH))
+        for activation in batch:
+            activation.retire(reason)
+        if len(batch) == _BATCH:
+            self._host.kernel.loop.call_soon(self._retire, activations, reason)
 
     def _ended(self, process: Process, reason: object) -> bool:
         assert isinstance(process, Activation)
