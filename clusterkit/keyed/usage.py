@@ -6,7 +6,7 @@ from typing import Any
 
 from clusterkit.keyed.activation import Activation
 
-_OVERHEAD = 8_192  # bytes of an idle actor without state
+_OVERHEAD = 5_120  # bytes of an idle actor without state
 _COPIES = 2  # of its state: the objects, and the bytes that they are compared with
 _RECENT = 16  # actors whose sizes stand for those that have started since the last sample
 
