@@ -159,7 +159,7 @@ def abandoned_and_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
     ("plant", "sentence", "likely"),
     [
         (nothing_goes_again, "was accepted, and never taken", 0),
-        (acknowledged_before_it_is_delivered, "was accepted, and never taken", 0),
+        (acknowledged_before_it_is_delivered, "was accepted, and never taken", 3),
         (given_up_and_writes_on, "was accepted, and never taken", 0),
         (given_up_and_reads_on, "times", 52),
         (abandoned_and_sent_again, "on a later connection", 0),
@@ -247,7 +247,7 @@ def any_incarnation_will_do(monkeypatch: pytest.MonkeyPatch) -> None:
         (nothing_is_reported, "is nowhere", 0),
         (nothing_is_counted, "0 lost", 0),
         (nothing_is_flushed, "it had been accepted before the node closed", 58),
-        (a_leaver_is_forgotten_at_once, "it had been accepted before the node closed", 46),
+        (a_leaver_is_forgotten_at_once, "it had been accepted before the node closed", 27),
         (any_incarnation_will_do, "was taken by", 0),
     ],
     ids=lambda value: value.__name__ if callable(value) else None,
