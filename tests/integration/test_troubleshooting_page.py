@@ -134,7 +134,7 @@ async def errors_of_calls() -> AsyncIterator[str]:
         actor = b.ref(Actor, "actor", on="a")
         yield await text_of(actor.call(Actor.call_itself))
         yield await text_of(actor.cast(Actor.take, object()))
-        yield await text_of(actor.cast(Actor.take, b"x" * (1 << 21)))
+        yield await text_of(actor.cast(Actor.take, bytes(256 << 20)))
         yield await text_of(actor.call("nothing"))
         yield await text_of(actor.with_(timeout=0.01).call(Actor.wait, 0.5))
         yield await fill(here)
