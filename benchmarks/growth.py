@@ -14,15 +14,26 @@ import subprocess
 import sys
 import time
 from contextlib import AsyncExitStack
+from dataclasses import replace
 
 from benchmarks.calls import COOKIE, Echo, cluster, measure_calls
 from benchmarks.side_by_side import machine, markdown
 from clusterkit import Config, Node
+from clusterkit.config import Timers
 from clusterkit.runtime import memory
 
 PEERS, MEMBERS = (1, 4, 16, 64), (8, 32, 128)
 CALLERS, PER_PROCESS = 64, 16
-CONFIG = Config(watchdog=None, call_timeout=60.0, drain_timeout=300.0)
+# Members that share a few cores answer late. They probe as often as ever, but do not give each other up.
+CONFIG = Config(
+    watchdog=None,
+    call_timeout=60.0,
+    drain_timeout=60.0,
+    connect_timeout=30.0,
+    proof_timeout=30.0,
+    handshake_timeout=30.0,
+    timers=Timers(probe_timeout=10.0, indirect_timeout=12.0, suspicion_least=30.0, suspicion_most=60.0),
+)
 PROGRAM = (sys.executable, "-m", "benchmarks.growth")
 
 
@@ -36,6 +47,9 @@ async def host(seed: str) -> None:
             node = await nodes.enter_async_context(Node(f"{name}@127.0.0.1:0", cookie=COOKIE, config=CONFIG))
             await node.start(Echo(), name="echo")
             await node.ring.join("bench", seeds=[seed], timeout=60.0)
+            async with asyncio.timeout(60.0):  # one join at a time, or the handshakes pile up
+                while sum(link.open for link in node.kernel.links) < len(node.ring.members) - 1:
+                    await asyncio.sleep(0.01)
             print(flush=True)
         os._exit(0)
 
@@ -80,7 +94,9 @@ async def ring() -> str:
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 2 * PER_PROCESS * max(MEMBERS)), hard))
     busy, resting = [], []
     hosts: list[asyncio.subprocess.Process] = []
-    async with Node("measured@127.0.0.1:0", cookie=COOKIE) as node:
+    async with Node(
+        "measured@127.0.0.1:0", cookie=COOKIE, config=replace(CONFIG, watchdog=1.0, drain_timeout=1.0)
+    ) as node:
         await node.ring.join("bench")
         try:
             for peers in range(1, max(MEMBERS)):

@@ -1,4 +1,4 @@
-"""All benchmarks of the way of a message, with the rivals that are installed. About three minutes.
+"""All benchmarks of the way of a message, with the rivals that are installed. About four minutes.
 
 python -m benchmarks.message_path                # print all tables
 python -m benchmarks.message_path --write        # and put them into docs/benchmarks.md
