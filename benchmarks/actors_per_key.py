@@ -3,7 +3,8 @@
     python -m benchmarks.actors_per_key            # a minute; casty needs Python 3.12: pip install casty
 
 Each system runs three members on this machine with its default settings, and keeps three copies of each state in memory.
-One member calls, and only keys that run on the other two. Rounds alternate; the figures are their medians.
+One member calls, and only keys that run on the other two. The plain actors to compare with are as many as the keys.
+Rounds alternate; the figures are their medians.
 """
 
 import argparse
@@ -16,7 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from importlib import import_module
 from importlib.util import find_spec
-from itertools import count, cycle
+from itertools import count
 from statistics import median
 from typing import Any
 
@@ -65,7 +66,8 @@ class Member:
 async def member(name: str, seeds: Sequence[str]) -> AsyncIterator[Member]:
     async with Node(f"{name}@127.0.0.1:0", cookie=COOKIE) as node:
         await node.ring.join("benchmark", seeds)
-        await node.start(Tally(), name="plain")
+        for number in range(64):
+            await node.start(Tally(), name=f"plain-{number}")
         yield Member(node)
         await node.aclose(drain=False)
 
@@ -135,7 +137,7 @@ async def one_round(own: Any, seconds: float) -> dict[str, float]:
     for callers in (1, 64):
         rates[f"no change, {callers} at once"] = await warm_calls(own.read, keys[:callers], seconds)
         if isinstance(own, Member):
-            plain = {key: own.node.ref(Tally, "plain", on=name).proxy for key, name in zip(keys, cycle(("m1", "m2")))}
+            plain = {key: own.node.ref(Tally, f"plain-{at}", on=f"m{1 + at % 2}").proxy for at, key in enumerate(keys)}
             rates[f"plain {callers}"] = await warm_calls(lambda key: plain[key].read(), keys[:callers], seconds)  # noqa: B023
         rates[f"a change, {callers} at once"] = await warm_calls(own.add, keys[:callers], seconds)
         rates[f"first call, {callers} at once"] = await first_calls(own.add, await remote_keys(own, 500), callers)
