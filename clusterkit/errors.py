@@ -347,8 +347,8 @@ class NotSaved(CallError):
 
     reason = "unconfirmed"  # for an error of another node, which is rebuilt without __init__
 
-    def __init__(self, message: str, *, reason: str = "unconfirmed") -> None:
-        super().__init__(message, executed="maybe")
+    def __init__(self, message: str, *, reason: str = "unconfirmed", executed: Executed = "no") -> None:
+        super().__init__(message, executed=executed)
         self.reason = reason
 
 

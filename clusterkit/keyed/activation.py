@@ -110,7 +110,7 @@ class Activation(Process):
             text = (
                 f"{self.mailbox.shown} was stopped before a majority had confirmed a change: it may or may not be saved"
             )
-            self.state.fail(NotSaved(text, reason="unconfirmed"))
+            self.state.fail(NotSaved(text, reason="unconfirmed", executed="maybe"))
         self._cancel_timers()
         super()._close(reason)
 

@@ -166,10 +166,10 @@ class ActorState:
 def _not_saved(shown: str, error: Exception) -> NotSaved:
     if isinstance(error, Conflict):
         text = f"a change of {shown} was not saved: another member has taken this key over and changed it; call again"
-        return NotSaved(text, reason="superseded")
+        return NotSaved(text, reason="superseded", executed="maybe")
     if isinstance(error, NoQuorum | StoreError | UsageError):
         silent = ", ".join(error.silent) if isinstance(error, NoQuorum) else ""
         why = f"{silent} did not answer" if silent else text_of(error).partition(";")[0]
         text = f"no majority has confirmed a change of {shown} ({why}): it may or may not be saved"
-        return NotSaved(text, reason="unconfirmed")
-    return NotSaved(f"a change of {shown} cannot be saved: {text_of(error)}", reason="invalid")
+        return NotSaved(text, reason="unconfirmed", executed="maybe")
+    return NotSaved(f"a change of {shown} cannot be saved: {text_of(error)}", reason="invalid", executed="maybe")

@@ -65,7 +65,7 @@ async def outcome(client: Client, command: str, *arguments: Any, timeout: float 
 
 
 def test_the_commands_are_those_of_the_page() -> None:
-    assert len(COMMANDS) == 35
+    assert len(COMMANDS) == 36
     assert {"ping", "members", "services", "ask", "check", "through", "events"} < set(COMMANDS)
 
 

@@ -91,7 +91,7 @@ async def test_a_state_that_cannot_be_saved_is_an_error_and_the_former_one_stays
         await cart.read()
         earlier, failed = await asyncio.gather(cart.add("pear"), cart.add_and(then), return_exceptions=True)
         assert isinstance(failed, NotSaved)
-        assert failed.reason == "invalid"
+        assert (failed.reason, failed.executed) == ("invalid", "maybe")
         assert re.search(text, str(failed))
         assert (earlier, await cart.read()) == (1, {"pear": 1})
 
