@@ -57,7 +57,8 @@ async def outcome(client: Client, command: str, *arguments: Any, timeout: float 
     try:
         return await client.call(command, *arguments, timeout=timeout)
     except TimeoutError as error:
-        if type(error).__name__ == "CallTimeout" and "no answer in time" in str(error):
+        is_answer = hasattr(error, "__notes__")  # the node raised it, for example when it was given a timeout of 0
+        if type(error).__name__ == "CallTimeout" and "no answer in time" in str(error) and not is_answer:
             raise
         return error
     except Exception as error:

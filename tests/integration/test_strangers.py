@@ -92,7 +92,7 @@ async def test_2000_garbage_connections_leave_nothing_behind(
 
 
 async def test_half_open_strangers_do_not_keep_a_member_out(start_node: NodeFactory) -> None:
-    a = await start_node("a", config=Config(unproven_limit=64, proof_timeout=1.0))
+    a = await start_node("a", config=Config(unproven_limit=64, proof_timeout=60.0, handshake_timeout=60.0))
     idle = [await asyncio.open_connection("127.0.0.1", a.id.port) for _ in range(300)]
     async with asyncio.timeout(30):
         b = await start_node("b", seeds=(a,))
