@@ -1,6 +1,7 @@
 """A fence lets the latest holder in, and no earlier one."""
 
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,14 @@ def test_an_older_token_is_refused_once_a_newer_one_was_there(on_disk: bool, tmp
         enter(fence, 2)
     enter(fence, 1, "another")
     fence.close()
+    fence.close()
+
+
+def test_a_file_of_format_1_can_be_read(tmp_path: Path) -> None:
+    fence = Fence(shutil.copy(Path(__file__).parent / "samples" / "fence-1.sqlite", tmp_path))
+    with pytest.raises(StaleToken, match="with token 7"):
+        enter(fence, 6)
+    enter(fence, 8)
     fence.close()
 
 
