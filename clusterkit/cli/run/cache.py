@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import field
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from clusterkit.cache.group import CacheGroup
@@ -105,7 +106,7 @@ def read_groups(given: Sequence[str], *, own: bool) -> dict[str, Loader | None]:
 
 
 def read_http(text: str | None) -> tuple[str, int] | None:
-    """Read ``HOST:PORT`` of ``--http``, and check that its packages are installed; raises `Failure`."""
+    """Read ``HOST:PORT`` of ``--http``, and load its packages; raises `Failure`."""
     if text is None:
         return None
     try:
@@ -113,4 +114,6 @@ def read_http(text: str | None) -> tuple[str, int] | None:
     except ClusterError as error:
         raise usage(f"--http {text}: {error}", "for example 127.0.0.1:8080; port 0 chooses a free one") from None
     check_packages("--http", {"starlette": "starlette", "uvicorn": "uvicorn"})
+    for module in ("clusterkit.cache.web", "clusterkit.cli.run.http"):
+        import_module(module)  # later it would block the loop of the node
     return address

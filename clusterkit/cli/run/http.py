@@ -14,6 +14,7 @@ from collections.abc import Generator, Sequence
 from typing import Any
 
 import uvicorn
+from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from clusterkit.core.identity import format_host_port
 from clusterkit.errors import ListenError
@@ -32,7 +33,7 @@ class HttpServer(uvicorn.Server):
                 app,
                 host,
                 port,
-                http="h11",
+                http=H11Protocol,  # by name it would be imported later, on the loop
                 ws="none",
                 lifespan="off",
                 log_config=None,
