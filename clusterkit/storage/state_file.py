@@ -252,8 +252,9 @@ def _prepare(directory: Path) -> bool:
     if not directory.is_dir():
         _make(directory)
     file, begun = directory / _FILE, directory / _BEGUN
+    has_journal = (directory / f"{_FILE}-journal").exists()  # first: another process may be creating both
     if not file.exists():
-        if not begun.exists() and file.with_name(f"{_FILE}-journal").exists():
+        if has_journal and not begun.exists():
             raise StateError(f"{file} is gone, and its journal is there: put the file back, or remove the journal too")
         begun.touch(0o600)  # with this mark an empty file means that the first start was interrupted
         sync_directory(directory)

@@ -13,6 +13,7 @@ import pytest
 from clusterkit.core.identity import draw_incarnation
 from clusterkit.errors import ConfigError, StateError, UsageError
 from clusterkit.storage.state_file import FORMAT, Saved, StateFile
+from tests.support.races import opened_when_missed
 
 NOW = 1_767_225_600_000  # ms
 LONG_AGO = 1_600_000_000_000
@@ -381,6 +382,14 @@ def test_a_file_that_somebody_changed_is_refused(directory: Path, statement: str
 def test_a_journal_without_its_file_is_refused(directory: Path) -> None:
     (directory / FILE).rename(directory / f"{FILE}-journal")
     assert "is gone, and its journal is there" in refused(directory)
+
+
+def test_a_file_that_another_creates_at_this_moment_is_in_use(tmp_path: Path) -> None:
+    with (
+        opened_when_missed(tmp_path / FILE, lambda: StateFile.open(tmp_path, "a")),
+        pytest.raises(StateError, match="is in use by"),
+    ):
+        StateFile.open(tmp_path, "a")
 
 
 def test_a_file_in_place_of_the_directory_is_refused(tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ from clusterkit.errors import StoreError, UsageError
 from clusterkit.store.file import StoreFile
 from clusterkit.store.limits import pack
 from clusterkit.store.table import Record
+from tests.support.races import opened_when_missed
 
 SAMPLE = Path(__file__).parent / "samples" / "format_1.sqlite"
 ADA = Record(pack({"pears": 2}), 1)
@@ -159,6 +160,11 @@ def test_a_lost_file_is_not_replaced_while_its_last_writes_are_there(path: Path)
     path.with_name("carts.sqlite-wal").write_bytes(b"writes")
     assert "put the file back, or remove both" in str(refused(path))
     assert not path.exists()
+
+
+def test_a_file_that_another_creates_at_this_moment_is_in_use(path: Path) -> None:
+    with opened_when_missed(path, lambda: StoreFile.open(path)), pytest.raises(StoreError, match="is open already"):
+        StoreFile.open(path)
 
 
 def test_a_full_disk_loses_nothing_and_writes_go_on_later(path: Path) -> None:
