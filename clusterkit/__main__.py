@@ -5,6 +5,7 @@ import os
 import signal
 import sys
 import threading
+import time
 from typing import NoReturn
 
 _SOON = 0.01  # seconds
@@ -24,12 +25,19 @@ def repeat_lost_interrupts() -> None:
     former = sys.unraisablehook
 
     def hook(dropped: "sys.UnraisableHookArgs") -> None:
-        if issubclass(dropped.exc_type, KeyboardInterrupt):
-            again = threading.Timer(_SOON, os.kill, (os.getpid(), signal.SIGINT))
-            again.daemon = True
-            again.start()
-        else:
+        if not issubclass(dropped.exc_type, KeyboardInterrupt):
             former(dropped)
+            return
+
+        def repeat() -> None:
+            time.sleep(_SOON)
+            while not has_returned:  # inside of the hook it would be dropped for good
+                time.sleep(_SOON)
+            os.kill(os.getpid(), signal.SIGINT)
+
+        has_returned = False
+        threading.Thread(target=repeat, daemon=True).start()
+        has_returned = True
 
     sys.unraisablehook = hook
 

@@ -2,6 +2,7 @@
 
 import signal
 import sys
+import threading
 import time
 
 import pytest
@@ -16,13 +17,21 @@ class Careless:
         signal.raise_signal(signal.SIGINT)
 
 
-def test_a_ctrl_c_that_python_drops_comes_again(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("stall", [0.0, 0.1])
+def test_a_ctrl_c_that_python_drops_comes_again(stall: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    class Slow(threading.Thread):
+        def start(self) -> None:
+            super().start()
+            time.sleep(stall)
+
+    monkeypatch.setattr(threading, "Thread", Slow)
     monkeypatch.setattr(sys, "unraisablehook", sys.unraisablehook)  # restored at the end
     repeat_lost_interrupts()
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         with pytest.raises(KeyboardInterrupt):
             Careless()
-            time.sleep(30.0)
+            for _ in range(3_000):  # a signal that comes just before a sleep does not end it
+                time.sleep(0.01)
     finally:
         signal.signal(signal.SIGINT, before)
