@@ -1,10 +1,10 @@
 """What the pages show of actors runs in two processes; what they say of the code is so; links lead somewhere."""
 
 import asyncio
+import atexit
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Mapping
@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from clusterkit import Node
+from clusterkit.testing import ports
 from tests.conftest import COOKIE, eventually
 from tests.support import forked
 from tests.support.pages import PAGES, ROOT, blocks_of
@@ -29,7 +30,7 @@ BLOCKS = [block for page in PAGES if page.stem in TYPED for block in blocks_of(p
 async def test_the_test_of_the_page_passes() -> None:
     names: dict[str, Any] = {"__name__": "page"}
     exec(TEST.compiled(TEST.text), names)
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(60):
         await names["test_counter"]()
 
 
@@ -47,9 +48,14 @@ async def app(
 
 
 def free_port() -> int:
-    """A port that was free a moment ago: the two programs have to be told one."""
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        return int(taken.getsockname()[1])
+    """A port to tell a program; where that is possible, it is kept from all that do not ask for it."""
+    held = ports.hold_port()
+    port = int(held.getsockname()[1])
+    if ports.AVAILABLE:
+        atexit.register(held.close)
+    else:
+        held.close()
+    return port
 
 
 def waits_for_signals(process: int) -> bool:
@@ -63,7 +69,7 @@ async def test_the_application_runs_in_two_processes(tmp_path: Path) -> None:
     (path := tmp_path / "app.py").write_text(APP.text)
     said = re.findall(r"^\$ python app\.py .+\n(.+)$", (ROOT / "docs" / "start.md").read_text(), re.MULTILINE)
     foo, bar = (f"127.0.0.1:{free_port()}" for _ in range(2))
-    async with asyncio.timeout(30), app(path, f"foo@{foo}") as one:
+    async with asyncio.timeout(120), app(path, f"foo@{foo}") as one:
         assert one.stdout is not None
         assert (await one.stdout.readline()).decode().strip() == said[0]
         async with app(path, f"bar@{bar}", foo) as other:

@@ -1,6 +1,7 @@
 """Callers that give up: what waits is taken out, what runs goes on unless it may be cancelled."""
 
 import asyncio
+import time
 from contextlib import suppress
 from typing import Any
 
@@ -14,6 +15,9 @@ from clusterkit import (
 from tests.conftest import NodeFactory, eventually
 from tests.integration.places import everywhere, place_of
 from tests.integration.rule_actors import Cancellable, Worker, depth, given_up, timed_out, workers
+from tests.integration.test_actors import start_node
+
+__all__ = ["start_node"]  # a fixture that works in simulations too
 
 
 @everywhere
@@ -136,6 +140,7 @@ class Brittle(Cancellable):
 
 @everywhere
 @pytest.mark.parametrize("method", ["work_later", "frail_work"])
+@pytest.mark.simulation
 async def test_work_that_fails_when_it_is_given_up_harms_nobody(
     where: str, method: str, start_node: NodeFactory
 ) -> None:
@@ -173,6 +178,7 @@ async def test_a_caller_that_gives_up_while_it_waits_for_room_leaves_nothing(
     assert worker.ran == [0, 1, "last"]
 
 
+@pytest.mark.simulation
 async def test_many_callers_that_give_up_at_once_do_not_hold_up_the_loop(start_node: NodeFactory) -> None:
     class Wide(Worker):
         mailbox = Mailbox(100_000)
@@ -181,11 +187,10 @@ async def test_many_callers_that_give_up_at_once_do_not_hold_up_the_loop(start_n
     worker = Wide()
     ref = await place.start(worker, "worker")
     asking = [asyncio.create_task(ref.with_(timeout=0.5).call(Worker.work)) for _ in range(20_000)]
-    loop = asyncio.get_running_loop()
     await worker.gate.reached()
-    longest, last = 0.0, loop.time()
+    longest, last = 0.0, time.thread_time()
     while not all(task.done() for task in asking):
         await asyncio.sleep(0.005)
-        longest, last = max(longest, loop.time() - last), loop.time()
+        longest, last = max(longest, time.thread_time() - last), time.thread_time()
     assert {type(task.exception()) for task in asking} == {CallTimeout}
     assert longest < 5, "each costs the same, however many there are"

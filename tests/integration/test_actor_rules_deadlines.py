@@ -16,9 +16,13 @@ from clusterkit import (
 from tests.conftest import NodeFactory, eventually
 from tests.integration.places import Gate, everywhere, place_of
 from tests.integration.rule_actors import Cancellable, Worker, depth, timed_out, workers
+from tests.integration.test_actors import start_node
+
+__all__ = ["start_node"]  # a fixture that works in simulations too
 
 
 @everywhere
+@pytest.mark.simulation
 async def test_a_call_ends_at_its_own_timeout(where: str, start_node: NodeFactory) -> None:
     place = await place_of(start_node, where)
     ref = await place.start(Worker(), "worker")
@@ -47,6 +51,7 @@ async def test_a_call_ends_at_the_deadline_that_it_is_made_in(where: str, start_
 
 @everywhere
 @workers
+@pytest.mark.simulation
 async def test_a_call_ends_at_the_deadline_of_the_call_that_it_is_made_for(
     where: str, cls: type[Worker], start_node: NodeFactory
 ) -> None:
@@ -61,6 +66,7 @@ async def test_a_call_ends_at_the_deadline_of_the_call_that_it_is_made_for(
 
 
 @everywhere
+@pytest.mark.simulation
 async def test_time_left_is_what_travels(where: str, start_node: NodeFactory) -> None:
     place = await place_of(start_node, where)
     await place.start(Worker(), "inner")
@@ -108,6 +114,7 @@ async def test_a_deadline_does_not_cancel_the_body(where: str, start_node: NodeF
 
 
 @everywhere
+@pytest.mark.simulation
 async def test_a_task_that_outlives_a_deadline_or_its_turn_is_not_bound_by_it(
     where: str, start_node: NodeFactory
 ) -> None:
@@ -146,6 +153,7 @@ async def test_a_deadline_is_entered_once() -> None:
 
 @everywhere
 @workers
+@pytest.mark.simulation
 async def test_a_request_past_its_deadline_is_not_started(
     where: str, cls: type[Worker], start_node: NodeFactory
 ) -> None:
@@ -166,6 +174,7 @@ async def test_a_request_past_its_deadline_is_not_started(
 
 @everywhere
 @workers
+@pytest.mark.simulation
 async def test_a_handler_that_runs_past_its_deadline_goes_on_and_its_reply_is_dropped(
     where: str, cls: type[Worker], start_node: NodeFactory
 ) -> None:
@@ -181,6 +190,7 @@ async def test_a_handler_that_runs_past_its_deadline_goes_on_and_its_reply_is_dr
 
 
 @everywhere
+@pytest.mark.simulation
 async def test_a_cancellable_handler_and_deferred_work_end_at_the_deadline(where: str, start_node: NodeFactory) -> None:
     place = await place_of(start_node, where)
     for worker, method in ((Cancellable(), "frail_work"), (Cancellable(), "work_later"), (Worker(), "work_later")):
@@ -191,6 +201,7 @@ async def test_a_cancellable_handler_and_deferred_work_end_at_the_deadline(where
 
 
 @everywhere
+@pytest.mark.simulation
 async def test_a_cancellable_handler_that_has_answered_may_go_on(where: str, start_node: NodeFactory) -> None:
     class Generous(GenServer):
         done = False

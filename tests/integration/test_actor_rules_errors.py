@@ -27,6 +27,9 @@ from clusterkit import (
 from tests.conftest import NodeFactory, eventually
 from tests.integration.places import HURRIED, everywhere, place_of
 from tests.integration.rule_actors import Worker
+from tests.integration.test_actors import start_node
+
+__all__ = ["start_node"]  # a fixture that works in simulations too
 
 
 class StrangeError(Exception):
@@ -293,6 +296,7 @@ class Innocent(GenServer):
 
 @everywhere
 @pytest.mark.parametrize("method", ["quit_later", "say_nothing_later", "hand_on"])
+@pytest.mark.simulation
 async def test_no_stop_or_noreply_of_a_server_comes_out_of_a_call_to_it(
     where: str, method: str, start_node: NodeFactory
 ) -> None:
@@ -341,6 +345,7 @@ async def test_an_error_in_crash_on_goes_to_the_caller_and_stops_the_server(
 
 
 @everywhere
+@pytest.mark.simulation
 async def test_a_call_waits_for_room_in_a_mailbox_that_blocks(where: str, start_node: NodeFactory) -> None:
     class Narrow(Worker):
         mailbox = Mailbox(1, overflow="block")

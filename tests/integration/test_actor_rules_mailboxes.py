@@ -15,6 +15,9 @@ from clusterkit import (
 )
 from tests.conftest import NodeFactory, eventually
 from tests.integration.places import Gate, Keeper, everywhere, place_of
+from tests.integration.test_actors import start_node
+
+__all__ = ["start_node"]  # a fixture that works in simulations too
 
 
 class Full(Keeper):
@@ -52,6 +55,7 @@ async def test_a_full_mailbox_here_refuses_the_cast_itself(start_node: NodeFacto
     gate.open()
 
 
+@pytest.mark.simulation
 async def test_a_full_mailbox_there_is_told_to_the_sending_node_and_raised_by_its_next_cast_to_it(
     start_node: NodeFactory,
 ) -> None:
@@ -132,6 +136,7 @@ async def test_a_mailbox_drops_by_choice_only_and_counts(
 
 
 @everywhere
+@pytest.mark.simulation
 async def test_a_mailbox_that_blocks_holds_its_senders_up_to_their_deadline(
     where: str, start_node: NodeFactory
 ) -> None:

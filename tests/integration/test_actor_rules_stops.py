@@ -21,6 +21,9 @@ from clusterkit import (
 from tests.conftest import QUICK, NodeFactory, eventually
 from tests.integration.places import Gate, Keeper, everywhere, place_of
 from tests.integration.rule_actors import BesideTurns, Mortal, Turns, over
+from tests.integration.test_actors import start_node
+
+__all__ = ["start_node"]  # a fixture that works in simulations too
 
 PATIENT = replace(QUICK, drain_timeout=20.0)
 
@@ -132,6 +135,7 @@ async def test_a_stopping_actor_takes_nothing_new(where: str, start_node: NodeFa
     await stopping
 
 
+@pytest.mark.simulation
 async def test_a_node_that_closes_drains_its_mailboxes_and_tells_others_that_it_leaves(start_node: NodeFactory) -> None:
     place = await place_of(start_node, "there", PATIENT)
     gate = Gate()
@@ -152,6 +156,7 @@ async def test_a_node_that_closes_drains_its_mailboxes_and_tells_others_that_it_
     assert keeper.reason == "shutdown"
 
 
+@pytest.mark.simulation
 async def test_a_node_stops_its_actors_in_the_reverse_of_the_order_in_which_they_started(
     start_node: NodeFactory,
 ) -> None:
@@ -297,6 +302,7 @@ async def test_what_runs_elsewhere_is_not_stopped_from_here(start_node: NodeFact
             await act(ref)
 
 
+@pytest.mark.simulation
 async def test_a_stop_of_who_swallows_its_cancellation_says_so(
     start_node: NodeFactory, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -19,6 +19,9 @@ from clusterkit import (
 from tests.conftest import NodeFactory, eventually
 from tests.integration.places import Gate, everywhere, place_of
 from tests.integration.rule_actors import BesideTurns, Turns
+from tests.integration.test_actors import start_node
+
+__all__ = ["start_node"]  # a fixture that works in simulations too
 
 
 @everywhere
@@ -194,6 +197,7 @@ async def test_an_answer_left_open_may_come_from_another_actor_of_that_node(
     assert len(process.handlers.open) < 200, "calls that were answered are not kept"
 
 
+@pytest.mark.simulation
 async def test_deferred_work_is_bounded_as_the_mailbox_is(start_node: NodeFactory) -> None:
     class Deferring(GenServer):
         mailbox = Mailbox(5)

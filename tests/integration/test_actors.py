@@ -1,8 +1,8 @@
-"""Actors over real links: what a user of GenServer relies on, here and on another node."""
+"""Actors over links: what a user of GenServer relies on, here and on another node."""
 
 import asyncio
-import socket
 from datetime import UTC, datetime
+from itertools import count
 from typing import Any
 
 import pytest
@@ -34,7 +34,19 @@ from clusterkit import (
     cast,
     on,
 )
+from clusterkit.testing.loop import SimulationLoop
+from clusterkit.testing.network import World
+from clusterkit.transport.base import Stream
 from tests.conftest import NodeFactory, eventually
+
+
+@pytest.fixture
+async def start_node(start_node: NodeFactory, monkeypatch: pytest.MonkeyPatch) -> NodeFactory:
+    """Start the nodes of a simulation on a network in memory, and all others on TCP."""
+    if isinstance(asyncio.get_running_loop(), SimulationLoop):
+        world, numbers = World(), count()
+        monkeypatch.setattr("clusterkit.node.TcpNetwork", lambda _tls: world.network(f"host{next(numbers)}"))
+    return start_node
 
 
 class OddError(Exception):
@@ -269,6 +281,7 @@ async def test_wrong_arguments_are_the_callers_type_error(lab: LabFixture) -> No
         await ref.call(Lab.terminate, "x")
 
 
+@pytest.mark.simulation
 async def test_a_call_ends_at_its_deadline_and_its_reply_is_dropped(lab: LabFixture) -> None:
     ref, server, _ = lab
     with pytest.raises(CallTimeout) as caught:
@@ -328,6 +341,7 @@ async def test_an_error_in_a_nested_call_does_not_claim_that_nothing_ran(lab: La
     assert caught.value.executed == "maybe"
 
 
+@pytest.mark.simulation
 async def test_an_error_in_a_cast_stops_the_actor_and_fails_what_waits(lab: LabFixture, caplog: Any) -> None:
     ref, server, _ = lab
     blocked = asyncio.create_task(ref.call(Lab.wait))
@@ -346,6 +360,7 @@ async def test_an_error_in_a_cast_stops_the_actor_and_fails_what_waits(lab: LabF
     assert "boom" in caplog.text
 
 
+@pytest.mark.simulation
 async def test_a_full_mailbox_is_told_and_nothing_ran(start_node: NodeFactory) -> None:
     class Small(Lab):
         mailbox = Mailbox(3)
@@ -382,6 +397,7 @@ async def test_a_full_mailbox_is_told_and_nothing_ran(start_node: NodeFactory) -
         assert await asyncio.gather(*waiting) == [0, 1, 2]
 
 
+@pytest.mark.simulation
 async def test_stop_handles_what_waits_first(lab: LabFixture) -> None:
     ref, server, host = lab
     running = asyncio.create_task(ref.call(Lab.wait))
@@ -395,6 +411,7 @@ async def test_stop_handles_what_waits_first(lab: LabFixture) -> None:
     assert (await running, await queued, server.reason) == ("done", 1, "enough")
 
 
+@pytest.mark.simulation
 async def test_stop_without_drain_answers_what_waits_and_runs_terminate(lab: LabFixture) -> None:
     ref, server, host = lab
     running = asyncio.create_task(ref.call(Lab.wait))
@@ -413,6 +430,7 @@ async def test_stop_without_drain_answers_what_waits_and_runs_terminate(lab: Lab
         await host.stop("lab")
 
 
+@pytest.mark.simulation
 async def test_stop_cancels_a_handler_that_does_not_end(lab: LabFixture) -> None:
     ref, _, host = lab
     running = asyncio.create_task(ref.call(Lab.wait))
@@ -521,10 +539,12 @@ async def test_multicall_keeps_partial_results(start_node: NodeFactory) -> None:
     await eventually(lambda: labs[0].seen == labs[1].seen == [1])
 
 
+@pytest.mark.simulation
 async def test_who_waits_for_room_is_woken_by_it_and_by_the_end_of_the_peer(start_node: NodeFactory) -> None:
     b = await start_node("b", config=Config(outbox_messages=2, down_after=1.0))
-    mute = socket.create_server(("127.0.0.1", 0))  # takes connections, and never answers
-    b.kernel.links.link_to(NodeId("ghost", *mute.getsockname()))
+    taken: list[Stream] = []
+    mute = await b._network.listen("127.0.0.1", 0, taken.append)  # takes connections, and never answers
+    b.kernel.links.link_to(NodeId("ghost", "127.0.0.1", mute.port))
     ref = b.ref(Lab, "lab", on="ghost")
     short = [asyncio.create_task(ref.with_(timeout=0.1).call(Lab.echo, i)) for i in range(2)]
     await asyncio.sleep(0)
@@ -539,7 +559,9 @@ async def test_who_waits_for_room_is_woken_by_it_and_by_the_end_of_the_peer(star
     async with asyncio.timeout(30):
         results = await asyncio.gather(*waits, return_exceptions=True)
     assert [type(result) for result in results] == [NodeDown] * 3
-    mute.close()
+    await mute.aclose()
+    for stream in taken:
+        stream.abort()
 
 
 async def test_a_sender_waits_while_the_outbox_is_full(start_node: NodeFactory) -> None:

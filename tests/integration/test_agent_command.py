@@ -98,7 +98,7 @@ async def test_the_next_agent_takes_over_the_workers(
 
     guard = read_state(str(tmp_path / "state" / "workers.json"))["guard"]
     assert await end(third, signal.SIGTERM) == 0
-    assert transfer.hosts() == []
+    await eventually(lambda: transfer.hosts() == [], 30)  # long before its lease ends
     assert not any(is_running(each["pid"], each["started"]) for each in state["workers"].values())
     assert not is_running(*guard)
 

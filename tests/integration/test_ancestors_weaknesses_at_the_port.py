@@ -85,6 +85,7 @@ async def test_w3_one_unauthenticated_frame_kills_nothing(
     told = {what: task.result() for what, task in sent.items() if not {0, 37}.issuperset(task.result())}
     assert (told, failures, [each for each in caplog.records if each.levelno > logging.INFO]) == ({}, [], [])
     assert a.stats()["refused"] == 3 * len(FRAMES)
+    a.kernel.links.config = SLOW  # the short deadline is for the strangers
     await b.ring.leave()
     await b.ring.join("test", [a.id.address])
     assert await b.ping("a") >= 0
@@ -178,17 +179,17 @@ async def test_w5_a_record_of_a_wrong_length_is_refused_at_its_header(length: in
 # -- W21: what is told, and what is believed
 
 
-async def command(port: int, *arguments: str, **environment: str) -> tuple[int | None, str, str]:
+async def command(port: int, *arguments: str, timeout: float = PATIENCE) -> tuple[int | None, str, str]:
     """Run ``clusterkit`` against a port of this machine; its exit code, stdout and stderr."""
     kept = {key: value for key, value in os.environ.items() if not key.startswith("CLUSTERKIT_")}
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "clusterkit", "-p", str(port), "-t", "1", *arguments),
-        env=kept | {"PYTHONPATH": str(ROOT), "CLUSTERKIT_COOKIE": COOKIE} | environment,
+        *(sys.executable, "-m", "clusterkit", "-p", str(port), "-t", str(timeout), *arguments),
+        env=kept | {"PYTHONPATH": str(ROOT), "CLUSTERKIT_COOKIE": COOKIE},
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
     )
-    async with asyncio.timeout(15):
+    async with asyncio.timeout(timeout + 2 * PATIENCE):
         out, error = await process.communicate()
     return process.returncode, out.decode(), error.decode()
 
@@ -237,7 +238,8 @@ async def test_w21_the_command_refuses_a_reply_that_somebody_changed(start_node:
 
     a = await start_node("a")
     async with Between(a, change) as between:
-        for code, out, error in await asyncio.gather(*(command(between.port, each) for each in ("ping", "members"))):
+        asking = [command(between.port, each, timeout=1) for each in ("ping", "members")]
+        for code, out, error in await asyncio.gather(*asking):
             assert (code not in (0, None), json.loads(out)["ok"]) == (True, False)
             assert "incarnat" not in out + error
             assert "Traceback" not in out + error
@@ -256,19 +258,19 @@ async def test_w21_no_byte_of_a_reply_can_be_changed(start_node: NodeFactory) ->
 
     a = await start_node("a")
     async with Between(a, change) as between:
-        truth = await asked(between.port)
+        truth = await asked(between.port, PATIENCE)
         size = sum(map(len, between.passages[0].frames[Way.BACK][2:4]))
-        answers = await asyncio.gather(*(asked(between.port) for _ in range(size)))
+        answers = await asyncio.gather(*(asked(between.port, 0.5) for _ in range(size)))
         await asyncio.wait_for(asyncio.gather(*(each.over.wait() for each in between.passages)), PATIENCE)
     assert truth[0]["name"] == "a"
     assert [answer for answer in answers if answer != truth and not isinstance(answer, ClusterError)] == []
 
 
-async def asked(port: int) -> Any:
+async def asked(port: int, timeout: float) -> Any:
     """What a client hears, or the error that it gets."""
     try:
         async with asyncio.timeout(PATIENCE), Client("127.0.0.1", port, cookie=COOKIE) as client:
-            return await client.call("nodes", timeout=0.5)
+            return await client.call("nodes", timeout=timeout)
     except ClusterError as error:
         return error
 

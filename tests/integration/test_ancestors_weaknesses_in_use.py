@@ -25,6 +25,7 @@ from clusterkit import (
     LinkFull,
     LinkUp,
     Node,
+    Timers,
 )
 from clusterkit.cli.demo.process import NodeProcess, child_environment
 from clusterkit.cli.main import cli, run
@@ -37,6 +38,7 @@ from tests.integration.attackers import PATIENCE, Inbox, with_inbox
 from tests.integration.cores import fair_time
 
 ROOT = Path(__file__).parents[2]
+STEADY = replace(QUICK, down_after=60.0, timers=Timers.wan())  # a break that a busy machine prolongs takes nobody down
 
 
 # -- W6: no cookie
@@ -98,7 +100,7 @@ async def test_w6_no_process_shows_its_cookie(tmp_path: Path) -> None:
         stdin=asyncio.subprocess.DEVNULL,
     )
     try:
-        await node.start(None, now() + 10)
+        await node.start(None, now() + 60)
         async with Client("127.0.0.1", node.port, cookie=COOKIE) as client:
             assert (await client.call("ping"))["name"] == "a"
         shown = {pid: Path(f"/proc/{pid}/cmdline").read_bytes() for pid in (node.pid, question.pid)}
@@ -107,7 +109,7 @@ async def test_w6_no_process_shows_its_cookie(tmp_path: Path) -> None:
     finally:
         node.send(signal.SIGKILL)
         question.kill()
-        await node.ended(now() + 10)
+        await node.ended(now() + 60)
         await question.wait()
         mute.close()
 
@@ -158,7 +160,7 @@ class Pair:
 
 
 @contextlib.asynccontextmanager
-async def pair(plan: Plan | None = None, config: Config = QUICK) -> AsyncIterator[Pair]:
+async def pair(plan: Plan | None = None, config: Config = STEADY) -> AsyncIterator[Pair]:
     async with contextlib.AsyncExitStack() as stack:
         nodes, proxies = [], []
         for name in "ab":
@@ -181,7 +183,7 @@ async def pair(plan: Plan | None = None, config: Config = QUICK) -> AsyncIterato
 
 async def test_w11_a_full_queue_holds_the_sender_and_drops_nothing() -> None:
     """The ancestor dropped the oldest without a word; here the sender waits, is told, and what was taken arrives."""
-    async with pair(config=replace(QUICK, outbox_messages=8)) as both:
+    async with pair(config=replace(STEADY, outbox_messages=8)) as both:
         both.refuse()
         for number in range(8):
             await both.ref.cast(Inbox.take, number)

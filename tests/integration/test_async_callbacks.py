@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from clusterkit import DeadLetter, GenServer, LinkUp, MemberUp, Node, ServiceOnline
+from clusterkit.testing.network import World
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 
 Attach = Callable[[Node, Callable[..., object]], Callable[[], None]]
@@ -45,6 +46,7 @@ async def test_an_async_callback_runs_and_its_error_is_logged(
     assert seen
 
 
+@pytest.mark.simulation
 async def test_a_node_that_closes_waits_for_its_callbacks_and_cancels_those_that_hang() -> None:
     ends: list[str] = []
 
@@ -58,7 +60,7 @@ async def test_a_node_that_closes_waits_for_its_callbacks_and_cancels_those_that
         finally:
             ends.append("cancelled")
 
-    async with Node("a@127.0.0.1:0", cookie=COOKIE, config=QUICK) as node:
+    async with Node("a@127.0.0.1:0", cookie=COOKIE, config=QUICK, network=World().network("a")) as node:
         for told in (quick, hangs):
             node.on(DeadLetter, told)
         node.telemetry.attach("clusterkit.dead_letter", hangs)

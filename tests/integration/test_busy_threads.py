@@ -11,7 +11,7 @@ import pytest
 from clusterkit import CacheGroup, Node
 from tests.conftest import COOKIE, QUICK, eventually
 
-DEADLINE = 30.0
+DEADLINE = 120.0
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""A cache on real nodes: what callers get, who is asked for it, and how it says no."""
+"""A cache on whole nodes: what callers get, who is asked for it, and how it says no."""
 
 import asyncio
 from contextlib import suppress
@@ -12,9 +12,12 @@ from clusterkit.cache.group import CacheGroup
 from clusterkit.cache.results import Fetched
 from clusterkit.errors import LoadFailed, UnknownKey
 from clusterkit.kernel.turns import deadline
+from clusterkit.runtime import now
 from tests.conftest import COOKIE, NodeFactory, eventually
 from tests.integration.cache_source import Pick, Source, caches, groups_of, owned, owned_many
-from tests.integration.cores import fair_time
+from tests.integration.test_actors import start_node
+
+__all__ = ["start_node"]  # a fixture that works in simulations too
 
 
 @pytest.fixture
@@ -39,6 +42,7 @@ async def test_a_node_alone_loads_once_and_holds(start_node: NodeFactory) -> Non
     assert repr(group) == "<CacheGroup 'scores' of a, 1 entries>"
 
 
+@pytest.mark.simulation
 async def test_who_misses_a_key_asks_its_owner(pair: list[Node]) -> None:
     source = Source(**{"*": b"value"})
     here, there = await groups_of(pair, source)
@@ -67,6 +71,7 @@ async def test_values_are_bytes_or_what_a_message_may_hold(start_node: NodeFacto
         assert type(came) is type(value)
 
 
+@pytest.mark.simulation
 async def test_each_caller_has_a_copy_of_its_own(pair: list[Node]) -> None:
     given = {"list": [1]}
     here, there = await groups_of(pair, Source(**{"*": given}), hot_rate=0.001)
@@ -81,6 +86,7 @@ async def test_each_caller_has_a_copy_of_its_own(pair: list[Node]) -> None:
     assert await here.get(key) == await there.get(key) == {"list": [1]}
 
 
+@pytest.mark.simulation
 async def test_many_concurrent_callers_are_one_load(pair: list[Node]) -> None:
     source = Source(**{"*": "value"})
     source.open.clear()
@@ -98,6 +104,7 @@ class Table(StrEnum):
     USERS = "users"
 
 
+@pytest.mark.simulation
 async def test_a_key_of_a_kind_of_str_is_the_same_key(pair: list[Node]) -> None:
     source = Source(users=1)
     here, there = await groups_of(pair, source)
@@ -113,7 +120,7 @@ async def test_a_key_of_a_kind_of_str_is_the_same_key(pair: list[Node]) -> None:
 @pytest.mark.parametrize("key", ["ä" * 512, "\0", "a/b?c=d#e", "😀", " ", "x" * 1_024])
 async def test_keys_are_any_text(pair: list[Node], key: str) -> None:
     source = Source(**{"*": key})
-    for group in await groups_of(pair, source) * 2:
+    for group in await groups_of(pair, source, patience=30.0) * 2:
         assert await group.get(key) == key
     assert source.asked == [key]
 
@@ -140,6 +147,7 @@ async def test_no_keys_are_nothing(pair: list[Node]) -> None:
     assert (found, found.failed) == ({}, {})
 
 
+@pytest.mark.simulation
 async def test_of_many_keys_some_may_fail_and_why_is_said(pair: list[Node]) -> None:
     async def load(key: str) -> str:
         match key:
@@ -162,13 +170,14 @@ async def test_of_many_keys_some_may_fail_and_why_is_said(pair: list[Node]) -> N
         }
 
 
+@pytest.mark.simulation
 async def test_the_timeout_is_for_all_keys_together(start_node: NodeFactory) -> None:
     source = Source()
     source.open.clear()
     group = CacheGroup(await start_node("a"), "scores", source.load)
-    began = fair_time()
+    began = now()
     found = await group.get_many([f"k{number}" for number in range(1_500)], timeout=0.3)
-    assert fair_time() - began < 3.0, "six rounds of 256 have one deadline"
+    assert now() - began < 0.6, "six rounds of 256 have one deadline"
     assert len(found.failed) == 1_500
     assert {type(error) for error in found.failed.values()} == {CallTimeout}
     source.open.set()
@@ -300,6 +309,7 @@ async def test_invalidate_means_one_of_three(start_node: NodeFactory, meant: dic
 # -- failures
 
 
+@pytest.mark.simulation
 async def test_that_there_is_no_such_key_is_said_and_not_remembered(pair: list[Node]) -> None:
     source = Source()
     here, there = await groups_of(pair, source)
@@ -315,6 +325,7 @@ async def test_that_there_is_no_such_key_is_said_and_not_remembered(pair: list[N
     assert there.stats.load_errors == 0
 
 
+@pytest.mark.simulation
 async def test_a_loaders_error_reaches_all_who_wait_and_is_not_remembered(pair: list[Node]) -> None:
     source = Source(**{"*": 1})
     source.error = ValueError("no such table")
@@ -347,6 +358,7 @@ async def test_the_cause_of_a_failure_is_at_hand_where_it_was_raised(start_node:
 # -- giving up
 
 
+@pytest.mark.simulation
 async def test_who_gives_up_at_the_owner_ends_nothing_for_others(pair: list[Node]) -> None:
     source = Source(**{"*": "value"})
     source.open.clear()
@@ -364,6 +376,7 @@ async def test_who_gives_up_at_the_owner_ends_nothing_for_others(pair: list[Node
     assert source.asked == [key]
 
 
+@pytest.mark.simulation
 async def test_who_gives_up_at_the_asker_ends_nothing_for_others(pair: list[Node]) -> None:
     source = Source(**{"*": "value"})
     source.open.clear()
@@ -379,6 +392,7 @@ async def test_who_gives_up_at_the_asker_ends_nothing_for_others(pair: list[Node
     assert source.asked == [key]
 
 
+@pytest.mark.simulation
 async def test_all_may_give_up_and_the_load_goes_on(pair: list[Node]) -> None:
     source = Source(**{"*": "value"})
     source.open.clear()
@@ -396,6 +410,7 @@ async def test_all_may_give_up_and_the_load_goes_on(pair: list[Node]) -> None:
 
 
 @pytest.mark.parametrize("short", [0.05, 0.7], ids=["within the patience", "past the patience"])
+@pytest.mark.simulation
 async def test_a_short_deadline_ends_only_its_own_caller(pair: list[Node], short: float) -> None:
     source = Source(**{"*": "value"})
     source.open.clear()
@@ -414,6 +429,7 @@ async def test_a_short_deadline_ends_only_its_own_caller(pair: list[Node], short
     assert here.stats.passed_over == 0
 
 
+@pytest.mark.simulation
 async def test_a_get_ends_with_the_deadline_around_it(pair: list[Node]) -> None:
     source = Source(**{"*": "value"})
     source.open.clear()
@@ -440,6 +456,7 @@ async def test_a_closed_group_says_so_and_may_be_closed_again(start_node: NodeFa
     assert (group.stats.entries, group.stats.bytes) == (0, 0)
 
 
+@pytest.mark.simulation
 async def test_who_waits_when_a_group_closes_is_told(pair: list[Node]) -> None:
     source = Source(**{"*": "value"})
     source.open.clear()
@@ -455,6 +472,7 @@ async def test_who_waits_when_a_group_closes_is_told(pair: list[Node]) -> None:
     assert await there.get(key) == "value"
 
 
+@pytest.mark.simulation
 async def test_who_waits_for_an_owner_that_closes_is_answered_by_another(pair: list[Node]) -> None:
     source = Source(**{"*": "value"})
     source.open.clear()
@@ -470,6 +488,7 @@ async def test_who_waits_for_an_owner_that_closes_is_answered_by_another(pair: l
     await closing
 
 
+@pytest.mark.simulation
 async def test_a_group_ends_with_its_node(pair: list[Node]) -> None:
     source = Source(**{"*": "value"})
     here, there = await groups_of(pair, source)
@@ -481,6 +500,7 @@ async def test_a_group_ends_with_its_node(pair: list[Node]) -> None:
     assert await here.get("x") == "value"
 
 
+@pytest.mark.simulation
 async def test_two_who_close_it_wait_for_one_end(pair: list[Node]) -> None:
     source = Source(**{"*": "value"})
     here, there = await groups_of(pair, source)
@@ -491,6 +511,7 @@ async def test_two_who_close_it_wait_for_one_end(pair: list[Node]) -> None:
     assert len(source.asked) == 20
 
 
+@pytest.mark.simulation
 async def test_a_closed_group_hands_over_what_it_held(pair: list[Node]) -> None:
     source = Source(**{"*": "value"})
     here, there = await groups_of(pair, source)
@@ -503,6 +524,7 @@ async def test_a_closed_group_hands_over_what_it_held(pair: list[Node]) -> None:
     assert len(source.asked) == 300
 
 
+@pytest.mark.simulation
 async def test_the_groups_actor_is_the_groups_own(pair: list[Node]) -> None:
     """Stopped from outside it ends the group, which says so; others load by themselves."""
     source = Source(**{"*": "value"})
@@ -518,6 +540,7 @@ async def test_the_groups_actor_is_the_groups_own(pair: list[Node]) -> None:
 # -- who picks
 
 
+@pytest.mark.simulation
 async def test_a_picker_of_the_users_decides(pair: list[Node]) -> None:
     source = Source(**{"*": "value"})
     a, b = pair
@@ -540,17 +563,19 @@ async def test_a_pickers_own_error_is_the_callers(start_node: NodeFactory) -> No
         await group.get("x")
 
 
+@pytest.mark.simulation
 async def test_owners_that_name_each_other_answer_at_once(pair: list[Node]) -> None:
     source = Source(**{"*": "value"})
     a, b = pair
     here = CacheGroup(a, "scores", source.load, picker=Pick(lambda _: b.id))
     there = CacheGroup(b, "scores", source.load, picker=Pick(lambda _: a.id))
-    began = fair_time()
+    began = now()
     assert await asyncio.gather(*(group.get("x") for group in (here, there))) == ["value"] * 2
-    assert fair_time() - began < 1.0
+    assert now() - began < 1.0
     assert len(source.asked) <= 2
 
 
+@pytest.mark.simulation
 async def test_a_picker_that_names_one_without_the_group_is_passed_over(pair: list[Node]) -> None:
     source = Source(x="value")
     a, b = pair
@@ -559,6 +584,7 @@ async def test_a_picker_that_names_one_without_the_group_is_passed_over(pair: li
     assert group.stats.passed_over == 1
 
 
+@pytest.mark.simulation
 async def test_a_front_owns_nothing_and_asks(pair: list[Node]) -> None:
     source = Source(**{"*": "value"})
     a, b = pair
@@ -578,6 +604,7 @@ async def test_a_front_alone_says_that_nobody_can_be_asked(start_node: NodeFacto
         await front.get("x")
 
 
+@pytest.mark.simulation
 async def test_a_front_that_is_taken_for_an_owner_is_passed_over(pair: list[Node]) -> None:
     source = Source(x="value")
     a, b = pair

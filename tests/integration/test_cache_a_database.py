@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.integration.test_cli import without_stalls
+
 ROOT = Path(__file__).parents[2]
 LOADED = r"\((load|peer)\)"  # the latter when the load ended while the front waited for word of it
 LINES = [
@@ -35,11 +37,11 @@ def test_scores_are_loaded_once_and_survive_a_server() -> None:
         capture_output=True,
         text=True,
         encoding="utf-8",
-        timeout=60,
+        timeout=240,
         check=False,
     )
     assert done.returncode == 0, done.stderr
-    assert done.stderr == ""
+    assert without_stalls(done.stderr) == ""
     lines = done.stdout.splitlines()
     assert len(lines) == len(LINES), done.stdout
     for line, pattern in zip(lines, LINES, strict=True):

@@ -2,10 +2,11 @@
 
 The source is in the test's own process (`cache_app`): it counts all loads, and holds them up where an order of events is
 what matters. Where an owner that is lost must be noticed in time, a get is answered within a second by the
-clock of the process that asks.
+clock of the process that asks, less the time that it and the source waited for a core.
 """
 
 import asyncio
+import os
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
@@ -15,6 +16,7 @@ from clusterkit import Node
 from clusterkit.actors.ref import Ref
 from clusterkit.testing import ProcessCluster
 from tests.integration.cache_app import SOURCE, Asker, Source, start
+from tests.integration.cores import waited_for_a_core
 from tests.integration.real_ring import together
 
 APP = f"{start.__module__}:{start.__name__}"
@@ -97,10 +99,14 @@ async def caches(names: str = "abc") -> AsyncIterator[Caches]:
         yield made
 
 
-def check_answers(answers: list[list[Any]], keys: list[str]) -> None:
+async def check_answers(stage: Caches, name: str, group: str, keys: list[str]) -> None:
     """Each key's own value, and in time."""
+    processes = os.getpid(), stage.cluster[name].pid
+    before = waited_for_a_core(*processes)
+    answers = await stage.get(name, group, keys)
+    waited = waited_for_a_core(*processes) - before
     assert [value for value, _ in answers] == [[key, 0] for key in keys]
-    assert max(took for _, took in answers) < SECOND
+    assert max(took for _, took in answers) - waited < SECOND
 
 
 async def test_a_thousand_gets_of_a_cold_key_on_three_processes_are_one_load() -> None:
@@ -161,22 +167,21 @@ async def test_a_get_is_answered_within_a_second_when_its_owner_stands_still_or_
         child = stage.cluster["c"]
         keys = {kind: await stage.owned_by("c", 10, kind) for kind in ("warm", "still", "killed")}
         for name in "ab":
-            check_answers(await stage.get(name, "scores", keys["warm"]), keys["warm"])
+            await check_answers(stage, name, "scores", keys["warm"])
         child.stop()
         for name in "ab":
-            check_answers(await stage.get(name, "scores", keys["still"]), keys["still"])
+            await check_answers(stage, name, "scores", keys["still"])
         child.go_on()
         await stage.alive(*"abc")
         child.kill()
         for name in "ab":
-            check_answers(await stage.get(name, "scores", keys["killed"]), keys["killed"])
+            await check_answers(stage, name, "scores", keys["killed"])
 
 
 async def test_a_get_is_answered_within_a_second_though_each_node_names_another_owner() -> None:
     async with caches() as stage:
         keys = [f"key {number}" for number in range(30)]
-        for answers in await together(stage.get(name, "circle", keys) for name in "abc"):
-            check_answers(answers, keys)
+        await together(check_answers(stage, name, "circle", keys) for name in "abc")
 
 
 async def test_an_invalidation_while_a_load_runs_leaves_the_old_value_nowhere() -> None:

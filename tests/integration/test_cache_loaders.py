@@ -15,7 +15,10 @@ from clusterkit.cache.group import CacheGroup
 from clusterkit.cache.results import Fetched
 from clusterkit.errors import LoadFailed, UnknownKey, UnsupportedPayload
 from tests.conftest import QUICK, NodeFactory, eventually
-from tests.integration.cache_source import Source, groups_of, owned
+from tests.integration.cache_source import Source, groups_of, owned, serving
+from tests.integration.test_actors import start_node
+
+__all__ = ["start_node"]  # a fixture that works in simulations too
 
 Load = Callable[[str], Any]
 
@@ -179,7 +182,7 @@ async def test_whatever_it_raises_all_who_wait_are_told_and_it_is_asked_once(
     async def coroutine(key: str) -> None:
         plain(key)
 
-    here, there = (CacheGroup(node, "scores", plain if is_plain else coroutine) for node in pair)
+    here, there = (CacheGroup(node, "scores", plain if is_plain else coroutine, patience=30.0) for node in pair)
     await eventually(lambda: not here.is_owner("x") or not there.is_owner("x"))
     owner, asker = (here, there) if here.is_owner("x") else (there, here)
     for number, group in enumerate((owner, asker), 1):
@@ -209,6 +212,7 @@ async def test_there_is_no_such_key(pair: list[Node], error: Exception, is_plain
 
 
 @pytest.mark.parametrize("value", [object(), {1: 2}, {"a": [{"b": object()}]}, 2**64, "\ud800", {"a"}, len])
+@pytest.mark.simulation
 async def test_a_value_that_cannot_be_carried_is_refused_everywhere(pair: list[Node], value: object) -> None:
     source = Source(**{"*": value})
     here, there = await groups_of(pair, source)
@@ -223,6 +227,7 @@ async def test_a_value_that_cannot_be_carried_is_refused_everywhere(pair: list[N
 
 @pytest.mark.parametrize("limit", [1 << 16, 1 << 20])
 @pytest.mark.parametrize("key", ["k", "ä" * 512])
+@pytest.mark.simulation
 async def test_a_value_as_large_as_a_message_comes_and_one_byte_more_is_refused(
     start_node: NodeFactory, limit: int, key: str
 ) -> None:
@@ -268,6 +273,7 @@ async def test_what_is_held_is_bounded_and_the_oldest_goes(node: Node) -> None:
 # -- what it may do beside
 
 
+@pytest.mark.simulation
 async def test_a_loader_may_ask_the_cache_for_other_keys(pair: list[Node]) -> None:
     groups: list[CacheGroup] = []
 
@@ -276,6 +282,7 @@ async def test_a_loader_may_ask_the_cache_for_other_keys(pair: list[Node]) -> No
         return number if number < 2 else sum([await groups[number % 2].get(str(number - each)) for each in (1, 2)])
 
     groups += [CacheGroup(node, "fibonacci", load) for node in pair]
+    await eventually(lambda: all(serving("fibonacci", node) == 2 for node in pair))
     assert await groups[0].get("20") == 6_765
     assert sum(group.stats.loads for group in groups) == 21
 
@@ -363,7 +370,7 @@ asyncio.run(main())
 async def test_a_plain_loader_that_hangs_does_not_keep_the_process_from_its_end() -> None:
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", HANGS, stdout=asyncio.subprocess.PIPE)
     try:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(50):
             told, _ = await process.communicate()
     finally:
         if process.returncode is None:

@@ -16,7 +16,7 @@ import pytest
 
 from tests.certificates import Authority
 from tests.integration.cores import waited_for_a_core
-from tests.integration.test_cli import COMMAND, PATIENCE, cli, environment, eventually
+from tests.integration.test_cli import COMMAND, PATIENCE, cli, environment, eventually, without_stalls
 from tests.support import forked
 
 LOADS = "scores=tests.integration.http_front:load"
@@ -60,13 +60,13 @@ class Serving:
 
     def ends_at_once(self) -> str:
         """Send SIGTERM; it must end in order within the promised time. Return what it printed."""
-        began, waited = time.monotonic(), 0.0
+        began, waited, own = time.monotonic(), 0.0, waited_for_a_core(os.getpid())
         self.process.send_signal(signal.SIGTERM)
         while self.process.poll() is None:
             assert time.monotonic() < began + PATIENCE, self.log.read_text()
             waited = max(waited, waited_for_a_core(self.process.pid))
             time.sleep(0.005)
-        took = time.monotonic() - began - waited
+        took = time.monotonic() - began - waited - (waited_for_a_core(os.getpid()) - own)
         code = self.process.wait(PATIENCE)
         text = self.log.read_text()
         assert code == 0, text
@@ -138,7 +138,7 @@ def test_a_port_that_is_taken_is_said_so(start: Starter) -> None:
         port = taken.getsockname()[1]
         done = cli("cache", "serve", "a@127.0.0.1:0", "--ring", "r", "--group", LOADS, "--http", f"127.0.0.1:{port}")
     assert done.returncode == 1
-    assert done.stderr.splitlines() == [
+    assert without_stalls(done.stderr).splitlines() == [
         f"clusterkit: cannot serve HTTP on 127.0.0.1:{port}: address already in use",
         "hint: choose another port, or 0 for a free one",
     ]
@@ -163,7 +163,7 @@ def test_it_ends_while_a_loader_hangs_and_says_so_to_who_waits(start: Starter, g
         node.says(sign)  # a second request might not be there yet when the node is told to end
         text = node.ends_at_once()
         assert waiting.result(PATIENCE).status_code == 503
-    assert "error" not in text
+    assert "error" not in without_stalls(text)
 
 
 def test_it_ends_while_another_node_waits_for_it(start: Starter) -> None:

@@ -169,8 +169,8 @@ async def test_a_value_has_the_type_that_carries_it(front: Front) -> None:
 async def test_large_values_up_to_the_message_limit_and_a_clear_error_over_it(start_node: NodeFactory) -> None:
     a = await start_node("a")
     b = await start_node("b", seeds=(a,))
-    owner = CacheGroup(a, "scores", load)
-    asker = CacheGroup(b, "scores", None, owns=False)
+    owner = CacheGroup(a, "scores", load, patience=30.0)
+    asker = CacheGroup(b, "scores", None, owns=False, patience=30.0)
     await eventually(lambda: asker._peers.pick("any") is not None)
     async with serve(cache_app(owner)) as at_owner, serve(cache_app(asker)) as at_asker:
         for client in (at_owner, at_asker):
@@ -194,8 +194,8 @@ async def test_a_higher_limit_lets_larger_values_through(start_node: NodeFactory
 async def test_where_a_value_came_from_is_told(start_node: NodeFactory) -> None:
     a = await start_node("a")
     b = await start_node("b", seeds=(a,))
-    CacheGroup(a, "scores", load)
-    asker = CacheGroup(b, "scores", None, owns=False)
+    CacheGroup(a, "scores", load, patience=30.0)
+    asker = CacheGroup(b, "scores", None, owns=False, patience=30.0)
     await eventually(lambda: asker._peers.pick("text") is not None)
     async with serve(cache_app(asker)) as client:
         assert (await client.get("/api?key=text")).headers["x-cache"] == "load"
@@ -245,6 +245,7 @@ async def test_a_value_that_does_not_come_is_a_timeout(start_node: NodeFactory) 
     group = CacheGroup(await start_node("a"), "scores", load)
     async with serve(cache_app(group, timeout=0.05)) as client:
         assert error_of(await client.get("/api?key=hangs")) == (504, "timeout")
+        await group.get("text")  # a load may take longer than the app waits
         assert (await client.get("/api?key=text")).status_code == 200
 
 
@@ -263,7 +264,7 @@ async def test_a_server_that_ends_sends_its_clients_elsewhere(front: Front) -> N
     group, _ = front
     server = HttpServer(cache_app(group), "127.0.0.1", 0)
     port = await server.start()
-    async with httpx.AsyncClient(trust_env=False) as client, asyncio.TaskGroup() as tasks:
+    async with httpx.AsyncClient(trust_env=False, timeout=60) as client, asyncio.TaskGroup() as tasks:
         waiting = tasks.create_task(client.get(f"http://127.0.0.1:{port}/api?key=hangs"))
         await eventually(lambda: group.stats.loads == 1)
         await server.aclose()

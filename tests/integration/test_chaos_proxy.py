@@ -8,6 +8,7 @@ import pytest
 
 from clusterkit.errors import UsageError
 from clusterkit.testing.proxy import ChaosProxy, Plan
+from tests.integration.dead_port import DEAD_PORT
 
 DEADLINE = 30.0
 DATA = bytes(range(256)) * 400  # 102,400 bytes
@@ -130,7 +131,7 @@ async def test_a_stall_by_hand_lasts_until_it_goes_on() -> None:
 
 
 async def test_a_reset_by_hand_and_refusing() -> None:
-    async with echo_through(Plan(delay=(0.5, 0.5))) as proxy:
+    async with echo_through(Plan(delay=(DEADLINE, DEADLINE))) as proxy:
         talking = asyncio.get_running_loop().create_task(talk(proxy.port, DATA))
         while not proxy._open:
             await asyncio.sleep(0.001)
@@ -143,11 +144,7 @@ async def test_a_reset_by_hand_and_refusing() -> None:
 
 
 async def test_a_target_that_is_not_there_is_a_reset() -> None:
-    server = await asyncio.start_server(lambda _reader, _writer: None, "127.0.0.1", 0)
-    port = server.sockets[0].getsockname()[1]
-    server.close()
-    await server.wait_closed()
-    async with asyncio.timeout(DEADLINE), ChaosProxy("127.0.0.1", port) as proxy:
+    async with asyncio.timeout(DEADLINE), ChaosProxy("127.0.0.1", DEAD_PORT) as proxy:
         assert (await talk(proxy.port, b"x"))[0] == b""
 
 

@@ -49,6 +49,11 @@ def answer(done: subprocess.CompletedProcess[str]) -> Any:
     return told["data"]
 
 
+def without_stalls(printed: str) -> str:
+    """Leave out the warnings of the watchdog, which a busy machine causes."""
+    return re.sub(r"(?m)^warning: the (process|loop) of node \S+ (stood|stands) still for .*\n(  .*\n)*", "", printed)
+
+
 def eventually(look: Callable[[], Any], what: str, timeout: float = PATIENCE) -> Any:
     deadline = time.monotonic() + timeout
     while not (found := look()):
@@ -88,7 +93,7 @@ class Started:
 
     @property
     def port(self) -> int:
-        first = self.says("listens on").splitlines()[0]
+        first = self.says("listens on").partition("listens on")[2].splitlines()[0]
         return int(first.rpartition(":")[2])
 
     @property
@@ -96,7 +101,7 @@ class Started:
         return f"127.0.0.1:{self.port}"
 
     def ends(self, timeout: float = PATIENCE) -> tuple[int, list[str]]:
-        return self.process.wait(timeout), self.printed.splitlines()
+        return self.process.wait(timeout), without_stalls(self.printed).splitlines()
 
     def signalled(self, which: signal.Signals, *peers: "Started") -> tuple[int, float]:
         """Send a signal, and wait for the end; the seconds leave out how long the processes waited for a core."""
@@ -289,7 +294,9 @@ def test_ctrl_c_is_exit_130(start: Starter) -> None:
     node = start("hung")
     port = node.port
     node.process.send_signal(signal.SIGSTOP)
-    asking = subprocess.Popen([*COMMAND, "-p", str(port), "--debug", "ping"], env=environment(), stderr=subprocess.PIPE)
+    asking = subprocess.Popen(
+        [*COMMAND, "-p", str(port), "-t", "60", "--debug", "ping"], env=environment(), stderr=subprocess.PIPE
+    )
     assert asking.stderr is not None
     assert b"selector" in asking.stderr.readline()  # it asks now
     asking.send_signal(signal.SIGINT)

@@ -3,6 +3,7 @@
 What each prints, with which exit code it ends, and that it did so within its ``-t``.
 """
 
+import asyncio
 import io
 import json
 import os
@@ -492,7 +493,7 @@ def test_the_format_is_chosen_by_the_reader_or_by_hand(nodes: Nodes) -> None:
     assert asked(a, "-o", "table", "weight", "bravo").lines == ["1"]
     assert json.loads(on_terminal(a, "-o", "json", "weight", "bravo").out) == {"ok": True, "data": 1}
     assert asked(a, "weight", "bravo", CLUSTERKIT_OUTPUT="table").lines == ["1"]
-    assert asked(a, "-t", 3, "weight", "bravo", CLUSTERKIT_TIMEOUT="nonsense").data == 1
+    assert asked(a, "-t", 30, "weight", "bravo", CLUSTERKIT_TIMEOUT="nonsense").data == 1
     assert asked(a, "-o", "json", "weight").error[:2] == (2, "usage")
     done = asked(a, "weight")
     assert (done.code, done.out, len(done.err.splitlines())) == (2, "", 2)
@@ -518,17 +519,19 @@ def test_colours_are_for_terminals_that_want_them(nodes: Nodes) -> None:
 # -- how a question ends
 
 
-def target(node: Started, timeout: float = SECONDS) -> Target:
-    return Target("127.0.0.1", node.port, COOKIE.encode(), timeout)
+def target(node: Started) -> Target:
+    return Target("127.0.0.1", node.port, COOKIE.encode(), SECONDS)
 
 
-def test_an_answer_that_came_counts_though_the_node_hangs_then(other: Started) -> None:
+def test_an_answer_that_came_counts_though_the_node_hangs_then(other: Started, monkeypatch: pytest.MonkeyPatch) -> None:
     async def asking(asked: NodeSession) -> Any:
         told = await asked.call("ping")
         other.process.send_signal(signal.SIGSTOP)  # and so it says no goodbye
+        # The answer had all the time; the goodbye gets half a second at most.
+        monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: time.monotonic() + SECONDS - 0.5)
         return told
 
-    assert ask(target(other, 0.5), asking)["name"] == "other"
+    assert ask(target(other), asking)["name"] == "other"
 
 
 def test_a_fault_on_this_side_is_not_laid_on_the_node(other: Started) -> None:
