@@ -19,7 +19,7 @@ async def serve(argument: dict[str, int]) -> None:
     logging.basicConfig(level=logging.WARNING, handlers=[_Tell()])
     resource.setrlimit(resource.RLIMIT_NOFILE, (argument["limit"], argument["limit"]))
     tasks = Tasks("app")
-    async with Node("few@127.0.0.1:0", config=Config(proof_timeout=0.3)) as node:
+    async with Node("few@127.0.0.1:0", config=Config(watchdog=None)) as node:
         await node.ring.join("test")
         tasks.spawn(_report_pauses(node), "pauses")
         report(port=node.id.port)

@@ -138,8 +138,7 @@ class Flood:
         await self.waker.call(Warden.wake)
 
     async def of_casts_that_keep_trying(self) -> None:
-        """Cast until each was taken. The sleeper is woken when nothing more was for a while."""
-        waking = asyncio.get_running_loop().call_later(2.0, self._wake_soon)
+        """Cast until each was taken. The sleeper is woken when ten tries have timed out."""
         impatient = self._sleeper.with_(timeout=0.05)
         for number in range(self.count):
             while True:
@@ -147,14 +146,12 @@ class Flood:
                     await impatient.cast(Sleeper.take, number)
                 except MailboxFull:
                     self.outcomes["raised"] += 1
+                    if self.outcomes["raised"] == 10:
+                        await self.waker.call(Warden.wake)
                     continue
                 break
             self.outcomes["taken"] += 1
-        waking.cancel()
         await self.waker.call(Warden.wake)
-
-    def _wake_soon(self) -> None:
-        self._waking = asyncio.ensure_future(self.waker.call(Warden.wake))
 
     async def of_calls(self, callers: int) -> None:
         """Call so often from so many tasks; wake the sleeper when all the others were refused."""

@@ -128,7 +128,7 @@ async def own_nodes(node: Node) -> None:
     """Children start nodes of their own and join their parent's, whatever thread forked them."""
 
     async def live(name: str) -> None:
-        async with Node(f"{name}@127.0.0.1:0", cookie=COOKIE) as own:
+        async with Node(f"{name}@127.0.0.1:0", cookie=COOKIE, config=WATCHED) as own:
             await own.ring.join("forks", [f"localhost:{port}"], timeout=LONG)
             assert await own.ref(Counter, "counter", on="parent").call(Counter.add)
 

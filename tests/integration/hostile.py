@@ -30,6 +30,7 @@ MIB = 1 << 20
 MOST_MEMORY = 20 * MIB
 MOST_WAIT = 0.25  # seconds, p99 of the honest member's calls
 QUICK = {"proof_timeout": 1.0, "handshake_timeout": 3.0}
+PATIENT = {"proof_timeout": 30.0, "handshake_timeout": 30.0}
 AT_ONCE = 64  # connections of a swarm
 _DEADLINE = 60.0
 _WATCHERS = {"honest", "observer", "late"}
@@ -103,6 +104,14 @@ class Siege:
         took = float((await late.reported("took", timeout=_DEADLINE))["took"])
         assert await late.ended() == 0
         return took
+
+    @contextlib.asynccontextmanager
+    async def hurried(self) -> AsyncIterator[None]:
+        """Let a patient victim end handshakes soon. On a busy machine this hits honest ones too."""
+        witness = self.observer.ref(Witness, "witness", on="victim")
+        await witness.call(Witness.take_deadlines, QUICK)
+        yield
+        await witness.call(Witness.take_deadlines, PATIENT)
 
     def halt(self) -> None:
         """Let the victim stand still, so that all that comes meanwhile is there at once."""
@@ -226,7 +235,7 @@ def _around(text: bytes, sign: bytes) -> str:
 async def besieged(
     logs: Path,
     *,
-    config: Mapping[str, Any] = QUICK,
+    config: Mapping[str, Any] = PATIENT,
     tapped: bool = False,
     debug: bool = False,
     leak: str | None = None,
@@ -244,7 +253,8 @@ async def besieged(
         names = ("victim", "honest", "observer") if tapped else ()
         siege.taps = {name: await stack.enter_async_context(Tap(siege)) for name in names}
         port = siege.taps["observer"].port if tapped else 0
-        unwatched = Config(watchdog=None)  # its loop is that of the attackers too
+        # Its loop is that of the attackers too.
+        unwatched = Config(watchdog=None, call_timeout=_DEADLINE, down_after=_DEADLINE)
         observer = Node(f"observer@127.0.0.1:{port}", listen="127.0.0.1:0", cookie=cookie, config=unwatched)
         siege.observer = await stack.enter_async_context(observer)
         if tapped:

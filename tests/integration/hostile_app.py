@@ -7,6 +7,7 @@ import asyncio
 import hmac
 import logging
 import os
+from dataclasses import replace
 from typing import Any
 
 from clusterkit import Config, GenServer, LinkUp, Mailbox, Node, call, cast
@@ -59,6 +60,12 @@ class Witness(GenServer):
     async def take_cookies(self, cookies: list[str]) -> None:
         """Go over to other cookies."""
         self.node.set_cookies(cookies)
+
+    @call
+    async def take_deadlines(self, deadlines: dict[str, Any]) -> None:
+        """Give the next handshakes other deadlines."""
+        links = self.node.kernel.links
+        links.config = replace(links.config, **deadlines)
 
     @call
     async def fail(self, text: str) -> None:

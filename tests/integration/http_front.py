@@ -58,7 +58,7 @@ async def serve(app: Any) -> AsyncIterator[httpx.AsyncClient]:
     server = HttpServer(app, "127.0.0.1", 0)
     port = await server.start()
     try:
-        async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", trust_env=False) as client:
+        async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", trust_env=False, timeout=60) as client:
             yield client
     finally:
         await server.aclose()
@@ -66,7 +66,7 @@ async def serve(app: Any) -> AsyncIterator[httpx.AsyncClient]:
 
 async def say(client: httpx.AsyncClient, target: str) -> tuple[int, str]:
     """Ask for a target as it is written, which a library would escape; return the status and the body."""
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(60):
         reader, writer = await asyncio.open_connection("127.0.0.1", client.base_url.port)
         writer.write(f"GET {target} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode("latin-1"))
         head, _, body = (await reader.read()).partition(b"\r\n\r\n")

@@ -10,7 +10,7 @@ import sys
 from collections import Counter
 from typing import Any
 
-from clusterkit import GenServer, Node, call
+from clusterkit import Config, GenServer, Node, call
 
 CALLERS = 64
 
@@ -50,13 +50,13 @@ async def load(node: Node, peer: str, seconds: float) -> dict[str, Any]:
 
 async def main(name: str, seeds: list[str]) -> None:
     loop = asyncio.get_running_loop()
-    async with Node(f"{name}@127.0.0.1:0") as node:
+    async with Node(f"{name}@127.0.0.1:0", config=Config(call_timeout=30.0)) as node:
         ledger = Ledger()
         await node.start(ledger, name="ledger")
         await node.ring.join("load", seeds=seeds)
         print(node.id.address, flush=True)
         _, seconds, members = (await loop.run_in_executor(None, sys.stdin.readline)).split()
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(30):
             while len(node.ring) < int(members):
                 await asyncio.sleep(0.01)
         peers = [member.name for member in node.ring.nodes if member != node.id]

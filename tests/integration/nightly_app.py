@@ -5,11 +5,12 @@ import signal
 from pathlib import Path
 from typing import Any
 
-from clusterkit import Config, Fence, web
+from clusterkit import Config, Fence, Node, web
 from examples import nightly
 
 nightly.FOLDER = Path(os.environ["REPORTS"])
 STOPPED = nightly.FOLDER / "stopped"
+usual_report_of = nightly.report_of
 
 
 async def collect() -> str:
@@ -24,6 +25,13 @@ async def collect() -> str:
     return "written by a worker that was stopped\n"
 
 
+async def report_of(node: Node, day: str) -> str:
+    """Give the workers after the stopped one a lease that outlasts a slow disk."""
+    if STOPPED.exists():
+        (await node.locks.client())._lease = 60.0
+    return await usual_report_of(node, day)
+
+
 class CountingFence(Fence):
     """A fence that also writes down who passes it."""
 
@@ -35,6 +43,9 @@ class CountingFence(Fence):
 
 
 nightly.collect = collect
+nightly.report_of = report_of
 nightly.Fence = CountingFence  # type: ignore[attr-defined]
 app = nightly.app
-app.router.lifespan_context = web.lifespan("nightly", app_lifespan=nightly.scheduler, config=Config(lock_lease=1.0))
+app.router.lifespan_context = web.lifespan(
+    "nightly", app_lifespan=nightly.scheduler, config=Config(lock_lease=1.0, call_timeout=60.0)
+)

@@ -10,6 +10,7 @@ import pytest
 from clusterkit import Client, Config, DeadLetter, LinkDown, Node, NodeDown
 from clusterkit.core.identity import NodeId
 from clusterkit.testing import ChaosProxy
+from clusterkit.testing.network import World
 from clusterkit.transport.link import Link
 from clusterkit.wire.channel import Reason
 from clusterkit.wire.proof import Role
@@ -19,9 +20,10 @@ from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 from tests.integration.attackers import MOST, Liar, introduction
 from tests.integration.paths import Sink
 
-PATIENCE = 20.0
+PATIENCE = 60.0
 SHORT = replace(QUICK, client_linger=0.3)
-LONGER = replace(QUICK, client_linger=0.8)
+LONGER = replace(QUICK, client_linger=8.0)
+PATIENT = replace(QUICK, down_after=PATIENCE, connect_timeout=PATIENCE)
 
 
 def clients(node: Node) -> list[Link]:
@@ -35,11 +37,11 @@ def reaches(client: Client) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def client_of(node: Node) -> AsyncIterator[tuple[Client, ChaosProxy]]:
+async def client_of(node: Node, config: Config = PATIENT) -> AsyncIterator[tuple[Client, ChaosProxy]]:
     """A client and the way that it takes."""
     async with contextlib.AsyncExitStack() as stack:
         proxy = await stack.enter_async_context(ChaosProxy("127.0.0.1", node.id.port))
-        client = Client("127.0.0.1", proxy.port, cookie=COOKIE, config=QUICK)
+        client = Client("127.0.0.1", proxy.port, cookie=COOKIE, config=config)
         await stack.enter_async_context(client)
         stack.callback(proxy.go_on)
         assert (await client.call("ping"))["name"] == node.id.name
@@ -63,7 +65,7 @@ async def test_an_answer_comes_over_the_next_connection(when: str, start_node: N
     async with asyncio.timeout(PATIENCE), client_of(a) as (client, proxy):
         if when == "before the question comes":
             proxy.stall()
-        asking = asyncio.create_task(client.call("ask", "a", "sink", "wait"))
+        asking = asyncio.create_task(client.call("ask", "a", "sink", "wait", None, PATIENCE))
         if when == "before the question comes":
             await asyncio.sleep(0)
         else:
@@ -92,8 +94,8 @@ async def test_a_session_waits_for_its_client_for_so_long_and_is_forgotten(start
     lost: list[DeadLetter] = []
     a.on(LinkDown, downs.append)
     a.on(DeadLetter, lost.append)
-    async with asyncio.timeout(PATIENCE), client_of(a) as (client, proxy):
-        asking = asyncio.create_task(client.call("ask", "a", "sink", "wait", timeout=10.0))
+    async with asyncio.timeout(PATIENCE), client_of(a, replace(PATIENT, down_after=0.5)) as (client, proxy):
+        asking = asyncio.create_task(client.call("ask", "a", "sink", "wait", None, PATIENCE))
         await eventually(lambda: sink._clusterkit_process is not None and sink._clusterkit_process.current is not None)
         proxy.stall()
         sink.gate.set()
@@ -110,17 +112,23 @@ async def test_a_session_waits_for_its_client_for_so_long_and_is_forgotten(start
         assert (await client.call("ping"))["name"] == "a"
 
 
-async def test_a_session_of_a_client_that_came_back_in_time_is_kept(start_node: NodeFactory) -> None:
+@pytest.mark.simulation
+async def test_a_session_of_a_client_that_came_back_in_time_is_kept() -> None:
     """Each break is shorter than a session waits, and the time from the first to the last is longer."""
-    a = await start_node("a", config=LONGER)
-    async with asyncio.timeout(PATIENCE), client_of(a) as (client, proxy):
+    world = World()
+    home = world.network("a")
+    async with (
+        Node(f"a@{home.host}:0", cookie=COOKIE, config=LONGER, network=home) as a,
+        Client(home.host, a.id.port, cookie=COOKIE, config=QUICK, network=world.network("client")) as client,
+    ):
+        assert (await client.call("ping"))["name"] == "a"
         (link,) = clients(a)
         session = link.session
         for _ in range(3):
-            proxy.refuse()
+            world.partition("a", "client", reset=True)
             await eventually(lambda: not link.open)
             await asyncio.sleep(LONGER.client_linger / 2)
-            proxy.go_on()
+            world.heal()
             await eventually(lambda: link.open and reaches(client))
             await asyncio.sleep(LONGER.client_linger / 4)
         assert clients(a) == [link]

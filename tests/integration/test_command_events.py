@@ -9,12 +9,13 @@ from clusterkit import Client, ConfigError, Node, RingChanged
 from clusterkit.command.event_log import MOST_KEPT, MOST_POLLS_EACH, UNKNOWN
 from clusterkit.command.server import CommandServer
 from clusterkit.kernel.inbound import COMMAND_SERVER
-from clusterkit.runtime import wall_time
+from clusterkit.runtime import now, wall_time
 from clusterkit.testing import ProcessCluster, SimCluster, simulate
 from tests.conftest import NodeFactory, eventually
-from tests.integration.cores import fair_time
+from tests.integration.paths import simulated_loopback
 from tests.support.clients import client_of
 
+loopback = pytest.fixture(autouse=True)(simulated_loopback)
 PATIENCE = 60.0
 
 
@@ -94,6 +95,7 @@ async def test_one_that_leaves_is_told_and_nothing_of_clients(start_node: NodeFa
         assert not [event for event in reader.events if event["node"].startswith("cli-")]
 
 
+@pytest.mark.simulation
 async def test_a_poll_ends_at_the_next_event_or_after_its_wait(start_node: NodeFactory) -> None:
     a = await start_node("a")
     async with client_of(a) as client, asyncio.timeout(PATIENCE):
@@ -105,9 +107,9 @@ async def test_a_poll_ends_at_the_next_event_or_after_its_wait(start_node: NodeF
         assert [event["type"] for event in (await waiting)["events"]] == ["MemberUpdated"]
         for wait in (0, 0.05):
             assert (await reader.poll(wait))["events"] == []
-        started = fair_time()
+        started = now()
         assert (await reader.poll(1_000.0))["events"] == []
-        assert 3.5 < fair_time() - started < 4.9  # a client's default timeout is 5
+        assert 3.5 < now() - started < 4.9  # a client's default timeout is 5
 
 
 async def test_nothing_is_lost_between_two_polls(start_node: NodeFactory) -> None:
@@ -189,6 +191,7 @@ async def test_what_is_no_cursor_or_no_wait_is_refused(arguments: tuple[Any, ...
             await client.call("events", *arguments)
 
 
+@pytest.mark.simulation
 async def test_thousands_of_polls_of_one_client_are_bounded_and_others_are_answered(start_node: NodeFactory) -> None:
     a = await start_node("a")
     async with client_of(a) as greedy, client_of(a) as other, asyncio.timeout(PATIENCE):
@@ -200,12 +203,11 @@ async def test_thousands_of_polls_of_one_client_are_bounded_and_others_are_answe
         waiting = asyncio.create_task(reader.poll())
         await other.call("ping")
         assert not waiting.done()
-        are_late = sum(poll.done() for poll in polls) > 3_000 - MOST_POLLS_EACH  # on a slow machine their wait is over
         a.ring.set_ready(False)
         assert len((await waiting)["events"]) == 1
         answers = await asyncio.gather(*polls, return_exceptions=True)
         told = [each for each in answers if isinstance(each, dict) and each["events"]]
-        assert are_late or len(told) == MOST_POLLS_EACH
+        assert len(told) == MOST_POLLS_EACH
 
 
 async def test_ring_changes_are_worked_out_only_for_readers(start_node: NodeFactory) -> None:

@@ -25,7 +25,9 @@ from clusterkit.command.server import CommandServer
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 from tests.integration.cores import fair_time
 from tests.integration.dead_port import DEAD
+from tests.integration.paths import simulated_loopback
 
+loopback = pytest.fixture(autouse=True)(simulated_loopback)
 PATIENCE = 60.0
 LARGE = replace(QUICK, message_limit=32 << 20, outbox_size=64 << 20)
 COMMANDS = sorted(CommandServer.__handlers__)
@@ -170,6 +172,7 @@ async def test_a_flood_of_questions_is_bounded_and_others_are_answered(start_nod
         await eventually(lambda: waiting(a) == 0)
 
 
+@pytest.mark.simulation
 async def test_a_client_that_goes_leaves_nothing_behind(start_node: NodeFactory) -> None:
     a = await start_node("a")
     client = Client("127.0.0.1", a.id.port, cookie=COOKIE, config=QUICK)
@@ -184,6 +187,7 @@ async def test_a_client_that_goes_leaves_nothing_behind(start_node: NodeFactory)
         assert (await other.call("ping"))["name"] == "a"
 
 
+@pytest.mark.simulation
 async def test_changes_that_contradict_each_other_leave_a_node_that_can_join(start_node: NodeFactory) -> None:
     a, b = await start_node("a"), await start_node("b", ring=None)
     chance = random.Random(9)

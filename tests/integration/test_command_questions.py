@@ -1,7 +1,6 @@
 """What a node asks of the others for its clients: side by side, bounded in time, and in nobody's way."""
 
 import asyncio
-import os
 from typing import Any
 
 import pytest
@@ -25,12 +24,14 @@ from clusterkit import (
 )
 from clusterkit.command.questions import fold
 from clusterkit.runtime import now
-from clusterkit.testing import ProcessCluster
+from clusterkit.testing import SimCluster
+from clusterkit.testing.sim_cluster import COOKIE
 from tests.conftest import QUICK, NodeFactory, eventually
-from tests.integration.cores import fair_time
 from tests.integration.dead_port import DEAD
+from tests.integration.paths import simulated_loopback
 from tests.support.clients import client_of
 
+loopback = pytest.fixture(autouse=True)(simulated_loopback)
 PATIENCE = 60.0
 
 
@@ -63,6 +64,7 @@ def agrees(views: list[dict[str, Any]]) -> bool:
 # -- check and diff
 
 
+@pytest.mark.simulation
 async def test_check_asks_every_member_for_its_view(abc: list[Node]) -> None:
     async with client_of(abc[0]) as client:
         checked = await client.call("check")
@@ -80,6 +82,7 @@ async def test_check_asks_every_member_for_its_view(abc: list[Node]) -> None:
         }
 
 
+@pytest.mark.simulation
 async def test_check_names_those_that_are_down_and_what_the_others_see_of_them(abc: list[Node]) -> None:
     a, b, c = abc
     await b.aclose(leave=False)
@@ -93,6 +96,7 @@ async def test_check_names_those_that_are_down_and_what_the_others_see_of_them(a
         assert [view["members"]["b"]["state"] for view in checked["views"]] == ["down", "down"]
 
 
+@pytest.mark.simulation
 async def test_check_shows_a_view_that_differs(abc: list[Node]) -> None:
     """What one side has not heard yet: a member that is cut off is asked all the same, here before it is told."""
     a, b, c = abc
@@ -107,6 +111,7 @@ async def test_check_shows_a_view_that_differs(abc: list[Node]) -> None:
         assert c.ring.has("b")
 
 
+@pytest.mark.simulation
 async def test_diff_tells_two_views(abc: list[Node]) -> None:
     a, _, c = abc
     async with client_of(a) as client:
@@ -181,6 +186,7 @@ async def test_through_asks_another_members_command_server(abc: list[Node]) -> N
             await client.call("through", "b", "get", [])
 
 
+@pytest.mark.simulation
 async def test_through_oneself_and_in_a_circle(abc: list[Node]) -> None:
     async with client_of(abc[0]) as client, asyncio.timeout(PATIENCE):
         assert (await client.call("through", "a", "ping"))["name"] == "a"
@@ -194,6 +200,7 @@ async def test_through_oneself_and_in_a_circle(abc: list[Node]) -> None:
             await client.call("ask", "a", "clusterkit.command", "ping")
 
 
+@pytest.mark.simulation
 async def test_a_member_that_leaves_through_another_is_answered_for(abc: list[Node]) -> None:
     a, b, c = abc
     async with client_of(a) as client:
@@ -231,15 +238,15 @@ async def test_a_node_that_is_removed_through_another_still_answers_its_client(a
 # -- a member that hangs
 
 
+@pytest.mark.simulation
 async def test_a_member_that_hangs_is_named_in_time_and_holds_up_nobody() -> None:
-    async with ProcessCluster(3) as cluster, asyncio.timeout(60.0):
+    async with SimCluster(3) as cluster, asyncio.timeout(60.0):
         host, _, port = cluster.address("a").partition(":")
-        async with Client(host, int(port), cookie=cluster.cookie) as client:
+        async with Client(host, int(port), cookie=COOKIE, network=cluster.world.network("client")) as client:
             while len((await client.call("check"))["views"]) < 3:
                 await asyncio.sleep(0.02)
-            cluster["b"].stop()
-            processes = os.getpid(), cluster["a"].pid
-            started = fair_time(*processes)
+            cluster.pause("b")
+            started = now()
             slow = [
                 asyncio.create_task(client.call("check", 1.5)),
                 asyncio.create_task(client.call("members", True)),
@@ -250,7 +257,7 @@ async def test_a_member_that_hangs_is_named_in_time_and_holds_up_nobody() -> Non
             assert (await client.call("ping"))["name"] == "a"
             assert not any(each.done() for each in slow)
             results = await asyncio.gather(*slow, return_exceptions=True)
-            took = fair_time(*processes) - started
+            took = now() - started
             assert took < 4.5  # 2 s at the most for each, side by side
             checked, members, pinged, asked, differs = results
             assert isinstance(checked, dict)
@@ -263,25 +270,31 @@ async def test_a_member_that_hangs_is_named_in_time_and_holds_up_nobody() -> Non
             assert isinstance(pinged, CallTimeout | NodeDown)
             assert isinstance(differs, CallTimeout | NodeDown)
             assert asked["ok"] is False
-            started = fair_time(*processes)
+            started = now()
             assert (await client.call("leave", timeout=PATIENCE))["ring"] == ""
-            assert fair_time(*processes) - started < 5.0
-            cluster["b"].go_on()
+            assert now() - started < 5.0
+            cluster.resume("b")
 
 
+@pytest.mark.simulation
 async def test_a_join_whose_seed_hangs_ends_in_the_time_of_its_client() -> None:
-    async with ProcessCluster(1) as cluster, Node("z@127.0.0.1:0", cookie=cluster.cookie) as node:
-        cluster["a"].stop()
-        async with Client("127.0.0.1", node.id.port, cookie=cluster.cookie) as client, asyncio.timeout(PATIENCE):
+    async with SimCluster(1) as cluster, asyncio.timeout(PATIENCE):
+        cluster.pause("a")
+        network = cluster.world.network("z")
+        async with (
+            Node(f"z@{network.host}:0", cookie=COOKIE, network=network) as node,
+            Client(network.host, node.id.port, cookie=COOKIE, network=network) as client,
+        ):
             with pytest.raises(JoinTimeout):
-                await client.call("join", "processes", [cluster.address("a")], timeout=5.0)
+                await client.call("join", "simulation", [cluster.address("a")], timeout=5.0)
             assert (await client.call("leave"))["ring"] == ""
-        cluster["a"].go_on()
+        cluster.resume("a")
 
 
 # -- bounds, and the end
 
 
+@pytest.mark.simulation
 async def test_what_waits_ends_when_the_node_does(abc: list[Node]) -> None:
     a, b, _ = abc
     gate = Gate()
@@ -314,6 +327,7 @@ async def test_a_change_under_way_ends_when_the_node_does(start_node: NodeFactor
             await joining
 
 
+@pytest.mark.simulation
 async def test_one_client_waits_for_so_many_answers_and_others_are_answered(abc: list[Node]) -> None:
     a, b, _ = abc
     gate = Gate()

@@ -30,8 +30,10 @@ from clusterkit.hashring.ring import HashRing
 from clusterkit.runtime import wall_time
 from tests.conftest import NodeFactory, eventually
 from tests.integration.dead_port import DEAD
+from tests.integration.paths import simulated_loopback
 from tests.support.clients import client_of
 
+loopback = pytest.fixture(autouse=True)(simulated_loopback)
 PATIENCE = 60.0
 
 
@@ -84,6 +86,7 @@ async def test_ping_tells_who_answers(abc: list[Node], client: Client) -> None:
     assert first["at"] <= second["at"] <= wall_time()
 
 
+@pytest.mark.simulation
 async def test_members_tells_what_is_believed_of_each(abc: list[Node], client: Client) -> None:
     a, b, c = abc
     await a.ring.update("b", weight=3)
@@ -102,6 +105,7 @@ async def test_members_tells_what_is_believed_of_each(abc: list[Node], client: C
     assert members[1]["share"] > 0.4
 
 
+@pytest.mark.simulation
 async def test_members_tells_since_when_one_is_down_and_why(abc: list[Node], client: Client) -> None:
     before = {each["name"]: each["since"] for each in await client.call("members")}
     await abc[1].aclose(leave=False)
@@ -113,6 +117,7 @@ async def test_members_tells_since_when_one_is_down_and_why(abc: list[Node], cli
     assert c["since"] > before["c"]
 
 
+@pytest.mark.simulation
 async def test_members_with_round_trips(abc: list[Node], client: Client) -> None:
     a, b, c = await client.call("members", True)
     assert a["rtt"] is None
@@ -267,6 +272,7 @@ async def test_what_keeps_a_node_from_joining_arrives_as_it_is(start_node: NodeF
             await client.call("join", "test", ["nowhere"])
 
 
+@pytest.mark.simulation
 async def test_a_join_that_finds_nobody_says_so_in_the_time_of_its_client_and_dials_on(start_node: NodeFactory) -> None:
     a, b = await start_node("a"), await start_node("b", ring=None)
     port = a.id.port

@@ -12,7 +12,9 @@ import pytest_asyncio
 from clusterkit import Client, ConfigError, Conflict, MailboxFull, Node, NoQuorum, message
 from clusterkit.command import stores as commands
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
+from tests.integration.paths import simulated_loopback
 
+loopback = pytest.fixture(autouse=True)(simulated_loopback)
 SOON = 60.0
 PATIENT = replace(QUICK, call_timeout=SOON)
 
@@ -103,6 +105,7 @@ async def test_an_answer_has_half_a_message(three: list[Node], client: Client) -
     assert [each.get("key") for each in events] == ["a", "b", "c", "d", None]
 
 
+@pytest.mark.simulation
 async def test_a_watch_goes_on_from_question_to_question(three: list[Node], client: Client) -> None:
     carts = three[1].store("carts")
     version = await carts.put("ada", 1)
@@ -120,6 +123,7 @@ async def test_a_watch_goes_on_from_question_to_question(three: list[Node], clie
     assert [each["type"] for each in again["events"]] == ["Resynced", "KeyPut", "Synced"]
 
 
+@pytest.mark.simulation
 async def test_a_watch_that_nobody_reads_ends(
     three: list[Node], client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -157,6 +161,7 @@ async def test_wrong_options_are_errors(arguments: Any, words: str, start_node: 
             await client.call("store", *arguments)
 
 
+@pytest.mark.simulation
 async def test_without_a_majority_the_silent_members_are_named(three: list[Node], client: Client) -> None:
     await client.call("store", "put", "carts", {"key": "ada", "value": 1})
     for node in three[1:]:

@@ -29,8 +29,14 @@ async def test_a_node_without_descriptors_pauses_and_serves_again_when_there_are
                 writer.transport.abort()
         async with asyncio.timeout(30), Client("127.0.0.1", port, cookie=COOKIE) as client:
             assert (await client.call("ping"))["name"] == "few"
-        before = reports(child, "pauses")[-1]
-        await eventually(lambda: reports(child, "pauses")[-3:] == [before] * 3)  # it pauses no more
+        served = len(reports(child, "pauses"))
+
+        def pauses_no_more() -> bool:
+            since = reports(child, "pauses")[served:]
+            return len(since) >= 4 and since[-4] == since[-1]
+
+        await eventually(pauses_no_more)
+        pauses = reports(child, "pauses")[-1]
         logged = [(each["logged"], each["traceback"]) for each in child.reports if "logged" in each]
         assert set(logged) == {("WARNING", False)}, reports(child, "text")
-        assert len(logged) < before  # one for each time that it runs out of them, not for each pause
+        assert len(logged) < pauses  # one for each time that it runs out of them, not for each pause

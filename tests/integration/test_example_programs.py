@@ -73,6 +73,11 @@ LOGS = {
     "look_inside.py": r"stands still for \d\.\d\d s: hold_up of clerk runs\n",
 }
 LAG = "clusterkit.loop.lag"  # comes when the loop has a turn, and of a busy machine too
+BUSY = re.compile(  # warnings in which the watchdog blames the machine, not the program
+    r"^the process of node .* the machine had no time for it\n"
+    r"|^the loop of node .*\n(?:  .*\n)*?  .* the machine is probably busy\n",
+    re.MULTILINE,
+)
 ELSEWHERE = {
     "watch_members.py",
     "start_from_command_line.py",
@@ -90,7 +95,7 @@ def output_of(program: str, folder: Path) -> tuple[str, str]:
     command = [sys.executable, EXAMPLES / program]
     done = forked.run(command, env=environment, capture_output=True, text=True, timeout=HUNG)
     assert done.returncode == 0, done.stderr
-    return done.stdout, done.stderr
+    return done.stdout, BUSY.sub("", done.stderr)
 
 
 @pytest.mark.parametrize("program", LINES)

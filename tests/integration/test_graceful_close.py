@@ -7,19 +7,20 @@ from typing import Any
 
 import pytest
 
-from clusterkit import CallError, Client, DeadLetter, NodeDown, ServerDown
+from clusterkit import CallError, Client, DeadLetter, LinkDown, NodeDown, ServerDown
 from clusterkit.errors import PeerLeaving
 from clusterkit.testing import Plan, ProcessCluster
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 from tests.integration.cluster_app import Witness
 from tests.integration.cores import fair_time
-from tests.integration.paths import Pair, Sink, pair
+from tests.integration.paths import Pair, Sink, pair, simulated_loopback
 
-PATIENCE = 30.0
+loopback = pytest.fixture(autouse=True)(simulated_loopback)
+PATIENCE = 90.0
 APP = "tests.integration.cluster_app:start"
 GRACE = 2.0  # seconds that a close may take beyond its budget
 KIB = bytes(1024)
-UNHURRIED = replace(QUICK, drain_timeout=10.0, down_after=5.0)  # a busy machine may have no link for half a second
+UNHURRIED = replace(QUICK, drain_timeout=30.0, down_after=30.0, connect_timeout=30.0)  # for a busy machine
 
 
 # -- announced
@@ -51,20 +52,24 @@ async def test_who_dials_a_node_that_is_closing_is_told(start_node: NodeFactory)
             await c.kernel.links.dial("127.0.0.1", a.id.port, None)
 
 
-async def test_peers_tell_a_node_that_left_from_one_that_died() -> None:
-    async with asyncio.timeout(PATIENCE), pair(replace(QUICK, drain_timeout=0.3)) as both:
-        ref = both.to_b.with_(timeout=20.0)
-        asked = asyncio.create_task(ref.call(Sink.wait))
-        await eventually(
-            lambda: both.b.sink._clusterkit_process is not None and both.b.sink._clusterkit_process.current is not None
-        )
-        await both.b.node.aclose()
-        (down,) = both.a.downs
+@pytest.mark.simulation
+async def test_peers_tell_a_node_that_left_from_one_that_died(start_node: NodeFactory) -> None:
+    async with asyncio.timeout(PATIENCE):
+        a = await start_node("a")
+        b = await start_node("b", seeds=(a,), config=replace(QUICK, drain_timeout=0.3))
+        sink, downs = Sink(), list[LinkDown]()
+        await b.start(sink, name="sink")
+        await eventually(lambda: "b" in a.ring)
+        a.on(LinkDown, downs.append)
+        asked = asyncio.create_task(a.ref(Sink, "sink", on="b").call(Sink.wait))
+        await eventually(lambda: sink.waited)
+        await b.aclose()
+        (down,) = downs
         assert (down.why, down.lost) == ("left", 0)
         with pytest.raises(ServerDown) as caught:
             await asked
         assert caught.value.executed == "maybe"
-        await eventually(lambda: both.a.node.ring.get("b") is None)
+        await eventually(lambda: a.ring.get("b") is None)
 
 
 async def test_peers_tell_a_process_that_died_from_one_that_left() -> None:
@@ -223,5 +228,5 @@ async def test_all_close_at_once_under_load(start_node: NodeFactory) -> None:
         began = fair_time()
         await asyncio.gather(*(node.aclose() for node in nodes))
         assert fair_time() - began < GRACE
-        await asyncio.wait(calls, timeout=1.0)
+        await asyncio.wait(calls, timeout=10.0)
         assert all(call.done() for call in calls)

@@ -58,10 +58,13 @@ async def test_workers_find_each_other_and_a_new_one_takes_the_place_of_a_killed
         await eventually(lambda: len(room.subscribers()) == 3, SOON)
         assert (await room.publish("hello")).reached == ("chat-1", "chat-2", "chat-3")
         assert [await line(process) for process in workers.values()] == ["hello"] * 3
+        killed = node.ring.get("chat-2")
+        assert killed is not None
         workers["chat-2"].send_signal(signal.SIGKILL)
         await workers["chat-2"].wait()
         workers["chat-2"], name = await worker()
         assert name == "chat-2"
+        await eventually(lambda: (node.ring.get(name) or killed).incarnation > killed.incarnation, SOON)
         await eventually(lambda: len(room.subscribers()) == 3, SOON)
         assert len(node.ring.members) == 4
         assert (await room.publish("again")).reached == ("chat-1", "chat-2", "chat-3")

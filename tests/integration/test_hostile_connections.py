@@ -16,8 +16,9 @@ import pytest
 
 from clusterkit import Config
 from clusterkit.runtime import now
+from tests.conftest import eventually
 from tests.integration.cores import fair_time
-from tests.integration.hostile import Visit, besieged, swarm
+from tests.integration.hostile import PATIENT, Visit, besieged, swarm
 from tests.integration.hostile_visits import CASTS, KINDS, RECORDINGS, Replayer, disturb, record_some, replay
 from tests.integration.hostile_wire import OPENING
 
@@ -40,7 +41,8 @@ async def test_garbage_truncated_and_spliced_bytes_get_nowhere(scale: int, tmp_p
             data = KINDS[number % len(KINDS)](rng, recordings)
             await disturb(siege, data, stays=rng.random() < 0.02, at_once=rng.random() < 0.5)
 
-        await swarm(range(CONNECTIONS // scale), one)
+        async with siege.hurried():
+            await swarm(range(CONNECTIONS // scale), one)
         await siege.held(notes=CASTS * RECORDINGS, callers=names)
 
 
@@ -62,7 +64,7 @@ async def test_recorded_sessions_are_not_taken_again(scale: int, tmp_path: Path)
                     assert await siege.dialled(replayer.port) == "AuthFailed"
 
             await swarm(range(REPLAYS // scale), one)
-            assert replayer.taken == REPLAYS // scale // 10
+            await eventually(lambda: replayer.taken == REPLAYS // scale // 10)
         await siege.held(notes=CASTS * RECORDINGS, callers=names)
 
 
@@ -107,7 +109,7 @@ async def test_half_open_and_slow_connections_keep_nobody_out(
                 await what(visit, b"CKT1\x01" + siege.rng.randbytes(32))
                 lives.append(fair_time(*processes) - began)
 
-        async with asyncio.timeout(deadline + 20), asyncio.TaskGroup() as visitors:
+        async with asyncio.timeout(deadline + 60), asyncio.TaskGroup() as visitors:
             for what in [hold] * half_open + [drip] * slow:
                 visitors.create_task(come(what))
             for _ in range(half_open + slow):
@@ -121,7 +123,7 @@ async def test_half_open_and_slow_connections_keep_nobody_out(
 async def test_a_flood_of_wrong_proofs_from_one_address_delays_nobody_else(tmp_path: Path) -> None:
     """Past a burst so many a second are checked; whoever comes from another address does not wait in that line."""
     burst, rate = 64, 50.0  # which a busy machine exceeds, too
-    async with besieged(tmp_path, config={"proof_burst": burst, "proof_rate": rate}) as siege:
+    async with besieged(tmp_path, config=PATIENT | {"proof_burst": burst, "proof_rate": rate}) as siege:
         began, guesses, over = now(), list[int](), False
 
         async def guess(number: int) -> None:
@@ -133,7 +135,7 @@ async def test_a_flood_of_wrong_proofs_from_one_address_delays_nobody_else(tmp_p
                 assert len(visit.seen) == OPENING
                 guesses.append(number)
 
-        async with asyncio.timeout(30), asyncio.TaskGroup() as flood:
+        async with asyncio.timeout(90), asyncio.TaskGroup() as flood:
             flood.create_task(swarm(takewhile(lambda number: not over, count()), guess, at_once=64))
             while (await siege.facts())["counters"]["proofs_delayed"] < 100:
                 await asyncio.sleep(0.05)

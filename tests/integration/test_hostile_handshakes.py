@@ -104,7 +104,8 @@ async def test_nor_can_one_on_the_way_to_a_node_that_works(every: int, tmp_path:
                     await visit.to_the_end()
                     assert step > 2 or len(visit.seen) <= OPENING, (STEPS[step], bit)  # it is told nothing
 
-            await swarm(range(len(places)), one, at_once=1)
+            async with siege.hurried():
+                await swarm(range(len(places)), one, at_once=1)
             end = siege.end("caller-0")
             async with siege.visit(port=tap.port) as visit:
                 await visit.speak(end)

@@ -104,7 +104,7 @@ def test_spoiled_records_and_what_follows_them_are_not_taken(scale: int) -> None
 
 @pytest.mark.parametrize("scale", SCALES)
 async def test_a_node_that_works_takes_none_of_them(scale: int, tmp_path: Path) -> None:
-    async with besieged(tmp_path, config={}) as siege:
+    async with besieged(tmp_path) as siege:
         others, back = await a_true_one(siege)
         names = [f"caller-{number}" for number in range(AT_ONCE)]
         free, sent = list(names), [CASTS]

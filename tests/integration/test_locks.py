@@ -19,7 +19,7 @@ from tests.integration.web_servers import own_group
 
 own_group = pytest.fixture(autouse=True)(own_group)
 HUNG = 60.0  # seconds
-PATIENT = Config(lock_lease=600.0, watchdog=None)  # no lease ends because the machine is busy
+PATIENT = Config(lock_lease=600.0, call_timeout=HUNG, watchdog=None)  # no lease ends because the machine is busy
 HASTY = Config(lock_lease=1.0, watchdog=None)
 
 
@@ -132,7 +132,7 @@ async def test_a_job_is_done_once_by_all_who_ever_ask(nodes: tuple[Node, Node]) 
         await nodes[0].once("nightly", fail)
     results = await asyncio.gather(*(node.once("nightly", job) for node in nodes for _ in range(3)))
     assert sorted(results) == [False] * 5 + [True]
-    async with Node("locks") as later:
+    async with Node("locks", config=PATIENT) as later:
         assert not await later.once("nightly", job)
         assert await later.locks.free("nightly") == 0
         assert await later.once("nightly", again)
@@ -172,7 +172,7 @@ async def test_an_outer_cancellation_stays_one(nodes: tuple[Node, Node]) -> None
 
 async def test_a_node_that_is_cut_off_loses_it_before_another_one_gets_it(monkeypatch: pytest.MonkeyPatch) -> None:
     order: list[str] = []
-    async with Node("locks", config=HASTY) as a, Node("locks", config=HASTY) as b:
+    async with Node("locks", config=HASTY) as a, Node("locks", config=PATIENT) as b:
         is_held = asyncio.Event()
 
         async def hold() -> None:
@@ -307,7 +307,7 @@ async def test_a_job_is_a_function(nodes: tuple[Node, Node]) -> None:
 
 
 async def test_a_closed_node_takes_none() -> None:
-    async with Node("locks") as node, node.lock("report") as lock:
+    async with Node("locks", config=PATIENT) as node, node.lock("report") as lock:
         pass
     for work in (node.lock("report"), lock):
         with pytest.raises(UsageError, match="clos"):

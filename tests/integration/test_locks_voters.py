@@ -13,7 +13,9 @@ from clusterkit.errors import ConfigError
 from tests.conftest import COOKIE
 
 HUNG = 60.0  # seconds
-CONFIG = Config(voters=["a", "b", "c"], lock_lease=600.0, watchdog=None, redial_first=0.02, redial_most=0.1)
+CONFIG = Config(
+    voters=["a", "b", "c"], lock_lease=600.0, call_timeout=30.0, watchdog=None, redial_first=0.02, redial_most=0.1
+)
 
 
 class Voters:

@@ -203,7 +203,9 @@ async def test_stores_count_their_keys_and_operations(start_node: NodeFactory) -
     assert value(found, "store_under_replicated_partitions", "a") == 0
 
 
-async def test_a_blocked_node_is_not_up(start_node: NodeFactory, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_blocked_node_is_not_up(
+    start_node: NodeFactory, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     a = await start_node("a", config=replace(QUICK, watchdog=0.05))
     ref = await a.start(Till())
     registry = CollectorRegistry()
@@ -214,6 +216,10 @@ async def test_a_blocked_node_is_not_up(start_node: NodeFactory, monkeypatch: py
     def read() -> str:
         hangs.wait(SOON)
         try:
+            until = time.monotonic() + SOON
+            while ": hang of " not in caplog.text:  # the watchdog may be late on a busy machine
+                assert time.monotonic() < until
+                time.sleep(0.01)
             return generate_latest(registry).decode()
         finally:
             ends.set()

@@ -130,7 +130,8 @@ async def test_a_node_logs_no_secret_whatever_befalls_it(tmp_path: Path) -> None
         await come_and_go(siege)
         await be_refused(siege)
         await be_attacked(siege)
-        await be_cut_off(siege)
+        async with siege.hurried():
+            await be_cut_off(siege)
         await change_cookies(siege)
         assert siege.leaks() == {}
         said = (tmp_path / "victim.log").read_bytes()
