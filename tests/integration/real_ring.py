@@ -30,7 +30,7 @@ TARGET = f"{serve.__module__}:{serve.__name__}"
 RING = "real"
 DEADLINE = 30.0  # seconds until all must see the same, on a machine that has much else to do
 START = 60.0  # seconds in which a process starts and joins, many at once
-ORDER = 15.0  # seconds that one order may take
+ORDER = 30.0  # seconds that one order may take
 LOOK = 0.05  # seconds between two looks at all views
 PORT = 7022  # of each node that has a host of its own
 

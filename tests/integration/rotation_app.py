@@ -5,12 +5,13 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-from clusterkit import DeadLetter, GenServer, LinkDown, Node, call
+from clusterkit import Config, DeadLetter, GenServer, LinkDown, Node, call
 from clusterkit.runtime import Tasks
 from clusterkit.testing.child import report
 from tests.integration.stalled_app import Runs, Sink
 
 RING = "rotation"
+PATIENT = Config(call_timeout=30.0)  # a busy machine answers late
 CALLERS = 4  # of each peer
 
 
@@ -106,7 +107,7 @@ async def begin(node: Node, peers: Sequence[str]) -> Busy:
 
 async def take_part(argument: dict[str, Any]) -> None:
     """Run a node until it is told to end, and report what it saw."""
-    async with Node(argument["address"], cookie=argument["cookies"]) as node:
+    async with Node(argument["address"], cookie=argument["cookies"], config=PATIENT) as node:
         await enter(node, argument["seeds"])
         report(address=node.id.address)
         busy = await begin(node, argument["peers"])

@@ -153,6 +153,7 @@ class Sender(GenServer):
             "took": self.took,
             "failed": self.failed,
             "ends": dict(self.ends),
+            "cut": any(peer == self.peer for peer, _, _ in self.downs),
             "slowest": self.slowest,
             "sent": sum(last - first + 1 for taken in self.taken for first, last in taken.runs),
         }

@@ -14,7 +14,7 @@ async def serve(argument: dict[str, Any]) -> None:
     """Write numbers, and report each that was acknowledged, with the seconds that it took."""
     config = Config(watchdog=None, redial_first=0.02, redial_most=0.2)
     async with Node(argument["address"], state_dir=argument["folder"], config=config) as node:
-        await node.ring.join("store", argument["seeds"], wait=True)
+        await node.ring.join("store", argument["seeds"], wait=True, timeout=60)
         report(node=str(node.id))
         numbers = node.store("numbers")
         for number in range(1_000_000_000):

@@ -1,7 +1,6 @@
 """`PortalClient` does over the network what `StoreKeys` does on a store, and goes on at another Portal."""
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 
@@ -10,6 +9,8 @@ import pytest
 from clusterkit import KeyDeleted, KeyPut, LocalStore, Synced
 from clusterkit.errors import ConfigError, Conflict, MessageTooLarge, PortalDown, UsageError
 from clusterkit.portal import Portal, PortalClient, PortalItem, PortalKeys, StoreKeys
+from clusterkit.testing.network import World
+from clusterkit.transport.base import Stream
 from tests.certificates import Authority
 from tests.conftest import NodeFactory
 
@@ -111,23 +112,29 @@ async def test_a_portal_that_comes_back_is_found_again(store: LocalStore) -> Non
         await client.aclose()
 
 
+@pytest.mark.simulation
 async def test_without_a_portal_the_error_names_all_addresses() -> None:
-    with socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
-        address = f"127.0.0.1:{unused.getsockname()[1]}"
-        async with PortalClient(address, timeout=0.3) as client:
-            with pytest.raises(PortalDown, match=rf"no Portal answered within 0.3 s: {address} \(.*refused") as caught:
-                await client.set("ada", "1")
-            assert caught.value.executed == "no"
-            with pytest.raises(PortalDown, match="no Portal answered"):
-                await client.watch().__aenter__()
+    address = "127.0.0.1:7777"
+    async with PortalClient(address, timeout=0.3, network=World().network("host")) as client:
+        with pytest.raises(
+            PortalDown, match=rf"no Portal answered within 0.3 s: {address} \(nothing listens"
+        ) as caught:
+            await client.set("ada", "1")
+        assert caught.value.executed == "no"
+        with pytest.raises(PortalDown, match="no Portal answered"):
+            await client.watch().__aenter__()
 
 
+@pytest.mark.simulation
 async def test_a_write_without_an_answer_may_have_happened() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        async with PortalClient(f"127.0.0.1:{silent.getsockname()[1]}", timeout=0.3) as client:
-            with pytest.raises(PortalDown, match="no Portal answered within") as caught:
-                await client.set("ada", "1")
+    network, accepted = World().network("host"), list[Stream]()
+    silent = await network.listen("127.0.0.1", 0, accepted.append)
+    async with PortalClient(f"127.0.0.1:{silent.port}", timeout=0.3, network=network) as client:
+        with pytest.raises(PortalDown, match="no Portal answered within") as caught:
+            await client.set("ada", "1")
+    await silent.aclose()
+    for stream in accepted:
+        stream.abort()
     assert caught.value.executed == "maybe"
 
 

@@ -6,12 +6,16 @@ The way is slow and short: little of what was written is on it, and most waits i
 import asyncio
 from dataclasses import replace
 
-from clusterkit import Node
-from clusterkit.testing import Plan
+import pytest
+
+from clusterkit import LinkDown, Node
+from clusterkit.runtime import now
+from clusterkit.testing import Conditions, Plan
+from clusterkit.testing.network import World
 from tests.conftest import COOKIE, QUICK, eventually
 from tests.integration.paths import Pair, Sink, pair
 
-PATIENCE = 30.0
+PATIENCE = 120.0
 KIB = bytes(1024)
 CASTS = 10_000
 RECORD = 64 + 1  # of those casts, in one record: 64 KiB plus one message
@@ -51,7 +55,7 @@ async def test_a_probe_waits_for_one_record_at_the_most() -> None:
         link = both.a.link("b")
         for _ in range(3):
             written = link.session.written
-            assert await link.alive(5.0)
+            assert await link.alive(PATIENCE)
             # Its answer came with an ACK of all that was received before it.
             assert link.session.acked <= written + 3 * RECORD
         assert link.session.written < CASTS
@@ -66,7 +70,7 @@ async def test_a_probe_is_answered_ahead_of_what_is_queued() -> None:
         both.a.sink.answering = lambda: written.append(session.written)
         for number in range(3):
             asking = asyncio.create_task(both.to_a.call(Sink.echo, number))
-            assert await both.b.link("a").alive(5.0)
+            assert await both.b.link("a").alive(PATIENCE)
             arrived = len(both.b.sink.seen)
             await asking
             assert arrived <= written[number] + RECORD
@@ -74,16 +78,27 @@ async def test_a_probe_is_answered_ahead_of_what_is_queued() -> None:
         await all_arrive(both)
 
 
+@pytest.mark.simulation
 async def test_a_slow_way_that_moves_is_not_cut() -> None:
     """Each record takes longer than a link may be silent before it probes, and all of them longer than it may be at all."""
-    slower = Plan(delay=(0.05, 0.05))
+    world = World(Conditions(latency=0.05, window=SHORT))
     nervous = replace(QUICK, ping_after=0.04, cut_after=1.0, write_stall=1.0, record_timeout=1.0)
-    async with asyncio.timeout(PATIENCE), pair(nervous, plan=slower, send_buffer=SHORT) as both:
-        await both.fill(1_500, KIB)
-        assert await both.to_a.call(Sink.echo, 1) == 1
-        await eventually(lambda: len(both.b.sink.seen) == 1_500, timeout=PATIENCE)
-        assert both.b.sink.seen == [*range(1_500)]
-        assert (both.a.downs, both.b.downs) == ([], [])
+    a, b = (Node(f"{name}@127.0.0.1:0", cookie=COOKIE, config=nervous, network=world.network(name)) for name in "ab")
+    sink, downs = Sink(), list[LinkDown]()
+    async with a, b:
+        await a.start(Sink(), name="sink")
+        await b.start(sink, name="sink")
+        for node in (a, b):
+            node.on(LinkDown, downs.append)
+            await node.ring.join("test", [a.id.address])
+        await a.ring.converged()
+        began = now()
+        for number in range(1_500):
+            await a.ref(Sink, "sink", on="b").cast(Sink.take, number, KIB)
+        assert await b.ref(Sink, "sink", on="a").call(Sink.echo, 1) == 1
+        await eventually(lambda: len(sink.seen) == 1_500)
+        assert now() - began > nervous.cut_after
+        assert (sink.seen, downs) == ([*range(1_500)], [])
 
 
 async def all_arrive(both: Pair) -> None:

@@ -3,19 +3,24 @@
 import asyncio
 import contextlib
 import os
+from collections.abc import AsyncIterator
 from dataclasses import replace
+
+import pytest
 
 from clusterkit import AuthFailed, Client, Node
 from clusterkit.config import Config
 from clusterkit.runtime import now
-from clusterkit.transport.base import Stream
+from clusterkit.testing.network import World
+from clusterkit.transport.base import Network, Stream
 from clusterkit.transport.inflow import Inflow
 from clusterkit.transport.tcp import TcpNetwork, TcpStream
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 
-PATIENCE = 20.0
+PATIENCE = 60.0
 BURST, RATE = 5, 20.0
 FEW = replace(QUICK, proof_burst=BURST, proof_rate=RATE)
+NO_REFILL = replace(FEW, proof_rate=0.001, connect_timeout=PATIENCE, proof_timeout=PATIENCE, handshake_timeout=PATIENCE)
 
 
 class From(TcpNetwork):
@@ -31,20 +36,33 @@ class From(TcpNetwork):
         return stream
 
 
-async def prove(node: Node, source: str, cookie: str = COOKIE, config: Config = QUICK) -> float:
+async def prove(node: Node, source: Network, cookie: str = COOKIE) -> float:
     """Prove a cookie from an address; return how long it took."""
     began = now()
-    async with Client("127.0.0.1", node.id.port, cookie=cookie, network=From(source), config=config):
+    async with Client(node.id.host, node.id.port, cookie=cookie, network=source, config=NO_REFILL):
         return now() - began
 
 
-async def test_proofs_past_the_burst_wait_their_turn_and_those_of_others_do_not(start_node: NodeFactory) -> None:
-    a = await start_node("a", config=FEW)
-    async with asyncio.timeout(PATIENCE), asyncio.TaskGroup() as group:
+@contextlib.asynccontextmanager
+async def simulated(config: Config) -> AsyncIterator[tuple[Node, World]]:
+    """A node on virtual time, whose buckets refill by the same amount in every run."""
+    world = World()
+    network = world.network("a")
+    async with (
+        asyncio.timeout(PATIENCE),
+        Node(f"a@{network.host}:0", cookie=COOKIE, config=config, network=network) as node,
+    ):
+        await node.ring.join("test")
+        yield node, world
+
+
+@pytest.mark.simulation
+async def test_proofs_past_the_burst_wait_their_turn_and_those_of_others_do_not() -> None:
+    async with simulated(FEW) as (a, world), asyncio.TaskGroup() as group:
         began = now()
-        many = [group.create_task(prove(a, "127.0.0.1")) for _ in range(BURST + 10)]
+        many = [group.create_task(prove(a, world.network("one"))) for _ in range(BURST + 10)]
         await eventually(lambda: a.stats()["proofs_delayed"] == 10)
-        await prove(a, "127.0.0.2")
+        await prove(a, world.network("other"))
         assert not all(task.done() for task in many)
         assert a.stats()["proofs_delayed"] == 10
         await asyncio.wait(many)
@@ -53,47 +71,46 @@ async def test_proofs_past_the_burst_wait_their_turn_and_those_of_others_do_not(
 
 
 async def test_wrong_proofs_use_up_what_their_own_address_may(start_node: NodeFactory) -> None:
-    a = await start_node("a", config=replace(FEW, proof_rate=0.1))
+    a = await start_node("a", config=NO_REFILL)
     async with asyncio.timeout(PATIENCE):
         for _ in range(BURST):
             with contextlib.suppress(AuthFailed):
-                await prove(a, "127.0.0.1", cookie="the cookie of another cluster")
+                await prove(a, From("127.0.0.1"), cookie="the cookie of another cluster")
         assert a.stats()["invalid_checksum"] == BURST
-        honest = asyncio.create_task(prove(a, "127.0.0.1"))
+        honest = asyncio.create_task(prove(a, From("127.0.0.1")))
         await eventually(lambda: a.stats()["proofs_delayed"] == 1)
-        await prove(a, "127.0.0.2")
+        await prove(a, From("127.0.0.2"))
         honest.cancel()
         await asyncio.wait([honest])
 
 
 async def test_connections_without_a_proof_use_up_nothing(start_node: NodeFactory) -> None:
-    a = await start_node("a", config=replace(FEW, proof_rate=0.1))
+    a = await start_node("a", config=NO_REFILL)
     async with asyncio.timeout(PATIENCE):
         for _ in range(10 * BURST):
             _, writer = await asyncio.open_connection("127.0.0.1", a.id.port)
             writer.write(b"CKT1\x01" + os.urandom(32))
             writer.transport.abort()
-        await prove(a, "127.0.0.1")
+        await prove(a, From("127.0.0.1"))
         assert a.stats()["proofs_delayed"] == 0
 
 
-async def test_who_gives_up_gives_its_turn_back(start_node: NodeFactory) -> None:
-    a = await start_node("a", config=FEW)
-    async with asyncio.timeout(PATIENCE):
-        many = [asyncio.create_task(prove(a, "127.0.0.1")) for _ in range(BURST + 100)]  # five seconds' worth
-        # On a busy machine the bucket refills while the first ones arrive: then more than the burst pass at once.
-        await eventually(lambda: a.stats()["proofs_delayed"] + sum(task.done() for task in many) >= len(many))
+@pytest.mark.simulation
+async def test_who_gives_up_gives_its_turn_back() -> None:
+    async with simulated(FEW) as (a, world):
+        many = [asyncio.create_task(prove(a, world.network("one"))) for _ in range(BURST + 100)]  # five seconds' worth
+        await eventually(lambda: a.stats()["proofs_delayed"] == 100)
         for task in many:
             task.cancel()
         await asyncio.wait(many)
         await eventually(lambda: not a.kernel.links._unproven)
-        assert await prove(a, "127.0.0.1") < 2.0
+        assert await prove(a, world.network("one")) < 2.0
 
 
-async def test_a_turn_that_would_come_too_late_ends_with_its_deadline(start_node: NodeFactory) -> None:
-    a = await start_node("a", config=replace(FEW, proof_rate=1.0, proof_timeout=0.3))
-    async with asyncio.timeout(PATIENCE):
-        many = [asyncio.create_task(prove(a, "127.0.0.1")) for _ in range(BURST + 10)]
+@pytest.mark.simulation
+async def test_a_turn_that_would_come_too_late_ends_with_its_deadline() -> None:
+    async with simulated(replace(FEW, proof_rate=1.0, proof_timeout=0.3)) as (a, world):
+        many = [asyncio.create_task(prove(a, world.network("one"))) for _ in range(BURST + 10)]
         ends = await asyncio.gather(*many, return_exceptions=True)
         assert sum(isinstance(end, float) for end in ends) == BURST
         assert sum(isinstance(end, AuthFailed) for end in ends) == 10

@@ -7,6 +7,7 @@ import pytest
 from clusterkit import CallError, Node, UsageError
 from clusterkit.testing import LocalCluster, ProcessCluster
 from tests.integration.cluster_app import Witness, start
+from tests.support.nodes import eventually
 
 APP = "tests.integration.cluster_app:start"
 DEADLINE = 60.0
@@ -53,6 +54,7 @@ async def test_processes_meet_and_are_called_from_an_observer() -> None:
         async with cluster.observer() as node:
             ref = node.ref(Witness, "witness", on="b")
             assert [await ref.call(Witness.run, number) for number in range(3)] == [0, 1, 2]
+        await eventually(lambda: any(each.get("ran") == 2 for each in cluster["b"].reports))
         assert [each["ran"] for each in cluster["b"].reports if "ran" in each] == [0, 1, 2]
 
 
@@ -64,7 +66,7 @@ async def test_a_killed_process_comes_back_on_its_port_as_another() -> None:
             while True:
                 await node.ref(Witness, "witness", on="b").call(Witness.run, 1)
         await cluster.restart("b")
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(DEADLINE):
             while (after := node.ring.get("b")) == before:
                 await asyncio.sleep(0.01)
         assert before is not None

@@ -7,6 +7,7 @@ Partitions need network namespaces, and are skipped where there are none.
 """
 
 import asyncio
+import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from pathlib import Path
 from random import Random
@@ -16,6 +17,7 @@ import pytest
 
 from clusterkit.testing import Child
 from clusterkit.testing.namespaces import Namespaces, why_unavailable
+from tests.integration.cores import fair_time
 from tests.integration.real_ring import Member, RealRing, alive, together
 from tests.integration.registry_app import serve
 from tests.simulation.service_histories import Told, broken_turns, online_at_the_end
@@ -98,11 +100,11 @@ class Registries(RealRing):
         return {**dict.fromkeys(NAMES, "down"), **alive(island)}
 
     async def _becomes_right(self, name: str, up: str) -> None:
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + SOON
+        pids = [os.getpid(), *(self[each].child.pid for each in up)]
+        deadline = fair_time(*pids) + SOON
         expected = self.expected(name, up)
         while (seen := await self[name].order("registry", up)) != expected:
-            assert loop.time() < deadline, f"{SOON:g} s after the ring knew, {name} sees\n{seen}, not\n{expected}"
+            assert fair_time(*pids) < deadline, f"{SOON:g} s after the ring knew, {name} sees\n{seen}, not\n{expected}"
             await asyncio.sleep(LOOK)
 
     # -- what they were told

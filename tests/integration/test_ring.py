@@ -27,6 +27,9 @@ from clusterkit import (
 )
 from clusterkit.errors import OldIncarnation
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
+from tests.integration.places import simulated_network
+
+simulated_network = pytest.fixture(simulated_network)
 
 
 class Counter(GenServer):
@@ -107,7 +110,7 @@ async def test_join_without_seeds_is_a_ring_of_one_at_once(start_node: NodeFacto
 
 async def test_a_node_alone_with_itself_as_seed_is_a_ring_of_one(start_node: NodeFactory) -> None:
     node = await start_node("a", ring=None)
-    await node.ring.join("test", seeds=[node.id.address, str(node.id)], timeout=2)
+    await node.ring.join("test", seeds=[node.id.address, str(node.id)], timeout=30)
     assert names(node) == ["a"]
 
 
@@ -125,6 +128,8 @@ async def test_wrong_ring_and_wrong_cookie_are_told_at_once(start_node: NodeFact
     assert names(b) == ["a", "b"]
 
 
+@pytest.mark.simulation
+@pytest.mark.usefixtures("simulated_network")
 async def test_an_unreachable_seed_is_a_timeout_and_dialling_goes_on(start_node: NodeFactory) -> None:
     b = await start_node("b", ring=None)
     a = await start_node("a", ring=None)  # in no ring yet: retried
@@ -158,7 +163,7 @@ async def test_a_seed_that_is_an_earlier_run_does_not_renew_the_joiner(start_nod
     before = b.id
     b.kernel.links.learn_boot("a", a.id.incarnation + 1)
     with pytest.raises(OldIncarnation, match="earlier incarnation of 'a'"):
-        await b.ring.join("test", seeds=[a.id.address], timeout=2)
+        await b.ring.join("test", seeds=[a.id.address], timeout=30)
     assert b.id == before
 
 
@@ -167,7 +172,7 @@ async def test_a_joiner_whose_clock_went_back_takes_a_greater_incarnation(start_
     b = await start_node("b", ring=None)
     later = b.id.incarnation + (1 << 40)
     a.kernel.links.learn_boot("b", later)
-    await b.ring.join("test", seeds=[a.id.address], timeout=5)
+    await b.ring.join("test", seeds=[a.id.address], timeout=30)
     assert b.id.incarnation > later
     await eventually(lambda: a.ring.get("b") == b.id)
 
@@ -212,7 +217,7 @@ async def test_a_crash_is_noticed_and_calls_to_it_end_in_a_typed_error(start_nod
     await b.start(Counter(), name="counter")
     ref = a.ref(Counter, "counter", on="b")
     waiting = asyncio.create_task(ref.call(Counter.wait))
-    await asyncio.sleep(0.05)
+    await eventually(lambda: any(info.handler == "wait" for info in b.inspect()))
     await crash(b)
     with pytest.raises(NodeDown) as lost:
         await waiting

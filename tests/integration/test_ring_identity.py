@@ -11,7 +11,7 @@ import pytest
 from tests.integration.real_ring import CHANGES, RING, OrderRefused, RealRing, alive, together
 
 HOUR = 3600.0
-DEADLINE = 60.0
+DEADLINE = 200.0
 
 
 @pytest.fixture

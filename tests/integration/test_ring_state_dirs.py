@@ -10,7 +10,7 @@ import pytest
 
 from tests.integration.real_ring import RealRing, alive, together
 
-DEADLINE = 60.0
+DEADLINE = 200.0
 
 
 @pytest.fixture

@@ -10,6 +10,9 @@ import pytest
 from clusterkit import Conflict, NoQuorum
 from clusterkit.errors import ConfigError, MessageTooLarge, UsageError
 from tests.conftest import QUICK, NodeFactory, eventually
+from tests.integration.places import simulated_network
+
+simulated_network = pytest.fixture(simulated_network)
 
 
 @pytest.fixture
@@ -62,6 +65,8 @@ async def test_many_writers_count_without_losing_one(start_node: NodeFactory) ->
     assert await a.store("x").get("n") == 30
 
 
+@pytest.mark.simulation
+@pytest.mark.usefixtures("simulated_network")
 async def test_a_value_expires(start_node: NodeFactory) -> None:
     sessions = (await start_node("a")).store("sessions")
     await sessions.put("visitor", 1, ttl=0.05)
@@ -93,7 +98,7 @@ async def test_two_rings_with_the_same_store_become_one(start_node: NodeFactory)
     await a.ring.meet(b.id.address)
     await eventually(lambda: len(a.ring.alive) == 2)
     for node in (a, b):
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             while (
                 len([each async for each in node.store("x").items()]) < 3
                 or not (await node.store("x").item("both")).siblings

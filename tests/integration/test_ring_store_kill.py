@@ -11,8 +11,9 @@ from typing import Any
 
 import pytest
 
-from clusterkit import Node
+from clusterkit import Config, Node
 from clusterkit.testing import Processes
+from tests.support.nodes import eventually
 
 COOKIE = "the cookie of members that are killed"
 
@@ -47,8 +48,8 @@ class Members:
 
     async def read_all(self) -> dict[str, int]:
         """What the store has, as another member sees it."""
-        async with Node("reader@127.0.0.1:0", cookie=COOKIE) as node:
-            await node.ring.join("store", list(self._addresses.values()))
+        async with Node("reader@127.0.0.1:0", cookie=COOKIE, config=Config(call_timeout=60.0)) as node:
+            await node.ring.join("store", list(self._addresses.values()), timeout=60)
             return {key: value async for key, value in node.store("numbers").items()}
 
 
@@ -57,6 +58,7 @@ async def kill_in_turn(folder: Path, names: str, kills: int, pause: float) -> Me
         members = Members(processes, folder)
         for name in names:
             await members.start(name)
+        await eventually(lambda: members.reports("acknowledged"))
         for name in islice(cycle(names), kills):
             await asyncio.sleep(pause)
             await members.kill(name)

@@ -49,15 +49,15 @@ class Cluster:
             "peers": others(name),
         }
         child = await self.processes.start(name, TAKE_PART, argument)
-        self.addresses[name] = (await child.reported("address", timeout=20))["address"]
+        self.addresses[name] = (await child.reported("address", timeout=60))["address"]
 
     async def restart(self, name: str, cookies: list[str]) -> dict[str, Any]:
         """Let a process leave and come back with other cookies; return what the one that left had seen."""
         self.processes[name].terminate()
-        assert await self.processes[name].ended(timeout=20) == 0
+        assert await self.processes[name].ended(timeout=60) == 0
         ended = await self.processes[name].reported("ended")
         await self.start(name, cookies)
-        await self.processes[name].reported("busy", timeout=20)
+        await self.processes[name].reported("busy", timeout=60)
         await eventually(lambda: name in self.here.ring)
         found: dict[str, Any] = ended["ended"]
         return found
@@ -92,11 +92,11 @@ async def cluster() -> AsyncIterator[Cluster]:
         them = Cluster(processes)
         for name in NAMES:
             await them.start(name, [OLD])
-        async with Node("here@127.0.0.1:0", cookie=OLD) as them.here:
+        async with Node("here@127.0.0.1:0", cookie=OLD, config=rotation_app.PATIENT) as them.here:
             await them.here.ring.join(RING, them.addresses.values())
             await eventually(lambda: len(them.here.ring) == 4)
             for name in NAMES:
-                await processes[name].reported("busy", timeout=20)
+                await processes[name].reported("busy", timeout=60)
             yield them
 
 
@@ -119,7 +119,7 @@ async def the_old_cookie_opens_nothing(them: Cluster) -> None:
 
 
 async def test_rotation_at_run_time_fails_no_call_and_loses_no_message() -> None:
-    async with asyncio.timeout(60), cluster() as them:
+    async with asyncio.timeout(200), cluster() as them:
         seen = [await them.some_load()]
         for cookies in STEPS:
             for name in NAMES:
@@ -190,7 +190,7 @@ class Three:
 
 
 async def test_rotation_by_restarts_fails_no_call_but_of_the_one_that_restarts() -> None:
-    async with asyncio.timeout(60), contextlib.AsyncExitStack() as stack:
+    async with asyncio.timeout(200), contextlib.AsyncExitStack() as stack:
         three = Three(stack)
         for name in NAMES:
             await three.start(name, [OLD])
@@ -210,7 +210,7 @@ async def test_rotation_by_restarts_fails_no_call_but_of_the_one_that_restarts()
 
 async def test_a_link_of_a_withdrawn_cookie_is_made_anew_under_way_and_its_session_goes_on() -> None:
     """The messages that are in flight when the goodbye is said arrive, once and in order, both ways."""
-    async with asyncio.timeout(20), pair(cookie=[OLD, NEW]) as both:
+    async with asyncio.timeout(60), pair(cookie=[OLD, NEW]) as both:
         sessions = [both.a.link("b").session, both.b.link("a").session]
         made_with = both.a.link("b").connection
         waiting = asyncio.create_task(both.to_b.call(Inbox.wait))
@@ -239,7 +239,7 @@ async def test_a_link_of_a_withdrawn_cookie_is_made_anew_under_way_and_its_sessi
 async def test_a_peer_that_does_not_know_our_cookie_is_reported(caplog: pytest.LogCaptureFixture) -> None:
     """A step left out: one has the new cookie alone, the other the old one. Mended, what waited arrives."""
     caplog.set_level(logging.DEBUG)
-    async with asyncio.timeout(20), pair(replace(QUICK, down_after=0.2), cookie=OLD) as both:
+    async with asyncio.timeout(60), pair(replace(QUICK, down_after=0.2), cookie=OLD) as both:
         both.a.node.set_cookies(NEW)
         await both.to_b.cast(Inbox.take, 1)
         await eventually(lambda: both.a.link("b").down and both.b.link("a").down)

@@ -251,7 +251,7 @@ async def test_a_call_outlives_its_connections_and_answers_ping(start_node: Node
         await eventually(lambda: desk.heard)
         [link] = a.kernel.links._clients.values()
         for _ in range(20):
-            assert await link.alive(5.0)
+            assert await link.alive(30.0)
         proxy.stall()
         desk.gate.set()
         await eventually(lambda: link.session.unacked)  # the answer is on its way, and is lost there

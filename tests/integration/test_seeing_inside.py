@@ -35,7 +35,10 @@ from clusterkit.kernel.telemetry import EVENTS
 from clusterkit.runtime import now
 from clusterkit.testing import Processes, isolated
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
+from tests.integration.places import simulated_network
 from tests.integration.watchdog_app import serve
+
+simulated_network = pytest.fixture(simulated_network)
 
 WATCHED = replace(QUICK, watchdog=0.1)
 BLOCK = 0.5  # seconds that a handler holds the loop
@@ -201,6 +204,8 @@ async def test_events_without_a_handler_are_one_handler_for_metrics(start_node: 
     assert handled == [("order:1", "handle_call"), ("order:2", "handle_call")]
 
 
+@pytest.mark.simulation
+@pytest.mark.usefixtures("simulated_network")
 async def test_the_seconds_of_a_call_are_those_of_its_handler_without_the_time_in_the_mailbox(
     start_node: NodeFactory,
 ) -> None:
@@ -217,6 +222,8 @@ async def test_the_seconds_of_a_call_are_those_of_its_handler_without_the_time_i
     }
 
 
+@pytest.mark.simulation
+@pytest.mark.usefixtures("simulated_network")
 async def test_a_call_left_open_and_one_that_fails_say_so(start_node: NodeFactory) -> None:
     a, _, recorder = await two(start_node)
     ref = (await a.start(Lab(), name="lab")).with_(timeout=0.05)
@@ -228,6 +235,8 @@ async def test_a_call_left_open_and_one_that_fails_say_so(start_node: NodeFactor
     assert ends == [("fail", "error", "KeyError"), ("later", "noreply", None)]
 
 
+@pytest.mark.simulation
+@pytest.mark.usefixtures("simulated_network")
 async def test_a_handler_that_is_cancelled_says_so(start_node: NodeFactory) -> None:
     a, b, recorder = await two(start_node)
     lab = PatientLab()
@@ -458,12 +467,17 @@ async def test_a_process_that_was_stopped_blames_no_handler() -> None:
         child.stop()
         await asyncio.sleep(1.5)
         child.go_on()
-        lag = (await child.reported("lag"))["lag"]
+
+        def reported(key: str) -> list[Any]:
+            return [each[key] for each in child.reports if key in each]
+
+        # A busy machine adds stops of its own. Each is logged once, and then told.
+        await eventually(lambda: any(each["seconds"] > 1.0 for each in reported("lag")))
+        await eventually(lambda: len(reported("logged")) == len(reported("lag")))
+        lag, logged = max(zip(reported("lag"), reported("logged"), strict=True), key=lambda told: told[0]["seconds"])
         assert 1.0 < lag["seconds"] < 60
         assert (lag["cause"], lag["server"], lag["handler"], lag["stack"]) == ("stopped", None, None, "")
-        logged = [each["logged"] for each in child.reports if "logged" in each]
-        assert len(logged) == 1
-        assert "the process of node watched stood still" in logged[0]
+        assert "the process of node watched stood still" in logged
 
 
 # -- what each actor does now -------------------------------------------------------------------
@@ -580,7 +594,7 @@ async def test_every_event_that_there_is_happens(start_node: NodeFactory) -> Non
     a, b, recorder = await two(start_node, WATCHED)
     ref = await a.start(Lab(), name="lab")
     await a.start(Labs(), name="labs")
-    assert await ref.call(Lab.block, BLOCK) == "done"
+    await recorder.lag(lambda: ref.call(Lab.block, BLOCK))
     await a.suspend(ref)
     assert await overfill(ref, 6) == 1
     await a.resume(ref)

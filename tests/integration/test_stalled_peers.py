@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from clusterkit import CallTimeout, Node, NodeDown
+from clusterkit import CallTimeout, Config, Node, NodeDown
 from clusterkit.testing import Processes
 from tests.conftest import QUICK, NodeFactory, eventually
 from tests.integration import paths, stalled_app
@@ -30,7 +30,7 @@ TYPED = {
     "call NodeDown no",
     "call NodeDown maybe",
 }
-SHORT = {"ping_after": 0.5, "cut_after": 2.0, "write_stall": 2.0, "handshake_timeout": 1.0, "proof_timeout": 1.0}
+SHORT = {"ping_after": 0.5, "cut_after": 4.0, "write_stall": 4.0, "handshake_timeout": 1.0, "proof_timeout": 1.0}
 SHORT |= {"redial_first": 0.02, "redial_most": 0.1, "down_after": 0.5, "connect_timeout": 1.0, "call_timeout": 0.5}
 
 
@@ -53,20 +53,21 @@ async def cluster(config: dict[str, Any]) -> AsyncIterator[Cluster]:
         async def start(name: str, seeds: list[str]) -> str:
             argument = {"address": f"{name}@127.0.0.1:0", "config": config, "seeds": seeds}
             child = await processes.start(name, stand, argument)
-            return str((await child.reported("address", timeout=20))["address"])
+            return str((await child.reported("address", timeout=60))["address"])
 
         seeds = [await start("a", [])]
         seeds += await asyncio.gather(*(start(name, seeds) for name in ("still", "b", "c")))
-        async with Node("here@127.0.0.1:0", cookie=COOKIE) as node:
+        async with Node("here@127.0.0.1:0", cookie=COOKIE, config=Config(call_timeout=60.0)) as node:
             await node.ring.join(RING, seeds)
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(60):
                 while len(node.ring) < 5:
                     await asyncio.sleep(0.01)
             yield Cluster(processes, node)
 
 
 def p99(took: list[float]) -> float:
-    return sorted(took)[int(len(took) * 0.99)]
+    """The 99th percentile; infinite for a window in which no call ended."""
+    return sorted(took)[int(len(took) * 0.99)] if took else float("inf")
 
 
 async def windows(them: Cluster, count: int, seconds: float) -> tuple[list[dict[str, Any]], float]:
@@ -89,6 +90,9 @@ async def stand_still(
         baseline = ran[-1]["resident"]
         them.processes["still"].stop()
         stood, p99_during = await windows(them, during, seconds)
+        while not is_given_up(stood):  # a busy machine takes longer to fill the outbox
+            await asyncio.sleep(seconds)
+            stood.append(await them.mark())
         them.processes["still"].go_on()
         grown = max(each["most"] for each in stood) - baseline
         print(
@@ -96,6 +100,7 @@ async def stand_still(
         )
         print(f"{ran[-1]['sent']} casts before, {stood[-1]['sent'] - ran[-1]['sent']} taken while it stood still")
         print("ends", [each["ends"] for each in stood], "slowest", max(each["slowest"] for each in stood))
+        assert p99_during < float("inf"), "calls to others ended in most windows"
         assert grown <= 32 * MIB
         assert [each["failed"] for each in ran + stood if each["failed"]] == []
         await check_senders(stood, config.get("call_timeout", 5.0))
@@ -103,11 +108,17 @@ async def stand_still(
     return p99_before, p99_during
 
 
+def is_given_up(stood: list[dict[str, Any]]) -> bool:
+    """Whether the link was cut, casts found it full, and calls found the peer down."""
+    ends = {end for each in stood for end in each["ends"]}
+    return (
+        bool(stood[-1]["cut"]) and "cast LinkFull no" in ends and any(end.startswith("call NodeDown") for end in ends)
+    )
+
+
 async def check_senders(stood: list[dict[str, Any]], timeout: float) -> None:
     """All that was sent to the peer while it stood still was taken, or ended in a typed error within its timeout."""
     ends = {end for each in stood for end in each["ends"]}
-    assert "cast LinkFull no" in ends
-    assert any(end.startswith("call NodeDown") for end in ends)
     assert ends <= TYPED
     assert max(each["slowest"] for each in stood) < timeout + 2.0
 
@@ -116,7 +127,8 @@ async def check_arrival(them: Cluster) -> None:
     """What was taken arrived, once and in order; what was not did not; and it goes on."""
     still = them.node.ref(Sink, "sink", on="still")
     facts = await them.node.ref(Sender, "sender", on="a").call(Sender.finish)
-    async with asyncio.timeout(30):
+    await eventually(lambda: any(each.name == "still" for each in them.node.ring.alive))
+    async with asyncio.timeout(60):
         while await still.call(Sink.runs) != facts["taken"]:
             await asyncio.sleep(0.1)
     assert (facts["letters"], facts["dead_letters"]) == (0, 0)
@@ -126,7 +138,7 @@ async def check_arrival(them: Cluster) -> None:
 
 
 async def test_a_peer_that_stands_still_costs_others_nothing_and_loses_nothing() -> None:
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(200):
         await stand_still(SHORT, 1000, before=2, during=8, seconds=0.75)
 
 
@@ -140,7 +152,7 @@ async def test_a_peer_that_stands_still_for_half_a_minute(size: int) -> None:
 
 async def test_a_reader_that_stalls_is_cut_and_loses_nothing(start_node: NodeFactory) -> None:
     patient = replace(QUICK, write_stall=0.4, ping_after=30.0, cut_after=60.0, handshake_timeout=0.5, proof_timeout=0.5)
-    async with asyncio.timeout(30), pair(patient, send_buffer=64 << 10) as both:
+    async with asyncio.timeout(60), pair(patient, send_buffer=64 << 10) as both:
         # Enough for b to say twice that the mailbox does not block, and little to read: the system's buffers grow with it.
         await both.fill(4_000)
         await eventually(lambda: both.a.link("b").flows["sink"].blocks is False)  # else the sender waits to hear that

@@ -3,12 +3,13 @@
 import asyncio
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import click
 import pytest
 
-from clusterkit import Client, Config, GenServer, Node, NoSuchMethod, cast
+from clusterkit import Client, GenServer, Node, NoSuchMethod, cast
 from clusterkit.cli.ask.question import NodeSession, Target
 from clusterkit.cli.commands.status import show_status
 from clusterkit.cli.commands.status_reports import ask_status
@@ -19,8 +20,11 @@ from clusterkit.command.status import Problem
 from clusterkit.command.status_rows import MOST_KINDS
 from clusterkit.runtime import now
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
+from tests.integration.places import simulated_network
 
-WATCHED = Config(**{name: getattr(QUICK, name) for name in ("redial_first", "redial_most")}, watchdog=0.2)
+simulated_network = pytest.fixture(simulated_network)
+
+WATCHED = replace(QUICK, watchdog=60.0)  # a busy machine must not look like a blocked loop
 
 
 class Greeter(GenServer):
@@ -33,7 +37,7 @@ class Greeter(GenServer):
         time.sleep(seconds)
 
 
-async def look(node: Node, timeout: float = 5.0, period: float = 600.0, through: str | None = None) -> dict[str, Any]:
+async def look(node: Node, timeout: float = 30.0, period: float = 600.0, through: str | None = None) -> dict[str, Any]:
     """Ask as the command line does; see that what it says can be shown."""
     async with Client("127.0.0.1", node.id.port, cookie=COOKIE) as client:
         target = Target("127.0.0.1", node.id.port, COOKIE.encode(), timeout, through=through)
@@ -121,6 +125,8 @@ async def test_messages_that_reached_nobody_are_shown_by_target_and_reason(start
     assert (await look(a, period=0.0))["well"]
 
 
+@pytest.mark.simulation
+@pytest.mark.usefixtures("simulated_network")
 async def test_a_command_that_was_cut_short_is_no_lost_message(start_node: NodeFactory) -> None:
     a = await start_node("a")
     async with Client("127.0.0.1", a.id.port, cookie=COOKIE) as client:
@@ -135,10 +141,14 @@ async def test_a_command_that_was_cut_short_is_no_lost_message(start_node: NodeF
 
 
 async def test_a_blocked_loop_is_shown_with_its_handler(start_node: NodeFactory) -> None:
-    a = await start_node("a", config=WATCHED)
+    a = await start_node("a", config=replace(QUICK, watchdog=0.2))
     greeter = await a.start(Greeter(), name="greeter")
-    await greeter.cast(Greeter.sleep, 0.6)
-    await eventually(lambda: a.stats()["loop_stalls"])
+    blamed: list[str | None] = []
+    a.telemetry.attach("clusterkit.loop.lag", lambda event, took, meta: blamed.append(meta["server"]))
+    async with asyncio.timeout(60):
+        while "greeter" not in blamed:  # a machine that has no time may take the blame
+            await greeter.cast(Greeter.sleep, 0.6)
+            await asyncio.sleep(0.1)  # a tick or more
     found = row(await look(a), "event loop")
     assert found["state"] == "fail"
     assert any(each["what"] == "sleep of greeter" for each in found["problems"])

@@ -12,6 +12,7 @@ import pytest
 
 from clusterkit import Client, Config, GenServer, Node, NoSuchServer, call
 from clusterkit.runtime import now
+from clusterkit.testing.network import World
 from clusterkit.transport.handshaking import initiate
 from clusterkit.transport.tcp import TcpNetwork
 from clusterkit.wire.handshake import Initiator
@@ -61,7 +62,7 @@ async def visit(port: int, data: bytes, *, wait: bool) -> None:
     try:
         writer.write(data)
         if wait:
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(60):
                 await reader.read(-1)
     except ConnectionError:
         pass
@@ -79,6 +80,7 @@ async def test_2000_garbage_connections_leave_nothing_behind(
     echo = Echo()
     await a.start(echo, name="echo")
     ref = b.ref(Echo, "echo", on="a")
+    caplog.clear()  # the short deadline may have hit the first dial of b too
     rng = random.Random(7)
     before, tasks = descriptors(), len(asyncio.all_tasks())
     for _ in range(40):
@@ -88,7 +90,7 @@ async def test_2000_garbage_connections_leave_nothing_behind(
     assert echo.calls == 40
     assert a.kernel.counters["dead_letters"] == 0
     assert not caplog.records, caplog.text
-    assert a.kernel.links.counters["accepted"] >= 2000
+    await eventually(lambda: a.kernel.links.counters["accepted"] >= 2000)
 
 
 async def test_half_open_strangers_do_not_keep_a_member_out(start_node: NodeFactory) -> None:
@@ -103,15 +105,16 @@ async def test_half_open_strangers_do_not_keep_a_member_out(start_node: NodeFact
     await eventually(lambda: not a.kernel.links._unproven)
 
 
-async def test_a_stranger_sees_37_bytes_that_say_nothing(start_node: NodeFactory) -> None:
-    a = await start_node("secret-name", ring="secret-ring", config=Config(proof_timeout=0.3))
-    reader, writer = await asyncio.open_connection("127.0.0.1", a.id.port)
-    writer.write(b"CKT1\x01" + bytes(32))
-    async with asyncio.timeout(30):
-        seen = await reader.read(-1)
+@pytest.mark.simulation
+async def test_a_stranger_sees_37_bytes_that_say_nothing() -> None:
+    network = World().network("host")
+    async with Node("secret-name@127.0.0.1:0", cookie=COOKIE, network=network) as a:
+        await a.ring.join("secret-ring")
+        stream = await network.connect("127.0.0.1", a.id.port)
+        stream.write(b"CKT1\x01" + bytes(32))
+        seen = await read_to_end(stream)
     assert len(seen) == 37
     assert seen.startswith(b"CKT1\x02")
-    writer.transport.abort()
 
 
 async def member_link(node: Node, cookie: str = COOKIE, name: str = "forger", **party: Any) -> tuple[Any, Any]:
@@ -267,5 +270,5 @@ async def test_a_client_reaches_the_command_server_alone(start_node: NodeFactory
         assert kernel is not None
         with pytest.raises(NoSuchServer, match="reaches"):
             address = type(a.ref(Echo, "echo").address)(client.peer, "echo")
-            await kernel.call(address, "echo", (1,), {}, 2.0)
+            await kernel.call(address, "echo", (1,), {}, 30.0)
     assert [str(node.name) for node in a.ring.nodes] == ["a"]

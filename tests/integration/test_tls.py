@@ -6,11 +6,13 @@ import logging
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from clusterkit import TLS, AuthFailed, Client, Config, ConfigError, GenServer, JoinError, Node, call, cast
+from clusterkit.runtime import now
 from clusterkit.testing.proxy import ChaosProxy
 from clusterkit.transport.tcp import TcpNetwork
 from tests.certificates import Authority
@@ -18,6 +20,7 @@ from tests.conftest import COOKIE, QUICK, eventually
 
 OURS, THEIRS = Authority(), Authority()
 DEADLINE = 60.0
+PATIENT = replace(QUICK, connect_timeout=DEADLINE, proof_timeout=DEADLINE, handshake_timeout=DEADLINE)
 
 Starter = Callable[..., Awaitable[Node]]
 
@@ -41,11 +44,11 @@ async def start() -> AsyncIterator[Starter]:
     async with AsyncExitStack() as stack:
 
         async def start_one(
-            name: str, tls: TLS | None, *, seeds: tuple[str, ...] = (), config: Config = QUICK, timeout: float = 30.0
+            name: str, tls: TLS | None, *, seeds: tuple[str, ...] = (), config: Config = PATIENT
         ) -> Node:
             node = await stack.enter_async_context(Node(f"{name}@127.0.0.1:0", cookie=COOKIE, tls=tls, config=config))
             await node.start(Echo(), name="echo")
-            await node.ring.join("test", seeds=seeds, timeout=timeout)
+            await node.ring.join("test", seeds=seeds, timeout=DEADLINE)
             return node
 
         yield start_one
@@ -113,40 +116,49 @@ async def behind(name: str, proxy: ChaosProxy) -> AsyncIterator[Node]:
 # -- those who do not
 
 
-async def refusal(joiner: Awaitable[Node]) -> str:
-    """Why a node could not join."""
-    with pytest.raises(JoinError) as caught:
-        await joiner
-    return str(caught.value)
+async def refusal(name: str, tls: TLS | None, seed: Node) -> str:
+    """Why a node could not join, once its seed has answered."""
+    seeds, said = [seed.id.address], "(no answer)"
+    async with asyncio.timeout(DEADLINE), Node(f"{name}@127.0.0.1:0", cookie=COOKIE, tls=tls, config=PATIENT) as node:
+        while "(no answer)" in said:
+            with pytest.raises(JoinError) as caught:
+                await node.ring.join("test", seeds, timeout=0.2)
+            seeds, said = [], str(caught.value)  # the seed is still dialled
+    return said
+
+
+def logged(log: pytest.LogCaptureFixture) -> list[str]:
+    """All messages but the notice that a join takes over a second."""
+    return [message for message in log.messages if "no seed has accepted it yet" not in message]
 
 
 async def test_a_node_of_another_authority_is_refused(start: Starter, quiet: pytest.LogCaptureFixture) -> None:
     a = await start("a", OURS.tls("a", trusts=OURS))
-    said = await refusal(start("b", THEIRS.tls("b", trusts=OURS), seeds=(a.id.address,), timeout=0.5))
+    said = await refusal("b", THEIRS.tls("b", trusts=OURS), a)
     assert "refused this side (unknown ca)" in said
     assert [node.name for node in a.ring.nodes] == ["a"]
-    assert not quiet.records, quiet.text
+    assert logged(quiet) == []
 
 
 async def test_a_node_does_not_join_through_one_of_another_authority(
     start: Starter, quiet: pytest.LogCaptureFixture
 ) -> None:
     a = await start("a", THEIRS.tls("a", trusts=OURS))
-    said = await refusal(start("b", OURS.tls("b"), seeds=(a.id.address,), timeout=0.5))
+    said = await refusal("b", OURS.tls("b"), a)
     assert "its certificate is not accepted" in said
     assert [node.name for node in a.ring.nodes] == ["a"]
-    assert not quiet.records, quiet.text
+    assert logged(quiet) == []
 
 
 async def test_a_node_whose_certificate_is_for_another_name_is_refused(start: Starter) -> None:
     a = await start("a", OURS.tls("a"))
-    await refusal(start("b", OURS.tls("c"), seeds=(a.id.address,), timeout=0.5))
+    await refusal("b", OURS.tls("c"), a)
     assert [node.name for node in a.ring.nodes] == ["a"]
 
 
 async def test_a_node_does_not_join_through_one_whose_certificate_is_for_another_name(start: Starter) -> None:
     a = await start("a", OURS.tls("c"))
-    said = await refusal(start("b", OURS.tls("b"), seeds=(a.id.address,), timeout=0.5))
+    said = await refusal("b", OURS.tls("b"), a)
     assert "the certificate of 'a' is for c, not for that name" in said
     await eventually(lambda: [node.name for node in a.ring.nodes] == ["a"])
 
@@ -171,32 +183,34 @@ async def test_another_cookie_is_refused_over_tls_too(start: Starter) -> None:
 
 async def test_a_plain_node_and_one_with_tls_do_not_meet(start: Starter, quiet: pytest.LogCaptureFixture) -> None:
     secure, plain = await start("secure", OURS.tls("secure")), await start("plain", None)
-    said = await refusal(start("b", OURS.tls("b"), seeds=(plain.id.address,), timeout=0.5))
+    said = await refusal("b", OURS.tls("b"), plain)
     assert "does it use TLS?" in said
-    said = await refusal(start("c", None, seeds=(secure.id.address,), timeout=0.5))
+    said = await refusal("c", None, secure)
     assert "closed during the handshake" in said
     for node in (secure, plain):
         assert [each.name for each in node.ring.nodes] == [node.id.name]
-    assert not quiet.records, quiet.text
+    assert logged(quiet) == []
 
 
 async def test_a_stranger_that_says_nothing_is_closed_at_the_deadline(
     start: Starter, quiet: pytest.LogCaptureFixture
 ) -> None:
-    a = await start("a", OURS.tls("a"), config=Config(proof_timeout=0.3))
+    a = await start("a", OURS.tls("a"), config=replace(PATIENT, proof_timeout=0.3))
     links = a.kernel.links
     async with asyncio.timeout(DEADLINE):
+        began = now()
         silent = [await asyncio.open_connection("127.0.0.1", a.id.port) for _ in range(10)]
-        await eventually(lambda: len(links._unproven) == 10)
         for reader, writer in silent:
             assert await reader.read(1) == b""
+            assert now() - began >= 0.3
             writer.close()
-    assert not links._unproven
+    await eventually(lambda: not links._unproven)
+    assert [links.counters[name] for name in ("accepted", "refused", "evicted")] == [10, 10, 0]
     assert not quiet.records, quiet.text
 
 
 async def test_connections_in_their_tls_handshake_count_as_unproven(start: Starter) -> None:
-    a = await start("a", OURS.tls("a"), config=Config(unproven_limit=8))
+    a = await start("a", OURS.tls("a"), config=replace(PATIENT, unproven_limit=8))
     links = a.kernel.links
     async with asyncio.timeout(DEADLINE):
         silent = [await asyncio.open_connection("127.0.0.1", a.id.port) for _ in range(20)]

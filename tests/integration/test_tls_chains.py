@@ -1,5 +1,6 @@
 """Certificates of an intermediate authority: what each side sends, and whom the other trusts."""
 
+import asyncio
 import ssl
 from pathlib import Path
 
@@ -57,5 +58,10 @@ async def test_a_certificate_without_a_way_to_a_trusted_authority_is_refused(
     one, other = tls(tmp_path, ISSUER, "a", trusted), tls(tmp_path, issuer, "b", ROOT, chain=chain)
     async with Node("a@127.0.0.1:0", cookie=COOKIE, tls=one) as a, Node("b@127.0.0.1:0", cookie=COOKIE, tls=other) as b:
         await a.ring.join("test")
-        with pytest.raises((JoinError, ssl.SSLError), match="TLS"):
-            await b.ring.join("test", [a.id.address], timeout=1)
+        seeds, said = [a.id.address], "(no answer)"
+        async with asyncio.timeout(60):
+            while "(no answer)" in said:
+                with pytest.raises((JoinError, ssl.SSLError)) as caught:
+                    await b.ring.join("test", seeds, timeout=0.2)
+                seeds, said = [], str(caught.value)  # the seed is still dialled
+        assert "TLS" in said

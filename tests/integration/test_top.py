@@ -73,7 +73,7 @@ async def test_a_signal_ends_it_and_the_terminal_is_as_before(
 
 
 async def test_a_node_that_dies_is_said_to_be_lost_and_comes_back(terminal: Terminals, three: ProcessCluster) -> None:
-    shown = terminal("-p", port(three), "-t", "2", "top", "--interval", "0.2", cookie=three.cookie, columns=140)
+    shown = terminal("-p", port(three), "-t", "30", "top", "--interval", "0.2", cookie=three.cookie, columns=140)
     await shown.sees("3/3 alive")
     three["alpha"].kill()
     await three["alpha"].ended()

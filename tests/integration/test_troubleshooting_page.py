@@ -17,6 +17,7 @@ from tests.integration.dead_port import DEAD
 
 PAGE = (Path(__file__).parents[2] / "docs" / "troubleshooting.md").read_text(encoding="utf-8")
 ERRORS = re.findall(r"^\| `(\w+: [^`]+)` \|", PAGE, re.MULTILINE)
+PATIENT = Config(call_timeout=30.0)
 Errors = dict[str, str]
 
 
@@ -112,7 +113,10 @@ async def errors_of_joining() -> AsyncIterator[str]:
         Node("c@127.0.0.1:0", cookie=f"another {COOKIE}") as c,
     ):
         seeds = [a.id.address]
-        yield await text_of(b.ring.join("demo", seeds, timeout=1))
+        text = await text_of(b.ring.join("demo", seeds, timeout=0.2))
+        while "(no answer)" in text:  # the seed is still dialled
+            text = await text_of(b.ring.join("demo", timeout=0.2))
+        yield text
         await b.ring.leave()
         yield await text_of(b.ring.join("demo", [DEAD]))
         await b.ring.leave()
@@ -126,8 +130,8 @@ async def errors_of_joining() -> AsyncIterator[str]:
 
 
 async def errors_of_calls() -> AsyncIterator[str]:
-    async with Node("a@127.0.0.1:0", cookie=COOKIE) as a:
-        b = await Node("b@127.0.0.1:0", cookie=COOKIE).open()
+    async with Node("a@127.0.0.1:0", cookie=COOKIE, config=PATIENT) as a:
+        b = await Node("b@127.0.0.1:0", cookie=COOKIE, config=PATIENT).open()
         await a.ring.join("demo")
         await b.ring.join("demo", [a.id.address])
         here = await a.start(Actor(), name="actor")
@@ -149,7 +153,7 @@ async def errors_of_calls() -> AsyncIterator[str]:
 
 
 async def errors_of_stores() -> AsyncIterator[str]:
-    async with Node("a@127.0.0.1:0", cookie=COOKIE, config=Config(call_timeout=0.5)) as a:
+    async with Node("a@127.0.0.1:0", cookie=COOKIE, config=PATIENT) as a:
         b = await Node("b@127.0.0.1:0", cookie=COOKIE).open()
         await a.ring.join("demo")
         await b.ring.join("demo", [a.id.address])
@@ -158,7 +162,7 @@ async def errors_of_stores() -> AsyncIterator[str]:
         yield await text_of(carts.put("ada", 2, version="another"))
         yield await text_of(carts.put("ada", bytes(1 << 20)))
         await b.aclose(leave=False)
-        yield await text_of(carts.put("ada", 2))
+        yield await text_of(a.store.find("carts", None, timeout=0.5).put("ada", 2))
 
 
 async def fill(actor: Ref[Actor]) -> str:
