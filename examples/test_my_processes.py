@@ -46,5 +46,5 @@ async def test_a_node_behind_a_bad_network() -> None:
         ChaosProxy("127.0.0.1", cluster["a"].id.port, seed=7, plan=plan) as proxy,
         Node("outside@127.0.0.1:0", cookie=COOKIE) as node,
     ):
-        await node.ring.join("local", [f"127.0.0.1:{proxy.port}"])
+        await node.ring.join("local", [f"127.0.0.1:{proxy.port}"], timeout=60)
         assert await node.ref(Greeter, "greeter", on="a").call(Greeter.greet, "world") == "hello, world"

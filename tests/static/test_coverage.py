@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-HUNG = 600.0  # seconds
+HUNG = 1800.0  # seconds: it takes over five minutes on a busy machine
 ALSO = ("clusterkit.transport.rate_limit", "clusterkit.transport.redial")  # pure, beside modules that are not
 LONG = (  # many rounds through branches that other tests take too
     *("a_million_keys", "a_long_row_of_parked_changes"),

@@ -18,7 +18,7 @@ import pytest
 from tests.support.pages import PAGES, blocks_of
 
 ROOT = Path(__file__).parents[2]
-HUNG = 600.0  # seconds: the first run has no caches, and other tests run beside it
+HUNG = 1800.0  # seconds: the first run has no caches, and other tests run beside it
 CASES = (ROOT / "tests" / "static" / "typing_cases.py").read_text()
 TOOLS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]
 TYPED = ("README", "start", "actors", "actors-by-key", "types", "deployment")

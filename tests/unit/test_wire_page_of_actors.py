@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import socket
 import threading
 from collections.abc import AsyncIterator, Callable
 from typing import Any
@@ -77,11 +78,11 @@ async def node() -> AsyncIterator[Node]:
 class Guest:
     """The member of the page, which also says what this test tells it to."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, address: tuple[str, int]) -> None:
         names = page_client()
-        address = ("127.0.0.1", 9)
         self._data = names["DATA"]
         self._member = names["Member"]("127.0.0.1", node.id.port, COOKIE.encode(), "prod", "guest", address)
+        self._member.sock.settimeout(60.0)
         while not self._member.settled:
             self.hear()
 
@@ -118,14 +119,16 @@ class Guest:
 
 async def talk(node: Node, script: Callable[[Guest], None]) -> None:
     def work() -> None:
-        guest = Guest(node)
+        guest = Guest(node, closed.getsockname())
         try:
             script(guest)
         finally:
             guest.close()
 
-    async with asyncio.timeout(10):
-        await in_thread(work)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))  # nobody listens
+        async with asyncio.timeout(60):
+            await in_thread(work)
 
 
 def end(name: str, reason: str) -> list[Any]:

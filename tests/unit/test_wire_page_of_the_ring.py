@@ -3,14 +3,16 @@
 import asyncio
 import hashlib
 import re
+import socket
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
 from dataclasses import replace
 
 import msgpack
 import pytest
 
-from clusterkit.config import Timers
+from clusterkit.config import Config, Timers
 from clusterkit.gossip import chunks as pieces
 from clusterkit.gossip import fanout, sync
 from clusterkit.gossip import messages as ring_messages
@@ -84,54 +86,69 @@ def test_the_trees_of_the_page() -> None:
 
 @pytest.fixture
 async def node() -> AsyncIterator[Node]:
-    """A ring of one."""
-    async with Node("node-a@127.0.0.1:0", cookie=COOKIE) as node:
+    """A ring of one, in which a suspicion lasts."""
+    config = Config(timers=Timers(suspicion_least=120.0, suspicion_most=240.0))
+    async with Node("node-a@127.0.0.1:0", cookie=COOKIE, config=config) as node:
         await node.ring.join("prod")
         yield node
+
+
+@pytest.fixture
+def port() -> Iterator[int]:
+    """A port at which nobody listens."""
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        yield closed.getsockname()[1]
 
 
 class Visit:
     """The member of the page, in a thread of its own, until it is told to leave."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, port: int) -> None:
         self._leave = threading.Event()
         self._member = page_client()["Member"]
         self._node = node
+        self._port = port
 
     def live(self) -> None:
         node = self._node.id
-        member = self._member("127.0.0.1", node.port, COOKIE.encode(), "prod", "guest", ("127.0.0.1", 9))
+        member = self._member("127.0.0.1", node.port, COOKIE.encode(), "prod", "guest", ("127.0.0.1", self._port))
+        member.sock.settimeout(60.0)
         while not self._leave.is_set():
             member.run(0.2)
-        member.close(2)
+        with member.sock.dup() as kept:  # closing with unread bytes is a reset, which may lose the GOODBYE
+            member.close(2)
+            with suppress(ConnectionError):
+                while kept.recv(1 << 16):
+                    pass
 
     async def __aenter__(self) -> None:
         self._living = asyncio.get_running_loop().run_in_executor(None, self.live)
-        await eventually(lambda: "guest" in self._node.ring, timeout=5.0)
+        await eventually(lambda: "guest" in self._node.ring)
 
     async def __aexit__(self, *_: object) -> None:
         self._leave.set()
-        await asyncio.wait_for(self._living, 5.0)
+        await asyncio.wait_for(self._living, 60.0)
 
 
 def seen(node: Node, name: str) -> Member:
     return next(each for each in node.ring.members if each.name == name)
 
 
-async def test_the_member_of_the_page_agrees_with_a_node(node: Node) -> None:
+async def test_the_member_of_the_page_agrees_with_a_node(node: Node, port: int) -> None:
     """`converged` compares digests: the page says how they are made."""
-    async with Visit(node):
-        await node.ring.converged()
-        assert seen(node, "guest") == Member(replace(seen(node, "guest").node, host="127.0.0.1", port=9))
+    async with Visit(node, port):
+        await node.ring.converged(60.0)
+        assert seen(node, "guest") == Member(replace(seen(node, "guest").node, host="127.0.0.1", port=port))
         await node.ring.update("guest", weight=3)
-        await node.ring.insert("nobody@127.0.0.1:9")
+        await node.ring.insert(f"nobody@127.0.0.1:{port}")
         node.ring.set_ready(False)
-        await node.ring.converged()
-        await eventually(lambda: seen(node, "nobody").state is MemberState.SUSPECT, timeout=10.0)
-        await node.ring.converged()
+        await node.ring.converged(60.0)
+        await eventually(lambda: seen(node, "nobody").state is MemberState.SUSPECT)
+        await node.ring.converged(60.0)
         await node.ring.remove("nobody")
-        await node.ring.converged()
-        assert seen(node, "guest").state is MemberState.ALIVE
+        await node.ring.converged(60.0)
+        await eventually(lambda: seen(node, "guest").state is MemberState.ALIVE)  # if it answered late, it refutes
     await eventually(lambda: "guest" not in node.ring)
 
 

@@ -3,7 +3,10 @@
 import asyncio
 import doctest
 import importlib
+import itertools
 import shutil
+import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -28,6 +31,13 @@ from benchmarks.cache_rounds import (
     spread,
 )
 from benchmarks.side_by_side import Turns
+
+
+@pytest.fixture(autouse=True)
+def _steady_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let 0.1 ms pass with each look at the clock: a real millisecond may be over before the first get."""
+    steady = SimpleNamespace(perf_counter=itertools.count(0.0, 0.0001).__next__, process_time=time.process_time)
+    monkeypatch.setattr("benchmarks.cache_rounds.time", steady)
 
 
 @pytest.mark.parametrize("name", ["cache_rivals", "cache_rounds"])

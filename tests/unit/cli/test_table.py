@@ -44,7 +44,7 @@ def test_what_asks_no_node_loads_nothing_that_does(typed: list[str]) -> None:
     )
     here = str(Path(__file__).parents[3])
     done = subprocess.run(
-        [sys.executable, "-c", program, *typed], cwd=here, capture_output=True, text=True, timeout=20, check=False
+        [sys.executable, "-c", program, *typed], cwd=here, capture_output=True, text=True, timeout=60, check=False
     )
     assert done.returncode == 0, done.stderr
 

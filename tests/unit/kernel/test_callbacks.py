@@ -18,6 +18,7 @@ def soon(seconds: float = 5.0) -> float:
     return asyncio.get_running_loop().time() + seconds
 
 
+@pytest.mark.simulation
 async def test_an_async_function_gets_its_events_one_after_the_other_in_order() -> None:
     owner, seen = CallbackTasks(), list[str]()
 
@@ -34,6 +35,7 @@ async def test_an_async_function_gets_its_events_one_after_the_other_in_order() 
     assert seen == ["begin 1", "end 1", "begin 2", "end 2"]
 
 
+@pytest.mark.simulation
 async def test_whatever_returns_a_coroutine_is_async_and_a_slow_one_holds_up_no_other() -> None:
     owner, seen = CallbackTasks(), asyncio.Queue[int]()
 
@@ -57,6 +59,7 @@ async def test_whatever_returns_a_coroutine_is_async_and_a_slow_one_holds_up_no_
     assert not owner.busy
 
 
+@pytest.mark.simulation
 async def test_an_error_goes_to_failed_and_the_next_event_is_still_handled() -> None:
     owner, seen, errors = CallbackTasks(), list[int](), list[BaseException]()
 
@@ -77,6 +80,7 @@ async def test_an_error_goes_to_failed_and_the_next_event_is_still_handled() -> 
     assert [type(error) for error in errors] == [ZeroDivisionError, asyncio.CancelledError]
 
 
+@pytest.mark.simulation
 async def test_a_task_that_a_plain_function_started_and_returned_is_its_own_affair() -> None:
     owner, tasks = CallbackTasks(), list[asyncio.Task[None]]()
 
@@ -90,6 +94,7 @@ async def test_a_task_that_a_plain_function_started_and_returned_is_its_own_affa
     assert not tasks[0].cancelled()
 
 
+@pytest.mark.simulation
 async def test_events_that_wait_are_bounded_and_dropping_them_is_logged_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -108,6 +113,7 @@ async def test_events_that_wait_are_bounded_and_dropping_them_is_logged_once(
     assert len([record for record in caplog.records if "too slow" in record.message]) == 1
 
 
+@pytest.mark.simulation
 async def test_what_is_left_when_the_node_closes_is_cancelled_and_later_events_are_dropped() -> None:
     owner, seen = CallbackTasks(), list[str]()
 
@@ -124,6 +130,7 @@ async def test_what_is_left_when_the_node_closes_is_cancelled_and_later_events_a
     assert seen == ["one"]
 
 
+@pytest.mark.simulation
 async def test_an_async_callback_may_close_its_owner() -> None:
     owner, closed = CallbackTasks(), asyncio.Event()
 

@@ -53,12 +53,14 @@ def chain() -> tuple[str, ...] | None:
     return inherited(now() + 1)[1]
 
 
+@pytest.mark.simulation
 async def test_outside_of_all_a_call_has_its_own_timeout_and_no_chain() -> None:
     assert left() == pytest.approx(100, abs=1)
     assert chain() is None
     assert current_turn() is None
 
 
+@pytest.mark.simulation
 async def test_the_earliest_deadline_counts() -> None:
     with deadline(50):
         assert left() == pytest.approx(50, abs=1)
@@ -71,6 +73,7 @@ async def test_the_earliest_deadline_counts() -> None:
     assert left() == pytest.approx(100, abs=1)
 
 
+@pytest.mark.simulation
 async def test_a_block_that_ends_in_an_error_is_left_like_any() -> None:
     with pytest.raises(ValueError, match="x"):
         async with deadline(1):
@@ -78,6 +81,7 @@ async def test_a_block_that_ends_in_an_error_is_left_like_any() -> None:
     assert left() == pytest.approx(100, abs=1)
 
 
+@pytest.mark.simulation
 async def test_no_time_and_endless_time_are_times() -> None:
     with deadline(0):
         assert left() <= 0
@@ -91,6 +95,7 @@ def test_what_is_no_duration_is_refused(bad: Any) -> None:
         deadline(bad)
 
 
+@pytest.mark.simulation
 async def test_a_deadline_has_one_use() -> None:
     once = deadline(1)
     with once:
@@ -99,6 +104,7 @@ async def test_a_deadline_has_one_use() -> None:
         pass
 
 
+@pytest.mark.simulation
 async def test_a_call_made_in_a_turn_ends_with_its_caller_and_names_the_turn() -> None:
     turn = Turn()
     turn.begin(ends_in=5, chain=("b/3:1/front",))
@@ -110,12 +116,14 @@ async def test_a_call_made_in_a_turn_ends_with_its_caller_and_names_the_turn() -
         assert current_turn() is turn.current
 
 
+@pytest.mark.simulation
 async def test_a_turn_that_nobody_waits_for_begins_a_chain() -> None:
     Turn().begin()
     assert left() == pytest.approx(100, abs=1)
     assert chain() == ("a/1:2/srv",)
 
 
+@pytest.mark.simulation
 async def test_work_beside_the_turn_hands_its_deadline_on_and_keeps_nobody_waiting() -> None:
     turn = Turn()
     turn.begin(ends_in=5, chain=("b/3:1/front",))
@@ -124,6 +132,7 @@ async def test_work_beside_the_turn_hands_its_deadline_on_and_keeps_nobody_waiti
     assert chain() == ("b/3:1/front",)
 
 
+@pytest.mark.simulation
 async def test_a_turn_that_is_over_hands_on_nothing() -> None:
     request = Turn().begin(ends_in=5, chain=("b/3:1/front",))
     request.holder = None
@@ -131,6 +140,7 @@ async def test_a_turn_that_is_over_hands_on_nothing() -> None:
     assert chain() is None
 
 
+@pytest.mark.simulation
 async def test_a_task_inherits_as_long_as_what_it_was_started_in_lasts() -> None:
     started, go_on = asyncio.Event(), asyncio.Event()
 
@@ -149,11 +159,13 @@ async def test_a_task_inherits_as_long_as_what_it_was_started_in_lasts() -> None
     assert after == pytest.approx(100, abs=1)
 
 
+@pytest.mark.simulation
 async def test_a_chain_names_the_last_64_turns() -> None:
     Turn("last").begin(chain=tuple(map(str, range(64))))
     assert chain() == (*map(str, range(1, 64)), "last")
 
 
+@pytest.mark.simulation
 async def test_a_cycle_is_told_from_its_beginning_to_the_server_that_it_comes_back_to() -> None:
     inbox = Inbox(3, "srv", Mailbox(), lambda letter, why: None)
     text = cycle_text(inbox, ("a/3:7/srv", "b/1:1/back"))

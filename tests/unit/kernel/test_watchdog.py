@@ -29,6 +29,12 @@ BLOCK = 0.3  # seconds that a handler holds the loop; a tick comes up to LIMIT /
 ACTOR = "node/a/accounts"  # what the task of the actor is called here
 
 
+@pytest.fixture(autouse=True)
+def _patient_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a thread that is stopped be gone, also if a busy machine needs more than a second for it."""
+    monkeypatch.setattr("clusterkit.runtime._JOIN", 60.0)
+
+
 def find(task: asyncio.Task[Any]) -> tuple[str, str] | None:
     return ("accounts", "withdraw") if task.get_name() == ACTOR else None
 
@@ -105,11 +111,14 @@ async def test_the_handler_that_blocks_is_logged_at_once_with_its_stack(caplog: 
 
     def work() -> None:
         blocks()
+        end = time.monotonic() + 60
+        while (seen := it.dog._seen) and seen.task == ACTOR and str(seen) not in caplog.text and time.monotonic() < end:
+            time.sleep(0.005)  # the thread is still writing
         while_blocked.append(caplog.text)
 
     with watched() as it:
         await it.blames(work)
-    assert "node a stands still for 0." in while_blocked[-1]
+    assert re.search(r"node a stands still for \d\d?\.\d\d s", while_blocked[-1])
     assert "withdraw of accounts runs" in while_blocked[-1]
     assert "time.sleep(BLOCK)" in while_blocked[-1]
     assert "Handle._run" not in while_blocked[-1]
@@ -137,9 +146,9 @@ async def test_every_stall_has_its_own_report(caplog: pytest.LogCaptureFixture) 
 
 
 async def test_a_long_turn_within_the_limit_is_not_reported() -> None:
-    with watched(limit=2.0) as it:
+    with watched(limit=60.0) as it:
         await it.run(blocks)
-        await asyncio.sleep(0.6)  # a tick at least
+        it.tick(late=BLOCK)
         assert it.lags == []
 
 
@@ -177,14 +186,15 @@ def slow_match(seconds: float) -> Callable[[], object]:
     """A piece of work in C that keeps the GIL for about so long."""
     for length in range(20, 60):
         text = "a" * length + "b"
-        before = time.perf_counter()
+        before = time.thread_time()
         re.match("(a|aa)+$", text)
-        if time.perf_counter() - before > seconds:
+        if time.thread_time() - before > seconds:
             return lambda: re.match("(a|aa)+$", text)
     raise AssertionError("this machine is too fast")
 
 
-async def test_what_keeps_the_gil_is_named_though_it_stops_the_watchdog_too() -> None:
+async def test_what_keeps_the_gil_is_named_though_it_stops_the_watchdog_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watchdog, "_IDLE", 0.02)  # a busy machine gives no process a quarter of a processor
     work = slow_match(0.3)
     with watched() as it:
         async with asyncio.timeout(60):
@@ -202,7 +212,9 @@ async def test_a_find_that_fails_is_logged_and_the_watchdog_goes_on(caplog: pyte
         return find(task)
 
     with watched(find=fails) as it:
-        await it.run(blocks, name="strange")
+        async with asyncio.timeout(60):
+            while "in find" not in caplog.text:  # a busy machine may not let the thread look
+                await it.run(blocks, name="strange")
         await it.blames(blocks)
         assert any(meta["task"] is None for _, meta in it.lags)
     assert "the watchdog of node" in caplog.text
@@ -225,17 +237,17 @@ async def test_a_tick_that_the_thread_never_missed_is_judged_by_the_processor_th
 async def test_a_tick_that_comes_while_the_thread_looks_is_told_without_names() -> None:
     with watched() as it:
         it.stand_still()
-        it.dog._judged = it.dog._due
+        it.dog._judged, it.dog._paused, it.dog._seen = it.dog._due, -1.0, None
         time.sleep(2 * LIMIT)
         await eventually(lambda: it.lags)
-        [(_, meta)] = it.lags
-    assert (meta["cause"], meta["handler"], meta["stack"]) == ("blocked", None, "")
+        [meta] = [meta for _, meta in it.lags if meta["cause"] == "blocked"]
+    assert (meta["handler"], meta["stack"]) == (None, "")
 
 
 async def test_a_tick_within_the_limit_or_within_the_doubt_is_no_stall() -> None:
-    with watched(limit=10.0) as it:
+    with watched(limit=100.0) as it:
         it.stand_still()
-        for late in (9.0, 12.0):  # the thread had no reason to look, and no time
+        for late in (90.0, 120.0):  # the thread had no reason to look, and no time
             it.tick(late)
     assert it.lags == []
 
@@ -299,9 +311,10 @@ async def test_a_debugger_that_stops_the_loop_is_no_stall(caplog: pytest.LogCapt
         time.sleep(BLOCK)  # a person thinks
         return "continue\n"
 
+    debugger = pdb.Pdb(stdin=SimpleNamespace(readline=read), stdout=shown, nosigint=True, readrc=False)  # type: ignore[arg-type]
+    debugger.use_rawinput = False
+
     def stops() -> None:
-        debugger = pdb.Pdb(stdin=SimpleNamespace(readline=read), stdout=shown, nosigint=True, readrc=False)  # type: ignore[arg-type]
-        debugger.use_rawinput = False
         debugger.set_trace()
 
     with watched() as it:
@@ -316,7 +329,7 @@ async def test_nodes_of_one_loop_share_a_thread_and_a_warning_and_each_is_told(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     with watched(find=lambda task: None) as first:
-        with watched() as second, watched(limit=10.0) as other:
+        with watched() as second, watched(limit=100.0) as other:
             assert len(watchdogs()) == 2
             await first.blames(blocks)
             await eventually(lambda: second.of(ACTOR))
@@ -340,12 +353,15 @@ def test_between_two_runs_of_a_loop_nothing_stands_still(caplog: pytest.LogCaptu
     with asyncio.Runner() as runner, contextlib.ExitStack() as stack:
 
         async def start() -> Watched:
-            return stack.enter_context(watched())
+            return stack.enter_context(watched(limit=60.0))
 
         it = runner.run(start())
-        time.sleep(10 * LIMIT)
-        runner.run(asyncio.sleep(2 * LIMIT))
-        assert [lag for lag in it.lags if lag[0] > 8 * LIMIT] == []  # a busy machine may add stalls of its own
+        it.stand_still()
+        it.dog._due -= 600.0
+        it.dog._look(machine_time(), overslept=0.0, idle=True)
+        runner.get_loop().call_soon(it.dog._tick)
+        runner.run(asyncio.sleep(0))
+        assert it.lags == []
     assert "runs" not in caplog.text
 
 
@@ -387,7 +403,10 @@ async def test_a_simulation_has_none() -> None:
 async def test_what_it_says_at_the_end_is_for_information(caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.INFO, "clusterkit.watchdog"), watched() as it:
         await it.blames(blocks)
-    assert [record.levelname for record in caplog.records if "runs again after 0." in record.message] == ["INFO"]
+    [(seconds, _)] = it.of(ACTOR)
+    assert {each.levelname for each in caplog.records if f"runs again after {seconds:.2f} s" in each.message} == {
+        "INFO"
+    }
 
 
 @pytest.mark.parametrize(

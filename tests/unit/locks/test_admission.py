@@ -66,6 +66,7 @@ async def test_a_voter_that_is_let_in_joins_no_epoch_in_which_it_has_promised_so
     assert min(first, second) < 3, "two changes of one version are made"
 
 
+@pytest.mark.simulation
 async def test_a_lost_file_is_not_taken_for_a_first_one() -> None:
     three = Cluster("abc")
     a, b, c = three.voters.values()

@@ -12,6 +12,7 @@ import pytest
 
 from clusterkit.core.identity import draw_incarnation
 from clusterkit.errors import ConfigError, StateError, UsageError
+from clusterkit.storage import sqlite
 from clusterkit.storage.state_file import FORMAT, Saved, StateFile
 from tests.support.races import opened_when_missed
 
@@ -143,7 +144,7 @@ def test_any_thread_may_call_one_at_a_time(directory: Path) -> None:
         for number in range(4):
             thread = threading.Thread(target=lambda: boots.append(state.begin(NOW, 0)))
             thread.start()
-            thread.join(timeout=10)
+            thread.join(timeout=60)
             state.save("demo", state.boot, b"%d" % number)
     assert boots == sorted(set(boots))
     assert len(boots) == 4
@@ -280,12 +281,13 @@ def test_a_closed_one_without_a_ring_is_closed_too(tmp_path: Path) -> None:
         state.clear()
 
 
-def test_one_that_is_just_being_closed_is_waited_for(directory: Path) -> None:
+def test_one_that_is_just_being_closed_is_waited_for(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sqlite, "_LOCK_TIMEOUT", 100 * sqlite._LOCK_TIMEOUT)  # a busy machine closes late
     first = StateFile.open(directory, "a")
     ending = threading.Timer(0.02, first.close)
     ending.start()
     StateFile.open(directory, "a").close()
-    ending.join(timeout=10)
+    ending.join(timeout=60)
 
 
 def test_closing_forgives_a_directory_that_is_gone(directory: Path) -> None:

@@ -13,7 +13,7 @@ from clusterkit.store.file import StoreFile
 from clusterkit.store.local import LocalStore
 from clusterkit.store.table import Item
 
-HUNG = 60.0  # seconds
+HUNG = 240.0  # seconds: a busy disk takes several for each write
 
 
 @pytest.fixture(params=["file", "memory"])

@@ -3,6 +3,8 @@
 import asyncio
 from typing import Any
 
+import pytest
+
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.copy import Copy, Reign
 from clusterkit.store.journal import Journal
@@ -20,6 +22,7 @@ class Placement:
     is_reachable = is_gone
 
 
+@pytest.mark.simulation
 async def test_a_change_that_no_majority_has_is_not_reported_when_the_leader_is_outvoted() -> None:
     tasks = Tasks("test")
     settled: list[Led] = []

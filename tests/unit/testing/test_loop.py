@@ -53,8 +53,9 @@ async def a_due_timer_comes_behind_what_is_ready(log: Log) -> None:
 
 async def timers_come_in_the_order_of_their_deadlines(log: Log) -> None:
     loop = asyncio.get_running_loop()
+    start = loop.time()
     for number in (5, 3, 9, 1, 7):
-        loop.call_later(number / 1000, log.append, str(number))
+        loop.call_at(start + number / 1000, log.append, str(number))
     await asyncio.sleep(0.02)
 
 
@@ -120,7 +121,7 @@ SCENARIOS = [
 def test_the_order_is_asyncios_under_every_seed(scenario: Scenario) -> None:
     async def run() -> Log:
         log: Log = []
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(60):
             await scenario(log)
         return log
 
@@ -192,7 +193,7 @@ def test_one_seed_gives_one_trace_in_two_processes_with_different_hash_seeds() -
     def run(hash_seed: str) -> str:
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
         command = [sys.executable, "-c", REPLAY]
-        return subprocess.run(command, env=environment, timeout=30, check=True, capture_output=True, text=True).stdout
+        return subprocess.run(command, env=environment, timeout=60, check=True, capture_output=True, text=True).stdout
 
     first = run("1")
     assert first == run("2") == run("4711")

@@ -32,4 +32,4 @@ def test_another_name_is_an_attribute_error() -> None:
 
 def test_a_name_loads_no_more_than_it_needs() -> None:
     program = "import sys; from clusterkit.testing import linearizable; sys.exit('clusterkit.node' in sys.modules)"
-    assert subprocess.run([sys.executable, "-c", program], timeout=20, check=False).returncode == 0
+    assert subprocess.run([sys.executable, "-c", program], timeout=60, check=False).returncode == 0

@@ -119,7 +119,7 @@ async def test_an_address_with_a_scope_is_bound_and_dialled() -> None:
     taken: asyncio.Queue[Stream] = asyncio.Queue()
     for network in (TcpNetwork(), SECURE):
         listener = await network.listen(host, port, taken.put_nowait)
-        async with asyncio.timeout(10), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(DEADLINE), asyncio.TaskGroup() as group:
             dialling = group.create_task(network.connect(host, listener.port))
             accepted = await taken.get()
             await accepted.established()

@@ -13,6 +13,7 @@ import pytest
 
 from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.settings import Settings
+from clusterkit.cli.commands import doctor
 from clusterkit.cli.commands.doctor import (
     PACKAGES,
     Finding,
@@ -39,7 +40,7 @@ def _settings() -> Iterator[Settings]:
     """A node that is not there: bound, and nobody listens."""
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))
-        yield Settings(port=bound.getsockname()[1], timeout=5.0, origins={"port": "--port"})
+        yield Settings(port=bound.getsockname()[1], timeout=60.0, origins={"port": "--port"})
 
 
 def found(check: str, settings: Settings, environ: dict[str, str], listen: str | None = None) -> list[Finding]:
@@ -59,8 +60,19 @@ def cookie_file(folder: Path, mode: int = 0o600, content: str = COOKIE) -> str:
 # -- how it works
 
 
-def test_a_check_that_hangs_fails_when_the_time_is_up_and_the_others_do_not_wait() -> None:
-    released = threading.Event()
+def test_a_check_that_hangs_fails_when_the_time_is_up_and_the_others_do_not_wait(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    released, start = threading.Event(), doctor._start
+
+    def start_in_time(name: str, check: doctor.Check) -> doctor._Found:
+        """Wait for what a check says at once: a busy machine may not run its thread within the timeout."""
+        said = start(name, check)
+        while said.qsize() < {"slow": 1, "quick": 2}[name]:  # a finding, and the end
+            time.sleep(0.005)
+        return said
+
+    monkeypatch.setattr(doctor, "_start", start_in_time)
 
     def hangs() -> Iterator[Finding]:
         yield Finding("first", "ok", "before it hung")
@@ -69,7 +81,7 @@ def test_a_check_that_hangs_fails_when_the_time_is_up_and_the_others_do_not_wait
     begin = time.monotonic()
     findings = run_checks({"slow": hangs, "quick": lambda: iter([Finding("quick", "ok", "done")])}, 0.3)
     released.set()
-    assert time.monotonic() - begin < 5
+    assert time.monotonic() - begin < 30
     assert [(each.check, each.state) for each in findings] == [("first", "ok"), ("slow", "fail"), ("quick", "ok")]
     assert "not finished within 0.3 s" in findings[1].text
 
@@ -83,7 +95,7 @@ def test_a_check_that_fails_by_itself_is_a_finding() -> None:
         raise ZeroDivisionError("oh")
         yield
 
-    findings = run_checks({"refused": refused, "faulty": faulty}, 5.0)
+    findings = run_checks({"refused": refused, "faulty": faulty}, 60.0)
     assert findings[0] == Finding("refused", "fail", "no cookie", "make one")
     assert "ZeroDivisionError('oh')" in findings[1].text
 

@@ -56,7 +56,7 @@ async def fails() -> None:
 
 
 async def test_a_hosted_node_is_a_ring_of_one_until_it_joins_another() -> None:
-    one, other = HostedNode([COOKIE], None, 5.0), HostedNode([COOKIE], None, 5.0)
+    one, other = HostedNode([COOKIE], None, 60.0), HostedNode([COOKIE], None, 60.0)
     try:
         first = await one.start("one@127.0.0.1:0", "ring-of-one")
         assert (first.ring.id, len(first.ring)) == ("ring-of-one", 1)
@@ -65,7 +65,7 @@ async def test_a_hosted_node_is_a_ring_of_one_until_it_joins_another() -> None:
         second = await other.start("two@127.0.0.1:0", "elsewhere")
         assert await other.join("127.0.0.1", first.id.port) is second
         assert (second.ring.id, [node.name for node in second.ring.nodes]) == ("ring-of-one", ["one", "two"])
-        third = HostedNode([COOKIE], None, 5.0)
+        third = HostedNode([COOKIE], None, 60.0)
         try:
             lone = await third.start("three@127.0.0.1:0", "third")
             with pytest.raises(Failure, match="with others") as refused:
@@ -79,7 +79,7 @@ async def test_a_hosted_node_is_a_ring_of_one_until_it_joins_another() -> None:
 
 
 async def test_rings_of_one_id_are_merged() -> None:
-    one, other = HostedNode([COOKIE], None, 5.0), HostedNode([COOKIE], None, 5.0)
+    one, other = HostedNode([COOKIE], None, 60.0), HostedNode([COOKIE], None, 60.0)
     try:
         first, second = await one.start("one@127.0.0.1:0", "cluster"), await other.start("two@127.0.0.1:0", "cluster")
         await other.join("127.0.0.1", first.id.port)
@@ -90,7 +90,7 @@ async def test_rings_of_one_id_are_merged() -> None:
 
 
 async def test_a_join_that_fails_leaves_no_node_behind() -> None:
-    one, other = HostedNode([COOKIE], None, 5.0), HostedNode([b"quite another cookie of them"], None, 5.0)
+    one, other = HostedNode([COOKIE], None, 60.0), HostedNode([b"quite another cookie of them"], None, 60.0)
     try:
         first = await one.start("one@127.0.0.1:0", "cluster")
         with pytest.raises(Failure) as refused:
@@ -99,6 +99,6 @@ async def test_a_join_that_fails_leaves_no_node_behind() -> None:
         assert other.node is None
         await first.ring.leave()
         with pytest.raises(Failure, match="not in a ring"):
-            await HostedNode([COOKIE], None, 5.0).join("127.0.0.1", first.id.port)
+            await HostedNode([COOKIE], None, 60.0).join("127.0.0.1", first.id.port)
     finally:
         await one.aclose()

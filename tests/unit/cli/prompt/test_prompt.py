@@ -94,5 +94,5 @@ def test_other_commands_load_neither_the_prompt_nor_the_screen() -> None:
         "loaded = {'prompt_toolkit', 'rich', 'clusterkit.cli.prompt.prompt', 'clusterkit.cli.top.view'} & sys.modules.keys()\n"
         "assert not loaded, loaded"
     )
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=20, check=False)
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=60, check=False)
     assert done.returncode == 0, done.stderr

@@ -178,7 +178,7 @@ def test_workers_are_measured_and_their_logs_stay_short(
     for number in range(3):
         (logs / f"old-{number}.log").write_text("x")
         os.utime(logs / f"old-{number}.log", (number, number))
-    start(processes, a=Task(("sh", "-c", "seq 1000; exec sleep 600")))
+    start(processes, a=Task(("sh", "-c", "seq 1000; sleep 600 & wait")))  # during an exec it would have no memory
     until(lambda: (logs / "a.log").stat().st_size > 3_000)
     loads, machine = processes.measure()
     assert loads["a"]["memory"] > 0
