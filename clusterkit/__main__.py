@@ -5,7 +5,6 @@ import os
 import signal
 import sys
 import threading
-import time
 from typing import NoReturn
 
 _SOON = 0.01  # seconds
@@ -29,14 +28,19 @@ def repeat_lost_interrupts() -> None:
             former(dropped)
             return
 
+        def later() -> None:
+            timer = threading.Timer(_SOON, repeat)
+            timer.daemon = True
+            timer.start()
+
         def repeat() -> None:
-            time.sleep(_SOON)
-            while not has_returned:  # inside of the hook it would be dropped for good
-                time.sleep(_SOON)
-            os.kill(os.getpid(), signal.SIGINT)
+            if has_returned:
+                os.kill(os.getpid(), signal.SIGINT)
+            else:  # inside of the hook it would be dropped for good
+                later()
 
         has_returned = False
-        threading.Thread(target=repeat, daemon=True).start()
+        later()
         has_returned = True
 
     sys.unraisablehook = hook

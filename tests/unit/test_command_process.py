@@ -19,12 +19,13 @@ class Careless:
 
 @pytest.mark.parametrize("stall", [0.0, 0.1])
 def test_a_ctrl_c_that_python_drops_comes_again(stall: float, monkeypatch: pytest.MonkeyPatch) -> None:
-    class Slow(threading.Thread):
+    class Slow(threading.Timer):
         def start(self) -> None:
             super().start()
-            time.sleep(stall)
+            if threading.current_thread() is threading.main_thread():
+                time.sleep(stall)
 
-    monkeypatch.setattr(threading, "Thread", Slow)
+    monkeypatch.setattr(threading, "Timer", Slow)
     monkeypatch.setattr(sys, "unraisablehook", sys.unraisablehook)  # restored at the end
     repeat_lost_interrupts()
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
