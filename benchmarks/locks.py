@@ -6,6 +6,9 @@ Everything runs on this machine. clusterkit runs twice: with its file of one mac
 voters, each a process with its own file. etcd runs once with one member and once with three; its lock service is called over gRPC
 with a lease for each caller. Redis is one server without a disk, and its waiting callers try again every 5 ms. Rounds alternate; the figures are
 medians of all rounds, in milliseconds.
+
+A hand-over is measured twice. After a block of 5 ms all 16 others wait. After an empty block the former holder is still asking
+again, and that is part of the time.
 """
 
 import argparse
@@ -25,6 +28,7 @@ from benchmarks.store import COOKIE, etcd_client, process, redis_client
 from clusterkit import Config, Node
 
 WAITING = 16
+HELD = 0.005  # seconds
 NAMES = 200
 TTL = 10_000  # milliseconds
 VOTERS = ["m0", "m1", "m2"]
@@ -146,7 +150,7 @@ async def alone(locked: Locked, seconds: float) -> list[float]:
     return taken
 
 
-async def handed_over(locked: Locked, seconds: float) -> list[float]:
+async def handed_over(locked: Locked, seconds: float, held: float) -> list[float]:
     """Let callers wait for one name; return the times from the end of a block to the beginning of the next one."""
     taken: list[float] = []
     left_at: list[float] = []
@@ -157,7 +161,7 @@ async def handed_over(locked: Locked, seconds: float) -> list[float]:
             async with locked("busy", caller):
                 if left_at:
                     taken.append(time.perf_counter() - left_at.pop())
-                await asyncio.sleep(0)
+                await asyncio.sleep(held)
                 left_at[:] = [time.perf_counter()]
 
     await asyncio.gather(*(use(caller) for caller in range(WAITING + 1)))
@@ -191,18 +195,22 @@ async def main(folder: Path, rounds: int, seconds: float) -> None:
             "etcd, 3 members": await stack.enter_async_context(etcd(folder / "etcd3", 3)),
             "redis, SET NX": await stack.enter_async_context(redis()),
         }
-        results: dict[str, tuple[list[float], list[float]]] = {name: ([], []) for name in contestants}
+        results: dict[str, list[list[float]]] = {name: [[], [], []] for name in contestants}
         for name, locked in contestants.items():
             await check_exclusion(name, locked)
             await alone(locked, 0.3)
         for _ in range(rounds):
             for name, locked in contestants.items():
                 results[name][0].extend(await alone(locked, seconds))
-                results[name][1].extend(await handed_over(locked, seconds))
+                results[name][1].extend(await handed_over(locked, seconds, HELD))
+                results[name][2].extend(await handed_over(locked, seconds, 0.0))
     print(machine())
-    print(f"{'':26} {'lock and unlock':>16} {'hand over':>12}")
-    for name, (pairs, turns) in results.items():
-        print(f"{name:26} {median(pairs) * 1000:13.2f} ms {median(turns) * 1000:9.2f} ms")
+    print(f"{'':26}", *(f"{title:>16}" for title in ("lock and unlock", "hand over", "empty blocks")))
+    for name, columns in results.items():
+        print(f"{name:26}", *(f"{median(each) * 1000:13.2f} ms" for each in columns))
+    for ours, theirs in (("one machine", "1 member"), ("3 voters", "3 members")):
+        pairs = zip(results[f"clusterkit, {ours}"], results[f"etcd, {theirs}"], strict=True)
+        print(f"{ours + ' / etcd':26}", *(f"{median(one) / median(other):16.2f}" for one, other in pairs))
 
 
 if __name__ == "__main__":

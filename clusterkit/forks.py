@@ -72,13 +72,15 @@ class _NoFork:
 
     def __enter__(self) -> None:
         with self._news:
-            self._news.wait_for(lambda: not self._forking, _PATIENCE)
+            if self._forking:
+                self._news.wait_for(lambda: not self._forking, _PATIENCE)
             self._working += 1
 
     def __exit__(self, *_: object) -> None:
         with self._news:
             self._working -= 1
-            self._news.notify_all()
+            if self._forking:
+                self._news.notify_all()
 
     def hold(self) -> None:
         """Wait for running work, and let no other work begin until `go_on`."""

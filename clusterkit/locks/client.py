@@ -11,7 +11,8 @@ A request is added at the end of the lock's `LockRecord`, and holds the lock as 
 - **Whoever waits for a lock also waits for its place.** An attempt is repeated with the same request, so a change that is made
   late adds no second one.
 - **The requests of one node take turns at a register**, and each begins with the state that the last one left. So they keep
-  their order, and do not make each other's changes fail.
+  their order, and do not make each other's changes fail. A request that is added also removes those whose blocks have
+  ended, so the next holder does not wait for two changes.
 """
 
 import asyncio
@@ -118,6 +119,7 @@ class LockClient:
 
     async def leave(self, ticket: Ticket) -> None:
         """Give a lock back. If the caller is cancelled, this goes on."""
+        ticket.is_leaving = True
         await asyncio.wait({self._tasks.spawn(self._remove(ticket), "leave")})
 
     async def finish(self, ticket: Ticket) -> bool:
@@ -176,8 +178,7 @@ class LockClient:
             ticket.token = ticket.seen.version + 1
             joined = record.join(LockRequest(ticket.token, ticket.session.id, ticket.number, wall_time()), size)
             ticket.is_recorded = True
-            changed, _ = await self._change(ticket.key, ticket.seen, joined, durable=False)
-            if changed:
+            if await self._write_without(ticket, joined, self._leaving(ticket.key)):
                 break
         return True
 
@@ -201,7 +202,7 @@ class LockClient:
         if ticket.key not in self._watched:
             self._watched[ticket.key] = self._tasks.spawn(self._watch(ticket.key), "watch")
         try:
-            await until(deadline if deadline < inf else now() + 3_600.0, ticket.news.wait())
+            await (until(deadline, ticket.news.wait()) if deadline < inf else ticket.news.wait())
         except TimeoutError:
             return
         ticket.news.clear()
@@ -271,13 +272,23 @@ class LockClient:
 
     async def _erase(self, ticket: Ticket) -> None:
         while ticket.is_recorded and ticket.session.is_valid:
-            record = LockRecord.unpack(ticket.seen.value)
-            left = record.leave(ticket.session.id, ticket.number, wall_time())
-            changed, seen = await self._change(ticket.key, ticket.seen, left, durable=False)
-            if changed:
-                ticket.is_recorded = False
-                self._keep_free(ticket.key, seen)
-                self._report(ticket.key, seen, _new_holders(record, left))
+            await self._write_without(ticket, LockRecord.unpack(ticket.seen.value), [ticket])
+
+    def _leaving(self, key: str) -> list[Ticket]:
+        return [each for each in self._tickets[key].values() if each.is_leaving and each.is_recorded]
+
+    async def _write_without(self, ticket: Ticket, record: LockRecord, leaving: list[Ticket]) -> bool:
+        """Write a record without some requests, over what ``ticket`` has seen. Return whether it was written."""
+        left = record
+        for each in leaving:
+            left = left.leave(each.session.id, each.number, wall_time())
+        changed, seen = await self._change(ticket.key, ticket.seen, left, durable=False)
+        if changed and leaving:
+            for each in leaving:
+                each.is_recorded = False
+            self._keep_free(ticket.key, seen)
+            self._report(ticket.key, seen, _new_holders(record, left))
+        return changed
 
     async def _release(self, session: LockSession) -> None:
         """Let others know that a session has ended, also when they answer again later: else they wait for its lease."""
@@ -319,7 +330,8 @@ class LockClient:
 
     @asynccontextmanager
     async def _turn(self, ticket: Ticket) -> AsyncIterator[None]:
-        await self._within(ticket.turn.acquire())
+        acquired = ticket.turn.acquire()
+        await (self._within(acquired) if ticket.turn.locked() else acquired)
         try:
             yield
         finally:

@@ -41,6 +41,10 @@ _SKIPPED = 1_000_000  # versions
 _NEW = ".new"
 _BOOT = "boot"  # the key of a register
 _FIRST = "INSERT INTO place VALUES (?, 0)"
+_CHANGE = (  # one statement, so that a thread never waits for the interpreter while it keeps other processes out
+    "INSERT OR REPLACE INTO register SELECT ?, ?, ? FROM place"
+    " WHERE ? = coalesce((SELECT version FROM register WHERE key = ?), lowest)"
+)
 KIND = SharedFileKind(
     "locks",
     0x636B6C6B,  # "cklk"
@@ -55,6 +59,7 @@ class OneMachine:
 
     def __init__(self, folder: Path, db: sqlite3.Connection, threads: Threads) -> None:
         self._folder = folder
+        self._path = folder / FILE
         self._db = db
         self._threads = threads
         self._is_durable = True
@@ -107,12 +112,9 @@ class OneMachine:
         if durable is not self._is_durable:
             self._db.execute(f"PRAGMA synchronous = {'FULL' if durable else 'NORMAL'}")
             self._is_durable = durable
-        with transaction(self._db):
-            current = self._read(key)
-            if current.version != seen.version:
-                return False, current
-            new = Versioned(current.version + 1, value)
-            self._db.execute("INSERT OR REPLACE INTO register VALUES (?, ?, ?)", (key, *new))
+        new = Versioned(seen.version + 1, value)
+        if not self._db.execute(_CHANGE, (key, *new, seen.version, key)).rowcount:
+            return False, self._read(key)
         self._changes += 1
         if self._changes % _MOST_FREE == 0:
             self._forget_free()
@@ -216,9 +218,9 @@ class OneMachine:
         return await self._threads.run(partial(self._explain, work))
 
     def _explain(self, work: Callable[[], T]) -> T:
-        with explained(self._folder / FILE):
+        with explained(self._path):
             if self.closed:
-                raise StateError(f"{self._folder / FILE} is closed")
+                raise StateError(f"{self._path} is closed")
             return work()
 
 

@@ -10,6 +10,7 @@ Rules:
 
 from collections.abc import Collection
 from dataclasses import replace
+from functools import lru_cache
 from typing import Any, NamedTuple, Self
 
 import msgpack
@@ -64,6 +65,7 @@ class LockRecord:
     done: float | None = None
 
     @classmethod
+    @lru_cache(maxsize=8)  # each step of a hand-over looks at the same value
     def unpack(cls, value: bytes | None) -> Self:
         """Read the value of a register. Raises `StateError` for one of a later release, or damage."""
         if value is None:
@@ -71,7 +73,7 @@ class LockRecord:
         try:
             kind, size, entries, done = msgpack.unpackb(value)
             if kind == _FORMAT:
-                return cls(size, tuple(LockRequest(*entry) for entry in entries), done)
+                return cls(size, tuple(map(LockRequest._make, entries)), done)
         except (ValueError, TypeError, msgpack.UnpackException):
             kind = "unknown"
         raise StateError(f"a lock has format {kind}, and this clusterkit reads format {_FORMAT}: upgrade clusterkit")
@@ -112,7 +114,7 @@ class LockRecord:
             )
         if len(self.entries) >= MOST_ENTRIES:
             raise LockTimeout(f"{MOST_ENTRIES:,} requests hold it or wait for it already, which is the maximum")
-        return replace(self, size=size, entries=(*self.entries, entry))
+        return type(self)(size, (*self.entries, entry), self.done)
 
     def leave(self, session: str, number: int, now: float) -> Self:
         """Remove a request. ``now`` is Unix time, for those who hold the lock from now on."""
@@ -128,11 +130,8 @@ class LockRecord:
 
     def _keep(self, kept: list[LockRequest], now: float) -> Self:
         before = self.holders
-        entries = (
-            entry._replace(since=now) if place < self.size and entry not in before else entry
-            for place, entry in enumerate(kept)
-        )
-        return replace(self, entries=tuple(entries))
+        holders = [entry if entry in before else entry._replace(since=now) for entry in kept[: self.size]]
+        return type(self)(self.size, (*holders, *kept[self.size :]), self.done)
 
     def describe(self) -> dict[str, Any]:
         """Return the state as plain data, for people."""

@@ -55,7 +55,11 @@ MISTAKES = {
     ),
     # requests
     "remove only a request that is seen": Mistake(
-        LockClient._erase, "= await", "= (True, ticket.seen) if left == record else await", "stayed taken", OneFile
+        LockClient._write_without,
+        "= await",
+        "= (True, ticket.seen) if leaving and left == record else await",
+        "stayed taken",
+        OneFile,
     ),
     "count tokens on each node": Mistake(
         LockClient._join, "ticket.seen.version + 1", "ticket.number", "went back", OneFile
@@ -65,7 +69,7 @@ MISTAKES = {
     ),
     # one machine, and etcd
     "change any version in the file": Mistake(
-        OneMachine._change, "current.version != seen.version", "False", UNEXPLAINED, OneFile
+        OneMachine._change, "new = ", "seen = self._read(key); new = ", UNEXPLAINED, OneFile
     ),
     "use versions again after a power failure": Mistake(
         OneMachine._skip_lost_versions, "_SKIPPED", "0", "went back", OneFile, seed=1

@@ -121,7 +121,7 @@ async def test_after_a_timeout_the_next_attempt_does_not_find_the_request_of_the
         await each.aclose()
 
 
-async def test_requests_of_one_node_keep_their_order_and_need_two_changes_each() -> None:
+async def test_requests_of_one_node_keep_their_order_and_share_their_changes() -> None:
     changes: list[bool] = []
     entered: list[int] = []
     chance = rng("delays")
@@ -146,4 +146,27 @@ async def test_requests_of_one_node_keep_their_order_and_need_two_changes_each()
     await asyncio.gather(*map(use, range(17)))
     await client.aclose()
     assert entered == [*range(17)]
-    assert changes == [True] * 34
+    assert changes == [True] * 18  # each adds one request and removes the one before
+
+
+async def test_a_new_request_removes_that_of_a_block_that_has_just_ended() -> None:
+    registers = MemoryRegisters()
+    notified: list[str] = []
+    a, b = LockClient("a", registers, lambda node, *_: notified.append(node), lease=10.0), client_of("b", registers)
+    held = await a.enter("busy", 1, inf)
+    assert held is not None
+    waiting = asyncio.create_task(b.enter("busy", 1, inf))
+    await asyncio.sleep(1.0)
+    before = registers.state["busy"].version
+    leaving, again = asyncio.create_task(a.leave(held)), asyncio.create_task(a.enter("busy", 1, inf))
+    await leaving
+    assert (registers.state["busy"].version, notified) == (before + 1, ["b"])
+    second = await waiting
+    assert second is not None
+    assert not again.done()
+    await b.leave(second)
+    third = await again
+    assert third is not None
+    assert held.token < second.token < third.token
+    for each in (a, b):
+        await each.aclose()
