@@ -31,6 +31,11 @@ COOKIE = "the cookie of a benchmark"
 VALUE = bytes(100)
 KEYS = 2_000
 CALLERS = 64
+RATIOS = {
+    f"put on disk, {CALLERS}, clusterkit": f"put, {CALLERS}, etcd",
+    f"put in memory, {CALLERS}, clusterkit": f"put, {CALLERS}, etcd",
+    "get of an own copy, 1, clusterkit": "get, 1, redis",
+}
 Call = Callable[[str], Awaitable[Any]]
 
 
@@ -202,6 +207,10 @@ async def compare(folder: Path, rounds: int, seconds: float) -> None:
     for name, each in results.items():
         rate, taken = (median(values) for values in zip(*each, strict=True))
         print(f"{name:36} {rate:10,.0f} a second  {taken:8.2f} ms")
+    for ours, theirs in RATIOS.items():
+        if theirs in results:
+            ratios = [one[0] / other[0] for one, other in zip(results[ours], results[theirs], strict=True)]
+            print(f"{ours} / {theirs}: {median(ratios):.1f} (rounds from {min(ratios):.1f} to {max(ratios):.1f})")
 
 
 async def grow(keys: int) -> None:

@@ -15,94 +15,25 @@ majority of the copies has it. Rules:
 from collections import deque
 from collections.abc import Iterable, Mapping
 from itertools import islice, takewhile
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from sortedcontainers import SortedDict, SortedSet
 
 from clusterkit.clocks.vector import VectorClock
+from clusterkit.store.change_log import MAX_LOG, ChangeLog
+from clusterkit.store.entries import (
+    NO_CLOCK,
+    NO_REIGN,
+    CopyChange,
+    Reign,
+    Sets,
+    StoreEntry,
+    Tip,
+    from_fields,
+    version_at,
+)
 
-MAX_LOG = 1_000  # changes that a copy remembers for those that fell behind, and for writes that are tried again
-_MAX_LOG_BYTES = 256 << 10  # bytes of their values
-_MIN_LOG = 4
-_RECORD = 96  # bytes of a change beside its key and value
 _MAX_EXPIRED = 100  # values of a partition that expire at once
-
-Sets = tuple[tuple[str, ...], ...]
-"""Who holds the copies: one set, or while they move the new and the old one. Each needs a majority."""
-
-
-NO_CLOCK = VectorClock()
-
-
-class Reign(NamedTuple):
-    """The time of one leader of a partition; the later of two is the greater one."""
-
-    number: int
-    leader: str
-    branch: str
-
-    @property
-    def ballot(self) -> tuple[int, str]:
-        """What copies promise to follow."""
-        return self.number, self.leader
-
-
-class StoreEntry(NamedTuple):
-    """What a copy has for a key. ``expires`` is a time of this member's own clock."""
-
-    packed: bytes
-    reign: Reign
-    stamp: int
-    expires: float | None = None
-    siblings: tuple["StoreEntry", ...] = ()
-    """Earlier values of other branches, which this one has not replaced."""
-    base: "StoreEntry | None" = None
-    """The value that this branch began with, if this one replaced it."""
-
-
-class CopyChange(NamedTuple):
-    """One change of a partition: a key has an entry, or None after a delete.
-
-    Without a key it changes who holds the copies, and `Copy.clock`. An entry that was merged from another branch keeps its
-    own stamp.
-    """
-
-    key: str
-    entry: StoreEntry | None
-    reign: Reign
-    stamp: int
-    request: bytes = b""
-    """Identifies a write, so that it happens once however often it is sent."""
-    expired: bool = False
-    sets: Sets = ()
-    clock: VectorClock = NO_CLOCK
-
-
-class Tip(NamedTuple):
-    """The last change of a copy, which identifies its state."""
-
-    reign: Reign
-    stamp: int
-
-
-NO_REIGN = Reign(0, "", "")
-
-
-def version_of(entry: StoreEntry | None) -> str:
-    """Return the version of what a key has: different for each write, and empty for a missing key.
-
-    >>> version_of(StoreEntry(b"", Reign(3, "a/5f", "1.a"), 255)), version_of(None)
-    ('ff.3.a/5f', '')
-    """
-    if entry is None:
-        return ""
-    version = version_at(entry.reign, entry.stamp)
-    return version + "".join(f"+{each.stamp:x}" for each in entry.siblings) if entry.siblings else version
-
-
-def version_at(reign: Reign, stamp: int) -> str:
-    """Return the version of a value that was written then."""
-    return f"{stamp:x}.{reign.number:x}.{reign.leader}"
 
 
 class Copy:
@@ -119,13 +50,10 @@ class Copy:
         """The last stamp of each earlier branch."""
         self.entries: SortedDict[str, StoreEntry] = SortedDict()
         self._expiries: SortedSet[tuple[float, str]] = SortedSet()
-        self.log: deque[CopyChange] = deque()
-        self.oldest = self.tip
-        """The last change before those in the log."""
-        self._sizes: deque[int] = deque()  # of the changes in the log, in bytes
-        self._log_bytes = 0
-        self.requests: dict[bytes, Tip] = {}
-        """When each of the last writes happened."""
+        self.log = ChangeLog(self.tip)
+        self.requests: dict[bytes, int] = {}
+        """The stamp of each of the last writes."""
+        self._request_order: deque[Any] = deque()  # each of them, then its reign: flat, as the log is
 
     def __repr__(self) -> str:
         return f"<Copy of {len(self.entries)} keys at {self.tip.stamp:x}, reign {self.reign.number} of {self.reign.leader}>"
@@ -141,7 +69,7 @@ class Copy:
 
     def follows(self, number: int, leader: str) -> bool:
         """Return whether this copy takes changes of a reign: it has promised no later one."""
-        return self.promised == (number, leader) == self.reign.ballot
+        return self.promised == (number, leader) == self.reign[:2]
 
     def adopt(self, reign: Reign) -> None:
         """Take part in a reign: its leader has found this copy equal to its own."""
@@ -161,8 +89,18 @@ class Copy:
             self._set(change.key, change.entry)
         else:
             self.sets, self.clock = change.sets, change.clock
-        self.tip = Tip(change.reign, change.stamp)
-        self._remember(change, self.tip)
+        self.tip = from_fields(Tip, (change.reign, change.stamp))
+        self.log.append(change)
+        self._remember(change.request, change.reign, change.stamp)
+
+    def put(self, key: str, packed: bytes, stamp: int, expires: float | None, request: bytes) -> None:
+        """Do what `apply` does for a plain put of the current reign, in half the time."""
+        reign = self.reign
+        entry = from_fields(StoreEntry, (packed, reign, stamp, expires, (), None))
+        self._set(key, entry)
+        self.tip = from_fields(Tip, (reign, stamp))
+        self.log.put(key, entry, request)
+        self._remember(request, reign, stamp)
 
     def _set(self, key: str, entry: StoreEntry | None) -> None:
         entries = self.entries
@@ -180,19 +118,23 @@ class Copy:
         if entry.expires is not None:
             self._expiries.add((entry.expires, key))
 
-    def _remember(self, change: CopyChange, tip: Tip) -> None:
-        log, size = self.log, size_of(change)
-        log.append(change)
-        self._sizes.append(size)
-        self._log_bytes += size
-        if change.request:
-            self.requests[change.request] = tip
-            if len(self.requests) > MAX_LOG:
-                del self.requests[next(iter(self.requests))]
-        while len(log) > MAX_LOG or (self._log_bytes > _MAX_LOG_BYTES and len(log) > _MIN_LOG):
-            old = log.popleft()
-            self._log_bytes -= self._sizes.popleft()
-            self.oldest = Tip(old.reign, old.stamp)
+    def _remember(self, request: bytes, reign: Reign, stamp: int) -> None:
+        if request:
+            self.requests[request] = stamp
+            order = self._request_order
+            order += request, reign
+            if len(order) > 2 * MAX_LOG:
+                self.requests.pop(order.popleft(), None)
+                order.popleft()
+
+    def version_by(self, request: bytes) -> str:
+        """Return the version that one of the `requests` has made. O(requests): few writes are repeated."""
+        return version_at(self._request_order[self._request_order.index(request) + 1], self.requests[request])
+
+    @property
+    def oldest(self) -> Tip:
+        """The last change before those in the log."""
+        return self.log.oldest
 
     def since(self, tip: Tip) -> list[CopyChange] | None:
         """Return the changes after a tip; None if this copy does not remember it."""
@@ -239,7 +181,8 @@ class Copy:
         self.sets, self.clock = source.sets, source.clock
         self._begin_at(oldest or source.tip)
         for change in changes:
-            self._remember(change, Tip(change.reign, change.stamp))
+            self.log.append(change)
+            self._remember(change.request, change.reign, change.stamp)
         self.tip = source.tip
 
     def clear(self) -> None:
@@ -251,11 +194,10 @@ class Copy:
 
     def _begin_at(self, tip: Tip) -> None:
         """Forget the changes before this one."""
-        self.tip = self.oldest = tip
-        self.log.clear()
-        self._sizes.clear()
+        self.tip = tip
+        self.log = ChangeLog(tip)
         self.requests.clear()
-        self._log_bytes = 0
+        self._request_order.clear()
 
     @property
     def standing(self) -> "Standing":
@@ -285,13 +227,3 @@ class Standing(NamedTuple):
     def knows(self) -> bool:
         """Whether the partition existed for this copy."""
         return self.reign.number > 0
-
-
-def size_of(change: CopyChange) -> int:
-    """Return about how many bytes a change has in a message."""
-    entry, size = change.entry, _RECORD + len(change.key)
-    if entry is None:
-        return size
-    if entry.siblings or entry.base:
-        size += sum(_RECORD + len(each.packed) for each in (*entry.siblings, entry.base) if each)
-    return size + len(entry.packed)

@@ -4,7 +4,8 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import Any, NamedTuple
 
 from clusterkit.errors import StoreError
-from clusterkit.store.copy import Copy, CopyChange, Reign, Standing, StoreEntry, Tip
+from clusterkit.store.copy import Copy, Standing
+from clusterkit.store.entries import CopyChange, Reign, StoreEntry, Tip
 from clusterkit.store.records import change_of, records_in, unpack_entry, unpack_standing
 
 _TRIES = 5  # the other copy may change faster than it can be read

@@ -8,8 +8,9 @@ from typing import Any
 
 from clusterkit.errors import ClusterError, NoSuchServer
 from clusterkit.runtime import Tasks, now
-from clusterkit.store.copy import Copy, Reign, Sets, Standing, StoreEntry
+from clusterkit.store.copy import Copy, Standing
 from clusterkit.store.copying import fetch
+from clusterkit.store.entries import Reign, Sets, StoreEntry
 from clusterkit.store.leadership import Leadership
 from clusterkit.store.led import Led
 from clusterkit.store.merging import fitting, meet

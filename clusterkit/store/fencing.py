@@ -11,7 +11,8 @@ marks, so that its leader compares and writes in one step. Rules:
 from typing import Protocol, TypeAlias
 
 from clusterkit.errors import ConfigError, StaleToken
-from clusterkit.store.copy import Copy, CopyChange, Reign, StoreEntry
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import CopyChange, Reign, StoreEntry
 
 MARK = "\0"
 """Begins the keys of marks. All other keys begin with the name of a store, which cannot have this character."""

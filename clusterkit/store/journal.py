@@ -8,7 +8,8 @@ from typing import NamedTuple, Protocol
 
 from clusterkit.errors import StoreError
 from clusterkit.runtime import Tasks, Threads, clock
-from clusterkit.store.copy import Copy, CopyChange, Standing, StoreEntry, Tip
+from clusterkit.store.copy import Copy, Standing
+from clusterkit.store.entries import CopyChange, StoreEntry, Tip
 
 logger = logging.getLogger("clusterkit.store")
 

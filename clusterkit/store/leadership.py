@@ -13,7 +13,8 @@ from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.errors import StoreError
 from clusterkit.runtime import Tasks, environment
-from clusterkit.store.copy import Copy, CopyChange, Reign, Sets, StoreEntry, Tip
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import CopyChange, Reign, Sets, StoreEntry, Tip
 from clusterkit.store.fencing import raise_mark
 from clusterkit.store.journal import Journal
 from clusterkit.store.led import Led, QuorumGroup
@@ -100,6 +101,13 @@ class Leadership:
         """Count a follower from now on, or no longer."""
         led.followers = led.followers | {holder} if is_equal else led.followers - {holder}
         self._regroup(led)
+
+    def can_spare(self, holder: str) -> bool:
+        """Return whether followers that are as far as this one, and do not rest, are a majority of each partition."""
+        acked = self._streams[holder].acked
+        quicker = {name for name, each in self._streams.items() if each.acked >= acked and not each.is_resting}
+        quicker.discard(holder)
+        return bool(quicker) and all(group.have_majority(quicker) for group in {led.group for led in self.led.values()})
 
     def outvoted(self, led: Led, number: int, leader: str) -> None:
         """Stop leading a partition: its copies follow a later leader."""
@@ -196,7 +204,7 @@ class Leadership:
                 outcomes.append((MOVED, None, "", None, None))
                 continue
             touched[led] = None
-            stamp = max(earliest, led.copy.tip.stamp + 1)
+            stamp = earliest if earliest > led.copy.tip.stamp else led.copy.tip.stamp + 1
             if operation.fence and (raised := raise_mark(led.copy, *operation.fence, led.reign, stamp)):
                 self._apply(led, raised, now)
                 stamp += 1

@@ -2,7 +2,8 @@
 
 from collections.abc import Set as AbstractSet
 
-from clusterkit.store.copy import Copy, Reign, Sets
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import Reign, Sets
 from clusterkit.store.quorum import have_majority
 
 
@@ -14,16 +15,20 @@ class QuorumGroup:
     (True, False)
     """
 
-    __slots__ = ("_followers", "_leader", "_sets")
+    __slots__ = ("_followers", "_leader", "_sets", "_verdicts")
 
     def __init__(self, leader: str, sets: Sets, followers: frozenset[str]) -> None:
         self._leader = leader
         self._sets = sets
         self._followers = followers
+        self._verdicts: dict[frozenset[str], bool] = {}  # each message asks, and there are few sets of followers
 
     def have_majority(self, answered: AbstractSet[str]) -> bool:
         """Return whether the leader and the followers that have answered are a majority."""
-        return have_majority(self._sets, {self._leader, *(answered & self._followers)})
+        counted = self._followers & answered
+        if (verdict := self._verdicts.get(counted)) is None:
+            verdict = self._verdicts[counted] = have_majority(self._sets, {self._leader, *counted})
+        return verdict
 
 
 class Led:

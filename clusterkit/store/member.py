@@ -5,6 +5,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from itertools import starmap
 from typing import Any, Final
 
 from clusterkit.actors.host import Host
@@ -12,8 +13,9 @@ from clusterkit.actors.ref import Ref
 from clusterkit.errors import ClusterError, NodeDown, NoQuorum, NoSuchServer, StoreError, UsageError
 from clusterkit.kernel.events import LinkDown, LinkUp
 from clusterkit.runtime import Tasks, entropy, now
-from clusterkit.store.copy import Copy, Sets, Standing, StoreEntry
+from clusterkit.store.copy import Copy, Standing
 from clusterkit.store.election import Elections
+from clusterkit.store.entries import Sets, StoreEntry
 from clusterkit.store.fast_path import FastPath
 from clusterkit.store.fencing import count_keys
 from clusterkit.store.journal import Disk, Journal
@@ -93,7 +95,7 @@ class StoreMember:
 
     def check(self) -> None:
         """Raise the error of the disk, if no other member holds copies either."""
-        if not self.placement.holders:
+        if self._journal.failure is not None and not self.placement.holders:
             self._journal.check()
 
     def stay(self) -> None:
@@ -245,13 +247,13 @@ class StoreMember:
 
     async def work(self, seconds: float, packed: bytes) -> bytes:
         """Decide operations, and return their outcomes."""
-        operations = [KeyOperation(*fields) for fields in unpack_rows(packed)]
+        operations = [*starmap(KeyOperation, unpack_rows(packed))]
         outcomes = await self.leadership.work(operations, now() + seconds)
         return pack_rows(*limited(outcomes, self.leadership.limit))
 
     def begin_work(self, seconds: float, packed: bytes, answer: Callable[[Decision], object]) -> None:
         """Decide operations, and call ``answer`` with their outcomes or an error."""
-        operations = [KeyOperation(*fields) for fields in unpack_rows(packed)]
+        operations = [*starmap(KeyOperation, unpack_rows(packed))]
         limit = self.leadership.limit
         self.leadership.begin(
             operations, now() + seconds, lambda its: answer(its if isinstance(its, StoreError) else limited(its, limit))

@@ -12,7 +12,7 @@ from typing import Any, Literal, TypeAlias
 
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.errors import ConfigError, UsageError
-from clusterkit.store.copy import Reign, StoreEntry
+from clusterkit.store.entries import Reign, StoreEntry
 from clusterkit.store.fencing import MARK, token_of
 
 _MAX_TOGETHER = 32 << 10  # bytes of a value and its siblings: half of the smallest `Config.message_limit`

@@ -9,7 +9,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import takewhile
 from typing import Any, NamedTuple
 
-from clusterkit.store.copy import NO_REIGN, Copy, Reign
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import NO_REIGN, Reign
 from clusterkit.store.pages import KeyUpdate, Position, update_of, updates_in
 
 _FIELDS = 8

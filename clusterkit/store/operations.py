@@ -6,7 +6,8 @@ None or the entry's siblings.
 
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from clusterkit.store.copy import Copy, CopyChange, Reign, StoreEntry, version_at, version_of
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import CopyChange, Reign, StoreEntry, version_at, version_of, written
 from clusterkit.store.fencing import NamedToken, token_of
 from clusterkit.store.records import pack_entry
 
@@ -82,8 +83,8 @@ def decide(
         entry, late = None, CopyChange(key, None, reign, stamp, expired=True)
     if kind == "get":
         return outcome_of(entry, now), late
-    if (before := copy.requests.get(request)) is not None:
-        return (OK, None, "" if kind == "delete" else version_at(*before), None, None), None
+    if request in copy.requests:
+        return (OK, None, "" if kind == "delete" else copy.version_by(request), None, None), None
     if fence is not None and (highest := token_of(copy.entries.get(fence[0]))) > fence[1]:
         return (STALE, None, str(highest), None, None), late
     if kind == "fence":
@@ -96,8 +97,8 @@ def decide(
     expires = None if ttl is None else now + ttl
     if ttl == -1:
         expires = entry.expires if entry else None
-    written = StoreEntry(packed, reign, stamp, expires, (), _base_of(entry, reign))
-    return (OK, None, version_at(reign, stamp), None, None), CopyChange(key, written, reign, stamp, request)
+    change = written(key, packed, reign, stamp, expires, _base_of(entry, reign), request)
+    return (OK, None, version_at(reign, stamp), None, None), change
 
 
 def _base_of(before: StoreEntry | None, reign: Reign) -> StoreEntry | None:

@@ -10,7 +10,8 @@ from heapq import merge
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from clusterkit.store.copy import Copy, Reign, StoreEntry
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import Reign, StoreEntry
 from clusterkit.store.operations import outcome_of
 from clusterkit.store.quorum import have_majority, name_of
 

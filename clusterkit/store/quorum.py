@@ -9,7 +9,8 @@ from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
-from clusterkit.store.copy import Sets, Standing
+from clusterkit.store.copy import Standing
+from clusterkit.store.entries import Sets
 
 
 def holders_of(sets: Sets) -> dict[str, None]:

@@ -12,7 +12,8 @@ from typing import Any
 import msgpack
 
 from clusterkit.clocks.vector import VectorClock
-from clusterkit.store.copy import NO_CLOCK, CopyChange, Reign, Standing, StoreEntry, Tip
+from clusterkit.store.copy import Standing
+from clusterkit.store.entries import NO_CLOCK, CopyChange, Reign, StoreEntry, Tip, written
 from clusterkit.wire.messages import pack
 
 FIELDS = 9
@@ -22,13 +23,8 @@ Record = list[Any]
 def record_of(part: int, before: int, change: CopyChange, reign: Reign, now: float) -> Record:
     """Return a change as a record, for a copy that follows ``reign``."""
     key, entry, its, stamp, request, expired, _, _ = change
-    if (
-        entry is not None
-        and entry[1:3] == (reign, stamp)
-        and its is reign
-        and not (entry.siblings or entry.base or expired)
-    ):
-        return [part, reign.number, before, key, stamp, entry.packed, _left(entry, now), request, None]  # nearly always
+    if entry is not None and its is reign and not expired and entry[1:] == (reign, stamp, None, (), None):
+        return [part, reign.number, before, key, stamp, entry.packed, None, request, None]  # nearly always
     rare: dict[str, Any] = {}
     if change.reign != reign:
         rare["reign"] = list(change.reign)
@@ -48,8 +44,9 @@ def change_of(record: Sequence[Any], reign: Reign, now: float) -> CopyChange:
     """Return the change of a record, for a copy that follows ``reign``."""
     _, _, _, key, stamp, packed, left, request, rare = record
     if rare is None:
-        entry = None if packed is None else StoreEntry(packed, reign, stamp, None if left is None else now + left)
-        return CopyChange(key, entry, reign, stamp, request)
+        if packed is None:
+            return CopyChange(key, None, reign, stamp, request)
+        return written(key, packed, reign, stamp, None if left is None else now + left, None, request)
     its = Reign(*rare["reign"]) if "reign" in rare else reign
     entry = None
     if "entry" in rare:

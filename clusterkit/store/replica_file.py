@@ -28,9 +28,10 @@ from typing import Any, Self, TypeAlias
 
 import msgpack
 
-from clusterkit.store.copy import Copy, CopyChange, Reign, Standing, StoreEntry, Tip
+from clusterkit.store.copy import Copy, Standing
 from clusterkit.store.copying import tip_fields
 from clusterkit.store.database import Database, DatabaseKind, checksum, open_database
+from clusterkit.store.entries import CopyChange, Reign, StoreEntry, Tip
 from clusterkit.store.journal import Header
 from clusterkit.store.records import (
     change_of,
@@ -234,7 +235,7 @@ class ReplicaFile:
         for place, entry in entries.items():
             part, key = place
             self._logged[part][key] = entry
-            if place in changed and changed[place] is entry:
+            if place in changed and changed[place] == entry:
                 continue
             if entry is None:
                 fields += part, key, None, 0, 0, None, None

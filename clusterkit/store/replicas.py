@@ -5,8 +5,9 @@ from typing import Any
 
 from clusterkit.errors import StoreError
 from clusterkit.runtime import now, until
-from clusterkit.store.copy import Copy, Reign, StoreEntry, Tip, size_of
+from clusterkit.store.copy import Copy
 from clusterkit.store.copying import tip_fields
+from clusterkit.store.entries import Reign, StoreEntry, Tip, size_of
 from clusterkit.store.journal import Journal
 from clusterkit.store.placement import Placement
 from clusterkit.store.quorum import holders_of, name_of
@@ -151,12 +152,15 @@ class Replicas:
             if copy is None or not copy.follows(number, leader):
                 refused[part] = None
         for record in records:
-            part, number, before = record[:3]
+            part, number, before, key, stamp, value, left, request, rare = record
             copy = copies.get(part)
-            if copy is not None and copy.tip.stamp == before and copy.follows(number, leader):
-                self._apply(part, copy, copy.reign, record, time)
-            else:
+            if copy is None or copy.tip.stamp != before or not copy.follows(number, leader):
                 refused[part] = None
+            elif rare is None and value is not None:
+                copy.put(key, value, stamp, None if left is None else time + left, request)
+                self._journal.changed(part, copy, key)
+            else:
+                self._apply(part, copy, copy.reign, record, time)
         return list(refused), bool(records)
 
     def _apply(self, part: int, copy: Copy, reign: Reign, record: Sequence[Any], time: float) -> None:

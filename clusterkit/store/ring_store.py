@@ -8,7 +8,8 @@ from zlib import crc32
 
 from clusterkit.errors import Conflict, NoQuorum, UsageError
 from clusterkit.store.changes import KeyDeleted, KeyPut, StoreEvent
-from clusterkit.store.copy import Copy, StoreEntry
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import StoreEntry, from_fields
 from clusterkit.store.feed import Reader
 from clusterkit.store.fencing import MARK, Fencing, check_fence, stale_token
 from clusterkit.store.limits import check_key, check_prefix, check_ttl, check_version, pack, unpack
@@ -210,7 +211,10 @@ class Store:
         """
         request = self._request(retry)
         packed = pack(value, self._stores.max_value)
-        operation = self._operation("put", key, packed, check_ttl(ttl), check_version(version), request)
+        whole, part = self._place(key)
+        operation = from_fields(
+            KeyOperation, ("put", part, whole, packed, check_ttl(ttl), check_version(version), request, None)
+        )
         return self._written(key, await self._write(operation, fence, retry))
 
     async def delete(

@@ -5,6 +5,7 @@ from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import chain
+from math import inf
 from typing import Any, TypeAlias
 
 from clusterkit.core.backoff import Backoff
@@ -43,12 +44,13 @@ class Courier:
         self._turn = 0  # counts the tasks that send, one at a time
         self._is_sending = False
         self._timer: asyncio.TimerHandle | None = None
+        self._sweep_at = inf
 
     def do(self, operation: KeyOperation, deadline: float) -> "asyncio.Future[Outcome]":
         """Do an operation. Its outcome is `MOVED` if the member cannot be asked."""
         done: asyncio.Future[Outcome] = self._loop.create_future()
         self._waiting.append((operation, deadline, done))
-        if self._timer is None or deadline < self._timer.when():
+        if deadline < self._sweep_at:
             self._look_at(deadline)
         if not self._is_sending:
             self._begin_turn()
@@ -57,11 +59,11 @@ class Courier:
     def _look_at(self, deadline: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._loop.call_at(deadline, self._sweep)
+        self._timer, self._sweep_at = self._loop.call_at(deadline, self._sweep), deadline
 
     def _sweep(self) -> None:
         """End what is late: one timer for all operations, because most have an outcome long before."""
-        self._timer = None
+        self._timer, self._sweep_at = None, inf
         time = self._loop.time()
         left = [each for each in self._all() if not each[2].done()]
         for _, deadline, done in left:
@@ -96,6 +98,7 @@ class Courier:
             finally:
                 late.cancel()
                 del self._sent[turn]
+            await asyncio.sleep(0)  # the callers that go on now share the next message too
         if turn == self._turn:
             self._is_sending = False
 
@@ -115,12 +118,12 @@ class Courier:
         return batch
 
     async def _send(self, batch: list[_Waiting]) -> None:
-        left = max(each[1] for each in batch) - self._now()
+        operations, deadlines, futures = zip(*batch, strict=True)
         try:
-            outcomes = await self._work([each[0] for each in batch], max(0.001, left))
+            outcomes = await self._work(operations, max(0.001, max(deadlines) - self._now()))
         except ClusterError:
             outcomes = [_NOBODY] * len(batch)
-        for (_, _, done), outcome in zip(batch, outcomes, strict=True):
+        for done, outcome in zip(futures, outcomes, strict=True):
             if not done.done():
                 done.set_result(outcome)
 
@@ -153,23 +156,21 @@ class StoreRouter:
         self._couriers: dict[str, Courier] = {}
         self._rng = rng(f"store:{me}")
 
-    async def do(self, operation: KeyOperation, deadline: float) -> Outcome:
-        """Do an operation; raises `NoQuorum` if no majority of the copies has answered by the deadline."""
+    def send(self, operation: KeyOperation, deadline: float) -> "asyncio.Future[Outcome] | None":
+        """Send an operation to the leader of its partition; None if that is not known."""
         name = self._leaders.get(operation.part)
-        if name is not None:
-            outcome = await self._courier(name).do(operation, deadline)
-            if outcome[0] < MOVED:
-                return outcome
-            return await self._try_again(operation, deadline, outcome)
-        return await self._try_again(operation, deadline, None)
+        return None if name is None else (self._couriers.get(name) or self._new_courier(name)).do(operation, deadline)
 
     def close(self) -> None:
         """End all operations that wait."""
         for courier in self._couriers.values():
             courier.close()
 
-    async def _try_again(self, operation: KeyOperation, deadline: float, outcome: Outcome | None) -> Outcome:
-        """Do an operation whose leader was not the right one, or is not known. ``outcome`` is that of the first try."""
+    async def try_again(self, operation: KeyOperation, deadline: float, outcome: Outcome | None) -> Outcome:
+        """Do an operation whose leader was not the right one, or is not known. ``outcome`` is that of `send`.
+
+        Raises `NoQuorum` if no majority of the copies has answered by the deadline.
+        """
         silent: tuple[str, ...] = ()
         is_sent = outcome is not None
         backoff = Backoff(_FIRST_RETRY, _LAST_RETRY, self._rng)
@@ -182,9 +183,9 @@ class StoreRouter:
                 if operation.part not in self._leaders:
                     await until(deadline, self._find(operation.part))
                 outcome = _NOBODY
-                if (name := self._leaders.get(operation.part)) is not None:
+                if (sent := self.send(operation, deadline)) is not None:
                     is_sent = True
-                    outcome = await self._courier(name).do(operation, deadline)
+                    outcome = await sent
                     if outcome[0] < MOVED:
                         return outcome
         raise _no_quorum(operation, silent or self._absent(operation.part), is_sent=is_sent)
@@ -225,9 +226,8 @@ class StoreRouter:
                 if not (done := self._finding.pop(part)).done():
                     done.set_result(None)
 
-    def _courier(self, name: str) -> Courier:
-        if (courier := self._couriers.get(name)) is None:
-            courier = self._couriers[name] = Courier(self._work(name), self._tasks, self._limit)
+    def _new_courier(self, name: str) -> Courier:
+        courier = self._couriers[name] = Courier(self._work(name), self._tasks, self._limit)
         return courier
 
 

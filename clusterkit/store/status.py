@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, NamedTuple
 
 from clusterkit.core.dataclass import dataclass
-from clusterkit.store.copy import Sets
+from clusterkit.store.entries import Sets
 from clusterkit.store.quorum import have_majority
 
 

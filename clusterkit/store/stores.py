@@ -18,13 +18,14 @@ from clusterkit.actors.process import Process
 from clusterkit.errors import ClusterError, ConfigError, NoQuorum, StoreError, UsageError
 from clusterkit.kernel.events import StoreConflict
 from clusterkit.runtime import Tasks, clock, entropy, now, task_of
-from clusterkit.store.copy import Copy, StoreEntry
+from clusterkit.store.copy import Copy
 from clusterkit.store.directory import has_file, open_disk
+from clusterkit.store.entries import StoreEntry
 from clusterkit.store.journal import Disk
 from clusterkit.store.limits import MAX_VALUE, unpack
 from clusterkit.store.member import StoreMember
 from clusterkit.store.merging import Merge, check_merge
-from clusterkit.store.operations import SILENT, KeyOperation, Outcome
+from clusterkit.store.operations import MOVED, SILENT, KeyOperation, Outcome
 from clusterkit.store.pages import ALL
 from clusterkit.store.placement import MAX_COPIES, META_KEY, USUAL_COPIES
 from clusterkit.store.readers import Readers
@@ -178,7 +179,10 @@ class Stores:
         assert self._member is not None
         self._member.check()
         try:
-            outcome = await self._router.do(operation, deadline)
+            outcome = None if (sent := self._router.send(operation, deadline)) is None else await sent
+            if outcome is None or outcome[0] >= MOVED:
+                self._member.check()
+                outcome = await self._router.try_again(operation, deadline, outcome)
         except NoQuorum:
             self.operations[operation.kind, SILENT] += 1
             self._member.check()

@@ -1,4 +1,8 @@
-"""Sends the changes of all partitions that this member leads to one follower, in order and one message at a time."""
+"""Sends the changes of all partitions that this member leads to one follower, in order and one message at a time.
+
+A message costs as much as dozens of changes. So under load a follower *rests* for a moment if quicker ones are a majority
+without it, and then gets all changes of that time at once. If a quicker one fails, answers are that moment late, once.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -7,14 +11,16 @@ from typing import Any, Protocol
 from clusterkit.core.backoff import Backoff
 from clusterkit.errors import ClusterError
 from clusterkit.runtime import rng
-from clusterkit.store.copy import Sets, Tip, size_of
 from clusterkit.store.copying import tip_fields
+from clusterkit.store.entries import Sets, Tip, size_of
 from clusterkit.store.led import Led
 from clusterkit.store.quorum import name_of
 from clusterkit.store.records import join_rows, record_of, unpack_standing
 from clusterkit.wire.messages import pack
 
 _FIRST_RETRY, _LAST_RETRY = 0.02, 1.0  # seconds
+_REST = 0.02  # seconds
+_BUSY = 8  # changes and questions in one message, from which a follower may rest
 _MAX_PARTS = 64  # that are adopted in one message
 _MAX_UNSENT = 16 << 20  # bytes of changes that wait for a follower; then its copies are compared instead
 
@@ -44,6 +50,9 @@ class Owner(Protocol):
     def acknowledged(self) -> None:
         """Look whether a majority has what waits."""
 
+    def can_spare(self, holder: str) -> bool:
+        """Return whether followers that are as far as this one, and do not rest, are a majority of each partition."""
+
 
 class FollowerStream:
     """The messages to one follower. ``ask`` calls a method of its `Replicas`."""
@@ -56,6 +65,7 @@ class FollowerStream:
         """The number of the last round whose changes are in this stream."""
         self.acked = 0
         """The number of the last round that the follower has."""
+        self.is_resting = False
         self._owner = owner
         self._ask = ask
         self._spawn = spawn
@@ -66,6 +76,7 @@ class FollowerStream:
         self._behind: dict[Led, Tip | None] = {}  # with what is known of the follower's copies
         self._copying: dict[Led, asyncio.Task[None]] = {}
         self._task: asyncio.Task[None] | None = None
+        self._woken = asyncio.Event()
         self._backoff = Backoff(_FIRST_RETRY, _LAST_RETRY, rng(f"store:{owner.me}:{holder}"))
 
     def put(self, part: int, packed: bytes) -> None:
@@ -102,12 +113,17 @@ class FollowerStream:
 
     def wake(self) -> None:
         """Send what waits, unless it is being sent."""
-        if self._task is None and (self._records or self._asked or self._behind):
-            self._task = self._spawn(self._send_all(), f"to {self.holder}")
+        if self._records or self._asked or self._behind:
+            self._woken.set()
+            if self._task is None:
+                self._task = self._spawn(self._send_all(), f"to {self.holder}")
 
     async def _send_all(self) -> None:
         try:
-            while self._records or self._asked or self._behind:
+            while True:
+                while not (self._records or self._asked or self._behind):
+                    self._woken.clear()
+                    await self._woken.wait()
                 if not self._owner.is_reachable(name_of(self.holder)):
                     self._lose_track()
                     return  # the owner wakes this stream when the member is back
@@ -143,13 +159,25 @@ class FollowerStream:
             self._unsent = dict.fromkeys(part for part, _ in self._records)
         self._asked = {}
         questions = [field for led in asked for field in (led.part, led.reign.number)]
-        refused = await self._ask("append", join_rows([pack(questions), *(packed for _, packed in records)]))
+        message = join_rows([pack(questions), *[packed for _, packed in records]])
+        refused = await self._ask("append", message)
         for part in refused:
             if (led := self._owner.led.get(part)) is not None:
                 self._owner.follows(led, self.holder, is_equal=False)
                 self.bring_up(led)
         self.acked = max(self.acked, ticket)
         self._owner.acknowledged()
+        if len(records) + len(asked) >= _BUSY and len(message) + self._size < self._owner.limit // 2:
+            await self._rest()
+
+    async def _rest(self) -> None:
+        if self._behind or not self._owner.can_spare(self.holder):
+            return
+        self.is_resting = True
+        try:
+            await asyncio.sleep(_REST)
+        finally:
+            self.is_resting = False
 
     def _lose_track(self) -> None:
         """It is unknown what the follower has: compare all its copies again."""

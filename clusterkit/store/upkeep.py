@@ -9,8 +9,9 @@ from typing import Any
 
 from clusterkit.errors import ClusterError
 from clusterkit.runtime import Tasks, now, until
-from clusterkit.store.copy import Copy, Sets
+from clusterkit.store.copy import Copy
 from clusterkit.store.election import Elections
+from clusterkit.store.entries import Sets
 from clusterkit.store.leadership import Leadership
 from clusterkit.store.led import Led
 from clusterkit.store.placement import Placement

@@ -201,7 +201,7 @@ async def test_the_error_of_the_disk_is_reported_where_no_other_member_is(start:
     a = await start("a")
     await a.store("carts").put(KEYS[0], 1)
     await spoil(a, "PRAGMA query_only = ON")
-    carts = a.store.find("carts", None, timeout=0.3)
+    carts = a.store.find("carts", None, timeout=3_600.0)  # the error does not wait for it
     for _ in range(2):
         with pytest.raises(StoreError, match="cannot use the store"):
             await carts.put(KEYS[0], 2)

@@ -23,7 +23,8 @@ from clusterkit import ClusterError, Config, Conflict, Node
 from clusterkit.actors.host import Host
 from clusterkit.runtime import now, rng
 from clusterkit.store import stores
-from clusterkit.store.copy import Copy, StoreEntry
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import StoreEntry
 from clusterkit.store.journal import Disk, Header
 from clusterkit.store.member import StoreMember
 from clusterkit.store.ring_store import Store

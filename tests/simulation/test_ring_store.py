@@ -63,6 +63,35 @@ def test_a_follower_that_has_too_much_to_read_is_compared_instead(monkeypatch: p
     assert broken_under(members_that_fail, [1]) == {}
 
 
+def test_followers_that_rest_break_no_rule(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stream, "_BUSY", 1)
+    assert broken_under(leaders_that_are_cut_off, [1]) == {}
+
+
+@pytest.mark.parametrize("hangs", "bc")
+@pytest.mark.simulation(seed=1)
+async def test_under_load_one_follower_rests_and_takes_over_when_the_other_hangs(hangs: str) -> None:
+    async with SimCluster("abc", config=CONFIG) as sim:
+        store = sim["a"].store("carts")
+        await sim.run("a", all_of(*(put(store, key, 0) for key in MANY)))
+        await asyncio.sleep(10.0)
+        member = sim["a"].store._member
+        assert member is not None
+        key = next(key for key in MANY if store._place(key)[1] in member.leadership.led)
+        resting = set()
+        for turn in range(20):
+            if turn == 10:
+                sim.pause(hangs)
+            began = now()
+            await sim.run("a", all_of(*(put(store, key, turn) for _ in range(stream._BUSY))))
+            assert now() - began < 2 * stream._REST  # on the clock of the simulation
+            resting.add(sum(each.is_resting for each in member.leadership._streams.values()))
+        assert resting == {0, 1}
+        sim.resume(hangs)
+        await asyncio.sleep(1.0)
+        assert [await sim.run(name, sim[name].store("carts").get(key, stale=True)) for name in "abc"] == [19] * 3
+
+
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("scenario", SCENARIOS)

@@ -3,7 +3,8 @@
 from collections.abc import Iterable
 from typing import Any
 
-from clusterkit.store.copy import Copy, CopyChange, Reign, StoreEntry
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import CopyChange, Reign, StoreEntry
 from clusterkit.store.limits import pack
 
 REIGN = Reign(1, "a/1", "1.a/1")

@@ -1,5 +1,7 @@
 from clusterkit.clocks.vector import VectorClock
-from clusterkit.store.copy import MAX_LOG, NO_REIGN, Copy, CopyChange, Reign, StoreEntry, Tip, version_of
+from clusterkit.store.change_log import MAX_LOG
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import NO_REIGN, CopyChange, Reign, StoreEntry, Tip, version_of
 
 FIRST = Reign(1, "a/1", "x")
 SECOND = Reign(2, "b/1", "x")
@@ -24,6 +26,18 @@ def test_a_copy_follows_only_the_latest_reign_that_it_promised() -> None:
     assert copy.promise(3, "c/1")
     assert not copy.follows(*SECOND.ballot)
     assert repr(copy) == "<Copy of 0 keys at 0, reign 2 of b/1>"
+
+
+def test_a_put_does_what_its_change_does() -> None:
+    quick, plain = Copy(), Copy()
+    quick.adopt(FIRST)
+    for stamp, expires in enumerate((5.0, None, 7.0), 1):
+        quick.put("ada", b"1", stamp, expires, request := bytes([stamp]))
+        write(plain, "ada", b"1", stamp, expires=expires, request=request)
+        one, other = (
+            (each.entries, each.tip, [*each.log], each.next_expiry, each.version_by(request)) for each in (quick, plain)
+        )
+        assert one == other
 
 
 def test_changes_since_a_tip() -> None:
@@ -88,7 +102,8 @@ def test_a_copy_becomes_equal_to_another_and_remembers_its_last_writes() -> None
     differing = {"ada": source.entries["ada"], "bob": source.entries["bob"], "eve": None}
     copy.replace(differing, source.standing, Tip(FIRST, 1), [last])
     assert copy.entries == source.entries
-    assert copy.requests == {b"r": Tip(last.reign, last.stamp)}
+    assert [*copy.requests] == [b"r"]
+    assert copy.version_by(b"r") == version_of(last.entry)
     assert copy.standing == source.standing
     assert copy.rank == copy.standing.rank == (1, "a/1", 2)
     assert copy.standing.knows

@@ -8,7 +8,8 @@ import pytest
 
 from clusterkit import LocalStore, LockLost, StaleToken
 from clusterkit.errors import ConfigError
-from clusterkit.store.copy import NO_CLOCK, Copy, Reign, StoreEntry
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import NO_CLOCK, Reign, StoreEntry
 from clusterkit.store.fencing import MARK, check_fence, count_keys, raise_mark
 from clusterkit.store.merging import meet
 from clusterkit.store.operations import OK, STALE, KeyOperation, Outcome, decide

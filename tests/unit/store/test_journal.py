@@ -9,7 +9,8 @@ import pytest
 
 from clusterkit.errors import StoreError
 from clusterkit.runtime import Tasks, now
-from clusterkit.store.copy import Copy, CopyChange, Reign, StoreEntry, Tip
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import CopyChange, Reign, StoreEntry, Tip
 from clusterkit.store.journal import Header, Journal
 
 FIRST = Reign(1, "a/5f", "1.a/5f")

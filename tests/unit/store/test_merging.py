@@ -6,7 +6,8 @@ from hypothesis import strategies as st
 
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.errors import ConfigError, UsageError
-from clusterkit.store.copy import Copy, Reign, StoreEntry
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import Reign, StoreEntry
 from clusterkit.store.merging import check_merge, fitting, meet, merged
 from clusterkit.store.operations import KeyOperation, decide
 

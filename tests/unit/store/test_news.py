@@ -2,7 +2,9 @@
 
 from typing import Any
 
-from clusterkit.store.copy import MAX_LOG, Copy, CopyChange, Reign
+from clusterkit.store.change_log import MAX_LOG
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import CopyChange, Reign
 from clusterkit.store.news import NewsBuilder, Progress, StoreNews, covering, news_in, pack_news
 from clusterkit.store.pages import KeyUpdate, Position
 from tests.unit.store.copies import REIGN, copy_of, put

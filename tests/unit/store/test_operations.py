@@ -1,4 +1,5 @@
-from clusterkit.store.copy import Copy, Reign, StoreEntry, version_of
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import Reign, StoreEntry, version_of
 from clusterkit.store.operations import CONFLICT, MOVED, OK, KeyOperation, Outcome, decide, limited, outcome_of
 
 FIRST = Reign(1, "a/1", "x")
@@ -76,7 +77,7 @@ def test_a_value_is_gone_when_its_time_is_over() -> None:
     assert not leader.copy.entries  # whoever finds it deletes it
     leader.do("put", b"1", 10.0)
     assert leader.do("get", now=10.0) == (OK, None, "", None, None)
-    assert leader.copy.log[-1].expired
+    assert [*leader.copy.log][-1].expired
 
 
 def test_the_first_write_of_a_branch_keeps_what_the_branch_began_with() -> None:

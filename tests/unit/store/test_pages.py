@@ -3,7 +3,7 @@
 from typing import Any
 
 from clusterkit.store import pages
-from clusterkit.store.copy import Reign
+from clusterkit.store.entries import Reign
 from clusterkit.store.limits import unpack
 from clusterkit.store.pages import Gathering, KeyUpdate, MemberPage, Position, page_of, update_of, updates_in
 from tests.unit.store.copies import REIGN, copy_of, put

@@ -4,7 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit.clocks.vector import VectorClock
-from clusterkit.store.copy import Reign, Standing, Tip
+from clusterkit.store.copy import Standing
+from clusterkit.store.entries import Reign, Tip
 from clusterkit.store.quorum import ElectionResult, have_majority, judge, name_of, newest
 
 HOLDERS = ("a/1", "b/1", "c/1", "d/1", "e/1")

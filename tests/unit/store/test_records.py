@@ -5,7 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clusterkit.clocks.vector import VectorClock
-from clusterkit.store.copy import CopyChange, Reign, Standing, StoreEntry, Tip
+from clusterkit.store.copy import Standing
+from clusterkit.store.entries import CopyChange, Reign, StoreEntry, Tip
 from clusterkit.store.records import (
     change_of,
     join_rows,

@@ -11,7 +11,8 @@ import pytest
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.errors import StoreError
 from clusterkit.store import replica_file
-from clusterkit.store.copy import NO_CLOCK, Copy, CopyChange, Reign, Standing, StoreEntry, Tip
+from clusterkit.store.copy import Copy, Standing
+from clusterkit.store.entries import NO_CLOCK, CopyChange, Reign, StoreEntry, Tip
 from clusterkit.store.file import StoreFile
 from clusterkit.store.journal import Header
 from clusterkit.store.replica_file import FILE, ReplicaFile

@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 
 from clusterkit.runtime import Tasks, now
-from clusterkit.store.copy import Copy, Reign
+from clusterkit.store.copy import Copy
+from clusterkit.store.entries import Reign
 from clusterkit.store.journal import Journal
 from clusterkit.store.leadership import Leadership
 from clusterkit.store.led import Led
