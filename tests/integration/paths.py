@@ -4,26 +4,14 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import AsyncIterator, Callable, Sequence
-from functools import cache
 from typing import Any
-
-import pytest
 
 from clusterkit import Config, DeadLetter, GenServer, LinkDown, LinkUp, Mailbox, Node, call, cast
 from clusterkit.testing import ChaosProxy, Plan
-from clusterkit.testing.network import World
 from clusterkit.transport.base import Listener, Stream
 from clusterkit.transport.link import Link
 from clusterkit.transport.tcp import TcpNetwork
 from tests.conftest import COOKIE, QUICK, eventually
-
-
-def simulated_loopback(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A fixture: in a test that is marked as a simulation, all nodes and clients share one simulated host."""
-    if request.node.get_closest_marker("simulation"):
-        network = cache(lambda _tls: World().network("here"))
-        for module in ("clusterkit.node", "clusterkit.command.client"):
-            monkeypatch.setattr(f"{module}.TcpNetwork", network)
 
 
 class Sink(GenServer):

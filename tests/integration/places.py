@@ -7,7 +7,6 @@ from typing import Any, Literal, TypeVar
 import pytest
 
 from clusterkit import Config, GenServer, Node, Ref
-from clusterkit.testing.network import World
 from tests.conftest import QUICK, NodeFactory, eventually
 
 A = TypeVar("A", bound=GenServer)
@@ -51,13 +50,6 @@ async def place_of(start_node: NodeFactory, where: str, config: Config = HURRIED
     asker = await start_node("asker", seeds=(home,), config=config)
     await eventually(lambda: "asker" in home.ring and "home" in asker.ring)
     return Place(asker, home)
-
-
-async def simulated_network(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A fixture for simulations: nodes and clients meet on one simulated host, instead of over TCP."""
-    network = World().network("host")
-    for module in ("node", "command.client"):
-        monkeypatch.setattr(f"clusterkit.{module}.TcpNetwork", lambda _tls: network)
 
 
 class Gate:

@@ -16,9 +16,6 @@ from clusterkit import (
 from tests.conftest import NodeFactory, eventually
 from tests.integration.places import Gate, everywhere, place_of
 from tests.integration.rule_actors import Cancellable, Worker, depth, timed_out, workers
-from tests.integration.test_actors import start_node
-
-__all__ = ["start_node"]  # a fixture that works in simulations too
 
 
 @everywhere

@@ -27,9 +27,6 @@ from clusterkit import (
 from tests.conftest import NodeFactory, eventually
 from tests.integration.places import HURRIED, everywhere, place_of
 from tests.integration.rule_actors import Worker
-from tests.integration.test_actors import start_node
-
-__all__ = ["start_node"]  # a fixture that works in simulations too
 
 
 class StrangeError(Exception):

@@ -15,9 +15,6 @@ from clusterkit import (
 )
 from tests.conftest import NodeFactory, eventually
 from tests.integration.places import Gate, Keeper, everywhere, place_of
-from tests.integration.test_actors import start_node
-
-__all__ = ["start_node"]  # a fixture that works in simulations too
 
 
 class Full(Keeper):

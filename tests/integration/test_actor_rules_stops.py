@@ -21,9 +21,6 @@ from clusterkit import (
 from tests.conftest import QUICK, NodeFactory, eventually
 from tests.integration.places import Gate, Keeper, everywhere, place_of
 from tests.integration.rule_actors import BesideTurns, Mortal, Turns, over
-from tests.integration.test_actors import start_node
-
-__all__ = ["start_node"]  # a fixture that works in simulations too
 
 PATIENT = replace(QUICK, drain_timeout=20.0)
 

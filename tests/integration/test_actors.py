@@ -2,7 +2,6 @@
 
 import asyncio
 from datetime import UTC, datetime
-from itertools import count
 from typing import Any
 
 import pytest
@@ -34,19 +33,8 @@ from clusterkit import (
     cast,
     on,
 )
-from clusterkit.testing.loop import SimulationLoop
-from clusterkit.testing.network import World
 from clusterkit.transport.base import Stream
 from tests.conftest import NodeFactory, eventually
-
-
-@pytest.fixture
-async def start_node(start_node: NodeFactory, monkeypatch: pytest.MonkeyPatch) -> NodeFactory:
-    """Start the nodes of a simulation on a network in memory, and all others on TCP."""
-    if isinstance(asyncio.get_running_loop(), SimulationLoop):
-        world, numbers = World(), count()
-        monkeypatch.setattr("clusterkit.node.TcpNetwork", lambda _tls: world.network(f"host{next(numbers)}"))
-    return start_node
 
 
 class OddError(Exception):

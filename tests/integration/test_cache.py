@@ -15,9 +15,6 @@ from clusterkit.kernel.turns import deadline
 from clusterkit.runtime import now
 from tests.conftest import COOKIE, NodeFactory, eventually
 from tests.integration.cache_source import Pick, Source, caches, groups_of, owned, owned_many
-from tests.integration.test_actors import start_node
-
-__all__ = ["start_node"]  # a fixture that works in simulations too
 
 
 @pytest.fixture

@@ -16,9 +16,6 @@ from clusterkit.cache.results import Fetched
 from clusterkit.errors import LoadFailed, UnknownKey, UnsupportedPayload
 from tests.conftest import QUICK, NodeFactory, eventually
 from tests.integration.cache_source import Source, groups_of, owned, serving
-from tests.integration.test_actors import start_node
-
-__all__ = ["start_node"]  # a fixture that works in simulations too
 
 Load = Callable[[str], Any]
 

@@ -12,10 +12,8 @@ from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.runtime import now, wall_time
 from clusterkit.testing import ProcessCluster, SimCluster, simulate
 from tests.conftest import NodeFactory, eventually
-from tests.integration.paths import simulated_loopback
 from tests.support.clients import client_of
 
-loopback = pytest.fixture(autouse=True)(simulated_loopback)
 PATIENCE = 60.0
 
 

@@ -25,9 +25,7 @@ from clusterkit.command.server import CommandServer
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 from tests.integration.cores import fair_time
 from tests.integration.dead_port import DEAD
-from tests.integration.paths import simulated_loopback
 
-loopback = pytest.fixture(autouse=True)(simulated_loopback)
 PATIENCE = 60.0
 LARGE = replace(QUICK, message_limit=32 << 20, outbox_size=64 << 20)
 COMMANDS = sorted(CommandServer.__handlers__)

@@ -28,10 +28,8 @@ from clusterkit.testing import SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
 from tests.conftest import QUICK, NodeFactory, eventually
 from tests.integration.dead_port import DEAD
-from tests.integration.paths import simulated_loopback
 from tests.support.clients import client_of
 
-loopback = pytest.fixture(autouse=True)(simulated_loopback)
 PATIENCE = 60.0
 
 

@@ -30,10 +30,8 @@ from clusterkit.hashring.ring import HashRing
 from clusterkit.runtime import wall_time
 from tests.conftest import NodeFactory, eventually
 from tests.integration.dead_port import DEAD
-from tests.integration.paths import simulated_loopback
 from tests.support.clients import client_of
 
-loopback = pytest.fixture(autouse=True)(simulated_loopback)
 PATIENCE = 60.0
 
 

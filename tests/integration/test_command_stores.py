@@ -12,9 +12,7 @@ import pytest_asyncio
 from clusterkit import Client, ConfigError, Conflict, MailboxFull, Node, NoQuorum, message
 from clusterkit.command import stores as commands
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
-from tests.integration.paths import simulated_loopback
 
-loopback = pytest.fixture(autouse=True)(simulated_loopback)
 SOON = 60.0
 PATIENT = replace(QUICK, call_timeout=SOON)
 

@@ -13,9 +13,8 @@ from clusterkit.testing import Plan, ProcessCluster
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 from tests.integration.cluster_app import Witness
 from tests.integration.cores import fair_time
-from tests.integration.paths import Pair, Sink, pair, simulated_loopback
+from tests.integration.paths import Pair, Sink, pair
 
-loopback = pytest.fixture(autouse=True)(simulated_loopback)
 PATIENCE = 90.0
 APP = "tests.integration.cluster_app:start"
 GRACE = 2.0  # seconds that a close may take beyond its budget

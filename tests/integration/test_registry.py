@@ -30,9 +30,6 @@ from clusterkit.registry.offers import (
 )
 from clusterkit.registry.services import Registration, ServiceStream
 from tests.conftest import COOKIE, NodeFactory, eventually
-from tests.integration.places import simulated_network
-
-simulated_network = pytest.fixture(simulated_network)
 
 KINDS: tuple[type[ServiceEvent], ...] = (ServiceOnline, ServiceOffline, ServiceChanged)
 
@@ -321,7 +318,6 @@ async def test_a_node_that_is_not_ready_offers_nothing(start_node: NodeFactory) 
 
 
 @pytest.mark.simulation
-@pytest.mark.usefixtures("simulated_network")
 async def test_health_is_asked_before_anybody_hears_of_the_service(start_node: NodeFactory) -> None:
     a = await start_node("a")
     told = heard(a)
@@ -343,7 +339,6 @@ async def test_health_is_asked_before_anybody_hears_of_the_service(start_node: N
 
 
 @pytest.mark.simulation
-@pytest.mark.usefixtures("simulated_network")
 async def test_a_check_that_raises_or_hangs_says_no_and_ends_with_its_service(
     start_node: NodeFactory, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -27,9 +27,6 @@ from clusterkit import (
 )
 from clusterkit.errors import OldIncarnation
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
-from tests.integration.places import simulated_network
-
-simulated_network = pytest.fixture(simulated_network)
 
 
 class Counter(GenServer):
@@ -129,7 +126,6 @@ async def test_wrong_ring_and_wrong_cookie_are_told_at_once(start_node: NodeFact
 
 
 @pytest.mark.simulation
-@pytest.mark.usefixtures("simulated_network")
 async def test_an_unreachable_seed_is_a_timeout_and_dialling_goes_on(start_node: NodeFactory) -> None:
     b = await start_node("b", ring=None)
     a = await start_node("a", ring=None)  # in no ring yet: retried

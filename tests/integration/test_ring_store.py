@@ -10,9 +10,6 @@ import pytest
 from clusterkit import Conflict, NoQuorum
 from clusterkit.errors import ConfigError, MessageTooLarge, UsageError
 from tests.conftest import QUICK, NodeFactory, eventually
-from tests.integration.places import simulated_network
-
-simulated_network = pytest.fixture(simulated_network)
 
 
 @pytest.fixture
@@ -66,7 +63,6 @@ async def test_many_writers_count_without_losing_one(start_node: NodeFactory) ->
 
 
 @pytest.mark.simulation
-@pytest.mark.usefixtures("simulated_network")
 async def test_a_value_expires(start_node: NodeFactory) -> None:
     sessions = (await start_node("a")).store("sessions")
     await sessions.put("visitor", 1, ttl=0.05)

@@ -35,10 +35,7 @@ from clusterkit.kernel.telemetry import EVENTS
 from clusterkit.runtime import now
 from clusterkit.testing import Processes, isolated
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
-from tests.integration.places import simulated_network
 from tests.integration.watchdog_app import serve
-
-simulated_network = pytest.fixture(simulated_network)
 
 WATCHED = replace(QUICK, watchdog=0.1)
 BLOCK = 0.5  # seconds that a handler holds the loop
@@ -205,7 +202,6 @@ async def test_events_without_a_handler_are_one_handler_for_metrics(start_node: 
 
 
 @pytest.mark.simulation
-@pytest.mark.usefixtures("simulated_network")
 async def test_the_seconds_of_a_call_are_those_of_its_handler_without_the_time_in_the_mailbox(
     start_node: NodeFactory,
 ) -> None:
@@ -223,7 +219,6 @@ async def test_the_seconds_of_a_call_are_those_of_its_handler_without_the_time_i
 
 
 @pytest.mark.simulation
-@pytest.mark.usefixtures("simulated_network")
 async def test_a_call_left_open_and_one_that_fails_say_so(start_node: NodeFactory) -> None:
     a, _, recorder = await two(start_node)
     ref = (await a.start(Lab(), name="lab")).with_(timeout=0.05)
@@ -236,7 +231,6 @@ async def test_a_call_left_open_and_one_that_fails_say_so(start_node: NodeFactor
 
 
 @pytest.mark.simulation
-@pytest.mark.usefixtures("simulated_network")
 async def test_a_handler_that_is_cancelled_says_so(start_node: NodeFactory) -> None:
     a, b, recorder = await two(start_node)
     lab = PatientLab()

@@ -20,9 +20,6 @@ from clusterkit.command.status import Problem
 from clusterkit.command.status_rows import MOST_KINDS
 from clusterkit.runtime import now
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
-from tests.integration.places import simulated_network
-
-simulated_network = pytest.fixture(simulated_network)
 
 WATCHED = replace(QUICK, watchdog=60.0)  # a busy machine must not look like a blocked loop
 
@@ -126,7 +123,6 @@ async def test_messages_that_reached_nobody_are_shown_by_target_and_reason(start
 
 
 @pytest.mark.simulation
-@pytest.mark.usefixtures("simulated_network")
 async def test_a_command_that_was_cut_short_is_no_lost_message(start_node: NodeFactory) -> None:
     a = await start_node("a")
     async with Client("127.0.0.1", a.id.port, cookie=COOKIE) as client:
