@@ -92,7 +92,8 @@ async def cluster(system: str) -> AsyncIterator[tuple[Any, dict[str, asyncio.sub
             running = await stack.enter_async_context(process(*command, stdout=asyncio.subprocess.PIPE))
             assert running.stdout is not None
             others[(await running.stdout.readline()).decode().strip()] = running
-        await asyncio.sleep(3)  # until all agree on the members
+        while len({await own.owner(f"probe-{number}") for number in range(100)}) <= len(others):
+            await asyncio.sleep(0.1)
         await first_calls(own.add, await remote_keys(own, 1_000), 64)
         yield own, others
 
