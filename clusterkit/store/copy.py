@@ -94,7 +94,7 @@ class Copy:
         self._remember(change.request, change.reign, change.stamp)
 
     def put(self, key: str, packed: bytes, stamp: int, expires: float | None, request: bytes) -> None:
-        """Do what `apply` does for a plain put of the current reign, in half the time."""
+        """Do what `apply` does for a plain put of the current reign, without making a change object."""
         reign = self.reign
         entry = from_fields(StoreEntry, (packed, reign, stamp, expires, (), None))
         self._set(key, entry)

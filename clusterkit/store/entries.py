@@ -68,7 +68,7 @@ class Tip(NamedTuple):
 
 
 NO_REIGN = Reign(0, "", "")
-from_fields = tuple.__new__  # makes a named tuple in half the time that calling its class takes
+from_fields = tuple.__new__  # makes a named tuple without running the Python code of its class
 
 
 def written(
