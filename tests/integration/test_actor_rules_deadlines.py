@@ -163,6 +163,7 @@ async def test_a_request_past_its_deadline_is_not_started(
     assert error.executed == ("no" if place.is_here else "maybe"), "what was written to a connection may have run"
     if place.is_here:
         assert depth(place, "worker") == 0, "it is removed at once"
+    await asyncio.sleep(0.1)  # another node counts the timeout from the arrival of the call
     worker.gate.open()
     assert await first == "first"
     assert await ref.call(Worker.work, "third") == "third"

@@ -354,6 +354,7 @@ async def test_a_call_waits_for_room_in_a_mailbox_that_blocks(where: str, start_
     await worker.gate.reached()
     with pytest.raises((MailboxFull, CallTimeout)):
         await ref.with_(timeout=0.05).call(Worker.work, "late")
+    await asyncio.sleep(0.1)  # another node counts the timeout from the arrival of the call
     worker.gate.open()
     assert await asyncio.gather(*asking) == list(range(10))
     assert worker.ran == list(range(10))

@@ -41,14 +41,15 @@ class Mistake(NamedTuple):
 
 MISTAKES = {
     # leases
-    "leave no margin for drift": Mistake(LockSession._renew, " * HOLD", "", OVERLAP, OneFile, seed=1),
-    "count from the answer": Mistake(LockSession._renew, "began + ", "self._clock() + ", OVERLAP, OneFile, seed=2),
+    "leave no margin for drift": Mistake(LockSession._renew, " * HOLD", "", OVERLAP, OneFile, seed=4),
+    "count from the answer": Mistake(LockSession._renew, "began + ", "self._clock() + ", OVERLAP, OneFile, seed=4),
     "trust an age across a restart": Mistake(
         LockClient.__init__,
         "Observer()",
         "vars(asyncio.get_running_loop()).setdefault(node, Observer())",
         OVERLAP,
         OneFile,
+        seed=6,
     ),
     "count what was seen of earlier versions": Mistake(
         Observer.is_silent, "seen != version", "seen == -1", OVERLAP, OneFile
@@ -65,7 +66,7 @@ MISTAKES = {
         LockClient._join, "ticket.seen.version + 1", "ticket.number", "went back", OneFile
     ),
     "let any token through the fence": Mistake(
-        fence._compare, "token < highest", "False", "the fence", OneFile, seed=2
+        fence._compare, "token < highest", "False", "the fence", OneFile, seed=11
     ),
     # one machine, and etcd
     "change any version in the file": Mistake(
@@ -74,9 +75,7 @@ MISTAKES = {
     "use versions again after a power failure": Mistake(
         OneMachine._skip_lost_versions, "_SKIPPED", "0", "went back", OneFile, seed=1
     ),
-    "do not sync that a job is done": Mistake(
-        LockClient.finish, "durable=True", "durable=False", "again", OneFile, seed=1
-    ),
+    "do not sync that a job is done": Mistake(LockClient.finish, "durable=True", "durable=False", "again", OneFile),
     "change any version in etcd": Mistake(EtcdRegisters.change, '"compare"', '"ignored"', UNEXPLAINED, Etcd),
     # voters
     "take one voter for a majority": Mistake(VoterRegisters.__init__, "// 2 + 1", "// 2", UNEXPLAINED, Voters),
