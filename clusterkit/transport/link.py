@@ -255,7 +255,8 @@ class Link:
             self._carried -= 1
 
     async def _carry(self, stream: Stream, proven: Proven, *, dialled: bool) -> None:
-        if self._forgotten or (dialled and self.open):
+        says_goodbye = self.parting and self.connection is not None  # the peer ignores one on a replaced connection
+        if self._forgotten or (dialled and (self.open or says_goodbye)):
             stream.abort()
             return
         if dialled and self._opening.has_second_dial():

@@ -9,7 +9,9 @@ import pytest
 
 from clusterkit import CallError, Client, DeadLetter, LinkDown, NodeDown, ServerDown
 from clusterkit.errors import PeerLeaving
+from clusterkit.runtime import now
 from clusterkit.testing import Plan, ProcessCluster
+from clusterkit.wire.channel import Reason
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 from tests.integration.cluster_app import Witness
 from tests.integration.cores import fair_time
@@ -102,6 +104,23 @@ async def test_a_goodbye_that_breaks_with_its_connection_is_said_over_the_next()
                 await asyncio.sleep(0.001)
             await both.b.node.aclose()
             await eventually(lambda: both.a.node.ring.get("b") is None)
+
+
+@pytest.mark.simulation(seed=3)  # the second connection opens just after the goodbye has arrived
+async def test_a_late_dial_does_not_replace_the_connection_of_a_goodbye(start_node: NodeFactory) -> None:
+    a = await start_node("a")
+    b = await start_node("b", seeds=(a,))
+    await a.ring.converged()
+    link = b.kernel.links.get("a")
+    assert link is not None
+    stream, proven = await b.kernel.links.dial(a.id.host, a.id.port, "a", lambda: None)
+    await link.settle(now() + PATIENCE)
+    parting = asyncio.create_task(link.part(Reason.LEAVE, now() + PATIENCE))
+    while link.open:
+        await asyncio.sleep(0)
+    await link.carry(stream, proven, dialled=True)
+    await parting
+    await eventually(lambda: "b" not in a.ring, 1.0)
 
 
 # -- what it took
