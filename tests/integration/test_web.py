@@ -13,6 +13,7 @@ import pytest
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed
 
+from tests.conftest import eventually
 from tests.integration.web_servers import PATIENCE, WebServer, listen, own_group, pids, serve
 
 LOOPS = {"fastapi": "uvloop", "starlette": "asyncio", "litestar": "uvloop", "django": "asyncio"}
@@ -20,6 +21,14 @@ LOOPS = {"fastapi": "uvloop", "starlette": "asyncio", "litestar": "uvloop", "dja
 
 
 own_group = pytest.fixture(autouse=True)(own_group)
+
+
+def has_ended(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return True
+    return False
 
 
 def start(framework: str) -> AbstractAsyncContextManager[WebServer]:
@@ -82,6 +91,7 @@ async def test_a_reload_does_not_wait_for_browsers(tmp_path: Path) -> None:
         async with listen(f"{server.url}/news") as events:
             source.write_text("changed = True\n", encoding="utf-8")
             assert [event async for event in events] == []
+        await eventually(lambda: has_ended(before["shop-1"]), PATIENCE)  # it accepts until uvicorn's next tick
         after = await pids(server, 1)
         assert after.keys() == before.keys() == {"shop-1"}
         assert after != before
