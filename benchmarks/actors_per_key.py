@@ -26,7 +26,7 @@ from benchmarks.store import COOKIE, process
 from clusterkit import GenServer, Node, call
 
 Call = Callable[[str], Awaitable[int]]
-GIVE_UP = 60.0  # seconds after a kill
+GIVE_UP = 60.0  # seconds after a start or a kill
 _numbers = count()
 
 
@@ -92,8 +92,9 @@ async def cluster(system: str) -> AsyncIterator[tuple[Any, dict[str, asyncio.sub
             running = await stack.enter_async_context(process(*command, stdout=asyncio.subprocess.PIPE))
             assert running.stdout is not None
             others[(await running.stdout.readline()).decode().strip()] = running
-        while len({await own.owner(f"probe-{number}") for number in range(100)}) <= len(others):
-            await asyncio.sleep(0.1)
+        async with asyncio.timeout(GIVE_UP):  # until each member owns keys
+            while len({await own.owner(f"probe-{number}") for number in range(100)}) <= len(others):
+                await asyncio.sleep(0.1)
         await first_calls(own.add, await remote_keys(own, 1_000), 64)
         yield own, others
 

@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 import msgpack
 
 from clusterkit.errors import ConfigError
-from clusterkit.wire.messages import pack
 
 FORMAT = 1
 _EARLIEST = 100_000_000  # 1973: a smaller number is a delay that was mistaken for a time
@@ -71,7 +70,8 @@ def first_due(alarms: Mapping[str, Alarm]) -> float | None:
 
 def pack_snapshot(snapshot: ActorSnapshot) -> bytes:
     """Return a snapshot as a value of a store."""
-    return pack((FORMAT, *snapshot))
+    packed: bytes = msgpack.packb((FORMAT, *snapshot))
+    return packed
 
 
 def unpack_snapshot(value: Any) -> ActorSnapshot:

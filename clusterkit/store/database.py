@@ -156,7 +156,7 @@ def checksum(*row: Any) -> int:
 
 def _prepare(path: Path, kind: DatabaseKind, first: tuple[str, Sequence[Any]]) -> None:
     """Create a missing file, complete from the first moment, so that an empty one is a damaged one."""
-    has_log = path.with_name(f"{path.name}-wal").exists()  # first: another process may be creating both
+    has_log = Path(f"{path}-wal").exists()  # first: another process may be creating both
     if path.exists():
         if path.is_file() and path.stat().st_size <= 1:  # sqlite takes a file of one byte for an empty one
             raise _damaged(path, kind, "it is empty")
