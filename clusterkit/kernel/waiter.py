@@ -49,7 +49,7 @@ class Waiter:
     def add_done_callback(self, step: Callable[["Waiter"], object], *, context: Context | None = None) -> None:
         """Keep the function that lets the task go on."""
         self._step = step
-        self._context = context or copy_context()
+        self._context = copy_context() if context is None else context  # an empty one is false
 
     def result(self) -> None:
         """Raise `asyncio.CancelledError` if the task was cancelled."""

@@ -1,7 +1,7 @@
 """Tasks that are resumed at once: in their own context, as the current task, with their cancellation."""
 
 import asyncio
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 
 import pytest
 
@@ -134,3 +134,20 @@ def test_an_exit_ends_the_loop_and_not_the_others() -> None:
         asyncio.run(main())
     assert left.value.code == 3
     assert seen == ["went on", "returned"]
+
+
+async def test_a_task_keeps_a_context_that_is_still_empty() -> None:
+    one = waiter()
+
+    async def work() -> str:
+        await one
+        token = whose.set("its own")
+        await asyncio.sleep(0)
+        value = whose.get()
+        whose.reset(token)
+        return value
+
+    task = asyncio.create_task(work(), context=Context())
+    await begin(task)
+    resume_all(one)
+    assert await task == "its own"
