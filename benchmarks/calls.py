@@ -4,9 +4,9 @@
     python benchmarks/calls.py --quick         # 64 B only
     python benchmarks/calls.py --rival erlang  # the same against Erlang/OTP, if `erl` is installed
 
-Each figure is the best of ``--runs`` runs, in turns with the rivals: calls a second, the 50th and 99th percentile of
-one call in microseconds, and the processor time of one call, of both processes together,
-which a busy machine disturbs least. Needs the [uvloop] extra for its rows.
+All rivals keep running, and take short turns at each row, so that a machine whose speed drifts slows all alike. Each figure
+is the median of ``--runs`` turns: calls a second, the 50th and 99th percentile of one call in microseconds, and the
+processor time of one call, of both processes together. Needs the [uvloop] extra for its rows.
 """
 
 from __future__ import annotations
@@ -23,20 +23,23 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+from functools import partial
 from pathlib import Path
+from statistics import median
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from clusterkit import GenServer, Mailbox, Node, Ref, call, cast
 from clusterkit.runtime import memory
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable
+    from collections.abc import AsyncIterator, Awaitable, Iterator
 
 COOKIE = "a benchmark's cookie, not a secret"
 KEYS = "rate", "p50", "p99", "cpu"
 CASTS, LOCAL = 0, -1  # in place of a number of callers
 INSTALL = {"erlang": "apt-get install erlang-base", "uvloop": "pip install -e '.[uvloop]'"}
+Rows = dict[str, dict[str, float]]
 
 
 class Load(NamedTuple):
@@ -162,13 +165,11 @@ async def measure_casts(echo: Ref[Echo], size: int, seconds: float) -> dict[str,
     return {"rate": sent / (time.perf_counter() - start), "p50": 0.0, "p99": 0.0}
 
 
-async def measure_local(size: int, seconds: float) -> dict[str, float]:
+async def measure_local(echo: Ref[Echo], size: int, seconds: float) -> dict[str, float]:
     """Call an actor of the caller's own node."""
-    async with Node("alone@127.0.0.1:0", cookie=COOKIE) as node:
-        echo = await node.start(Echo())
-        before = time.process_time()
-        row = await measure_calls(echo, 1, size, seconds)
-        return row | {"cpu": (time.process_time() - before) * 1e6 / (row["rate"] * seconds)}
+    before = time.process_time()
+    row = await measure_calls(echo, 1, size, seconds)
+    return row | {"cpu": (time.process_time() - before) * 1e6 / (row["rate"] * seconds)}
 
 
 async def with_processor_time(echo: Ref[Echo], measuring: Awaitable[dict[str, float]]) -> dict[str, float]:
@@ -181,19 +182,20 @@ async def with_processor_time(echo: Ref[Echo], measuring: Awaitable[dict[str, fl
     return row | {"cpu": used * 1e6 / (row["rate"] * took)}
 
 
-async def one_run(loop_kind: str, loads: list[Load], seconds: float) -> dict[str, dict[str, float]]:
-    """One pass over all rows."""
-    rows: dict[str, dict[str, float]] = {}
-    async with cluster(loop_kind) as echo:
-        await measure_calls(echo, 64, 64, 0.3)
-        for load in loads:
-            if load.callers == LOCAL:
-                rows[str(load)] = await measure_local(load.size, seconds)
-            elif load.callers == CASTS:
-                rows[str(load)] = await with_processor_time(echo, measure_casts(echo, load.size, seconds))
+async def drive(loop_kind: str) -> None:
+    """Be the calling process: for each line of stdin with size, callers and milliseconds, print a line of figures."""
+    async with cluster(loop_kind) as echo, Node("alone@127.0.0.1:0", cookie=COOKIE) as alone:
+        local = await alone.start(Echo())
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            size, callers, milliseconds = map(int, line.split())
+            seconds = milliseconds / 1000
+            if callers == LOCAL:
+                row = await measure_local(local, size, seconds)
+            elif callers == CASTS:
+                row = await with_processor_time(echo, measure_casts(echo, size, seconds))
             else:
-                rows[str(load)] = await with_processor_time(echo, measure_calls(echo, load.callers, load.size, seconds))
-    return rows
+                row = await with_processor_time(echo, measure_calls(echo, callers, size, seconds))
+            print(*(row[key] for key in KEYS), flush=True)
 
 
 def run(loop_kind: str, main: Any) -> Any:
@@ -205,19 +207,30 @@ def run(loop_kind: str, main: Any) -> Any:
     return asyncio.run(main)
 
 
-Rows = dict[str, dict[str, float]]
+def start(*command: str) -> subprocess.Popen[str]:
+    """Start a process that ends with its stdin."""
+    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
 
-def measure(kind: str, loads: list[Load], seconds: float) -> Rows:
-    """One run of clusterkit on a kind of loop, or of Erlang."""
-    return erlang(loads, seconds) if kind == "erlang" else run(kind, one_run(kind, loads, seconds))
+def take_turn(caller: subprocess.Popen[str], load: Load, seconds: float) -> dict[str, float]:
+    """Let a calling process measure one load."""
+    assert caller.stdout is not None
+    print(*load, int(seconds * 1000), file=caller.stdin, flush=True)
+    return dict(zip(KEYS, map(float, caller.stdout.readline().split()), strict=True))
 
 
-def best(results: list[Rows]) -> Rows:
-    """The best of several runs, figure by figure: what the code does when nothing disturbs it."""
+def measure(kinds: list[str], loads: list[Load], runs: int, seconds: float) -> dict[str, Rows]:
+    """Measure clusterkit on kinds of loops, and Erlang. The first turn of each does not count."""
+    with ExitStack() as stack:
+        ours = partial(start, sys.executable, __file__, "--drive", "--loop")
+        callers = {kind: stack.enter_context(erlang() if kind == "erlang" else ours(kind)) for kind in kinds}
+        _, *turns = (
+            {(kind, load): take_turn(callers[kind], load, seconds) for load in loads for kind in kinds}
+            for _ in range(runs + 1)
+        )
     return {
-        row: {key: (max if key == "rate" else min)(result[row][key] for result in results) for key in KEYS}
-        for row in results[0]
+        kind: {str(load): {key: median(turn[kind, load][key] for turn in turns) for key in KEYS} for load in loads}
+        for kind in kinds
     }
 
 
@@ -226,7 +239,7 @@ def best(results: list[Rows]) -> Rows:
 ERLANG = r"""
 -module(rival).
 -behaviour(gen_server).
--export([init/1, handle_call/3, handle_cast/2, server/0, client/3]).
+-export([init/1, handle_call/3, handle_cast/2, server/0, client/0]).
 init(_) -> {ok, 0}.
 handle_call(counted, _, N) -> {reply, N, N};
 handle_call(used, _, N) -> {reply, used(), N};
@@ -237,11 +250,13 @@ now_us() -> erlang:monotonic_time(microsecond).
 used() -> {Ms, _} = erlang:statistics(runtime), Ms * 1000.
 used(echo) -> used();
 used(Server) -> used() + gen_server:call(Server, used, 60000).
-client(Node, Loads, Ms) ->
-    pong = net_adm:ping(Node), {ok, _} = gen_server:start({local, echo}, ?MODULE, [], []),
-    loop({echo, Node}, <<>>, now_us() + 300000, []),
-    [case Callers of -1 -> row(echo, 1, Size, Ms); _ -> row({echo, Node}, Callers, Size, Ms) end || {Size, Callers} <- Loads],
-    halt(0).
+client() ->
+    pong = net_adm:ping('server@127.0.0.1'), {ok, _} = gen_server:start({local, echo}, ?MODULE, [], []), drive().
+drive() ->
+    case io:fread("", "~d ~d ~d") of
+        {ok, [Size, -1, Ms]} -> row(echo, 1, Size, Ms), drive();
+        {ok, [Size, Callers, Ms]} -> row({echo, 'server@127.0.0.1'}, Callers, Size, Ms), drive();
+        _ -> halt(0) end.
 row(Server, Callers, Size, Ms) ->
     garbage_collect(), Before = gen_server:call(Server, counted), Data = rand:bytes(Size), Me = self(),
     Used = used(Server), T0 = now_us(), End = T0 + Ms * 1000,
@@ -266,8 +281,9 @@ wait(Server, N) -> case gen_server:call(Server, counted, 60000) of N -> ok; _ ->
 """
 
 
-def erlang(loads: list[Load], seconds: float) -> Rows:
-    """The same rows, with two Erlang nodes."""
+@contextmanager
+def erlang() -> Iterator[subprocess.Popen[str]]:
+    """Run two Erlang nodes, and yield the calling one, which does what `drive` does."""
     if not is_installed("erlang"):
         sys.exit(f"no `erl` on this machine: {INSTALL['erlang']}")
     with socket.create_server(("127.0.0.1", 0)) as free:
@@ -288,15 +304,12 @@ def erlang(loads: list[Load], seconds: float) -> Rows:
             "{127,0,0,1}",
         ]
         serving = [*common, "-name", "server@127.0.0.1", "-run", "rival", "server"]
-        pairs = ", ".join(f"{{{size}, {callers}}}" for size, callers in loads)
-        expression = f"rival:client('server@127.0.0.1', [{pairs}], {int(seconds * 1000)})."
-        calling = [*common, "-name", "client@127.0.0.1", "-dist_listen", "false", "-eval", expression]
-        with subprocess.Popen(serving, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=folder) as server:
+        calling = [*common, "-name", "client@127.0.0.1", "-dist_listen", "false", "-run", "rival", "client"]
+        with start(*serving) as server:
             assert server.stdout is not None
             server.stdout.readline()
-            said = subprocess.check_output(calling, cwd=folder, stdin=subprocess.DEVNULL, text=True, timeout=300)
-    rows = (dict(zip(KEYS, map(float, line.split()), strict=True)) for line in said.splitlines())
-    return dict(zip(map(str, loads), rows, strict=True))
+            with start(*calling) as caller:
+                yield caller
 
 
 def table(results: dict[str, dict[str, dict[str, float]]]) -> None:
@@ -319,28 +332,28 @@ def main() -> None:
     """Read the arguments and run."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--serve", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--drive", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--loop", choices=("asyncio", "uvloop"), action="append")
     parser.add_argument("--rival", choices=("erlang",))
     parser.add_argument("--quick", action="store_true", help="64 B only")
-    parser.add_argument("--seconds", type=float, default=1.5, help="of each row")
-    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=0.1, help="of each turn")
+    parser.add_argument("--runs", type=int, default=25)
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args()
-    if options.serve:
-        run(options.loop[0], serve())
+    if options.serve or options.drive:
+        run(options.loop[0], serve() if options.serve else drive(options.loop[0]))
         return
     sizes = [64] if options.quick else [64, 1024, 65536]
     loads = [Load(size, callers) for size in sizes for callers in (1, 64, 256, CASTS)] + [Load(64, LOCAL)]
     kinds = options.loop or (["asyncio", "uvloop"] if is_installed("uvloop") else ["asyncio"])
     if options.rival:
         kinds.append(options.rival)
-    runs = [{kind: measure(kind, loads, options.seconds) for kind in kinds} for _ in range(options.runs)]  # in turns
-    results = {kind: best([each[kind] for each in runs]) for kind in kinds}
+    results = measure(kinds, loads, options.runs, options.seconds)
     if options.json:
         print(json.dumps(results))
         return
     print(
-        f"Python {platform.python_version()}, {os.cpu_count()} cores, {time.strftime('%Y-%m-%d')}, best of {options.runs}"
+        f"Python {platform.python_version()}, {os.cpu_count()} cores, {time.strftime('%Y-%m-%d')}, median of {options.runs}"
     )
     table(results)
 

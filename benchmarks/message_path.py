@@ -19,7 +19,7 @@ from benchmarks.calls import CASTS, LOCAL, Load, Rows
 from benchmarks.side_by_side import machine, markdown, verdict
 
 PAGE = Path(__file__).parents[1] / "docs" / "benchmarks.md"
-RUNS, SECONDS = 5, 0.5
+RUNS, SECONDS = 40, 0.1
 GOALS = {  # the figure that is compared, and its ratio to Erlang's
     Load(64, 64): ("rate", 3.0),
     Load(64, 256): ("rate", 6.0),
@@ -60,8 +60,7 @@ def calls_and_casts() -> str:
             kinds.append(kind)
         else:
             print(f"{kind} is left out; to install it: {command}")
-    runs = [{kind: calls.measure(kind, list(GOALS), SECONDS) for kind in kinds} for _ in range(RUNS)]
-    results = {kind: calls.best([each[kind] for each in runs]) for kind in kinds}
+    results = calls.measure(kinds, list(GOALS), RUNS, SECONDS)
     head = ("load", "clusterkit", erlang_release() if "erlang" in kinds else "Erlang", "ratio", "goal", "uvloop")
     return markdown(head, (row(load, results) for load in GOALS))
 
