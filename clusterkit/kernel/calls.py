@@ -60,7 +60,6 @@ class Call(Outgoing, Waiter):
 
     __slots__ = (
         "_asyncio_future_blocking",
-        "_cancelled",
         "_context",
         "_loop",
         "_step",
@@ -73,6 +72,7 @@ class Call(Outgoing, Waiter):
         "number",
         "outcome",
         "request",
+        "result",
         "slot",
         "started",
     )

@@ -7,6 +7,7 @@ only while the mailbox has room for it, so a flood of large messages stays with 
 from typing import Any
 
 from clusterkit.errors import ProtocolError
+from clusterkit.kernel.large_memory import reserve
 from clusterkit.kernel.router import Router
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import pack_reply
@@ -40,7 +41,7 @@ class LargeReceiver:
             return self._kernel.max_message
         if to is not None and (inbox := self._kernel.find(to)) is not None and not inbox.has_room_for_large():
             return False
-        self._assemblies[link] = Assembly(sizes)
+        self._assemblies[link] = Assembly(sizes, reserve)
         return True
 
     def _add(self, link: Link, piece: bytes) -> bool:

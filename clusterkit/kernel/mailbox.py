@@ -8,6 +8,7 @@ place among them, do not count, and are never dropped.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Generator
+from types import NoneType
 from typing import Any, Literal, get_args
 
 from clusterkit.core.dataclass import dataclass
@@ -62,7 +63,7 @@ class Mailbox:
 class Arrival(Waiter):
     """What the reader of an inbox awaits, again and again."""
 
-    __slots__ = ("_asyncio_future_blocking", "_cancelled", "_context", "_loop", "_step", "is_done")
+    __slots__ = ("_asyncio_future_blocking", "_context", "_loop", "_step", "is_done", "result")
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -72,7 +73,7 @@ class Arrival(Waiter):
     def __await__(self) -> Generator[Any, None, None]:
         self.is_done = False
         self._asyncio_future_blocking = True  # the next lines are those of `Waiter`, inlined
-        self._cancelled = None
+        self.result = NoneType
         return iter((self,))  # type: ignore[return-value]
 
 

@@ -11,6 +11,8 @@ import asyncio
 from asyncio.tasks import _enter_task, _leave_task
 from collections.abc import Callable, Generator, Sequence
 from contextvars import Context, copy_context
+from functools import partial
+from types import NoneType
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from clusterkit.runtime import task_of
@@ -29,12 +31,12 @@ class Waiter:
     _step: Callable[["Waiter"], object] | None
     _asyncio_future_blocking: bool
     _context: Context
-    _cancelled: asyncio.CancelledError | None
+    result: Callable[[], None]  # raises the cancellation; else `NoneType`, which returns None without running Python
 
     def __await__(self) -> Generator[Any, None, None]:
         """Wait until `resume` or `wake`."""
         self._asyncio_future_blocking = True
-        self._cancelled = None
+        self.result = NoneType
         return iter((self,))  # type: ignore[return-value]  # a tuple costs less than a generator
 
     def wake(self) -> None:
@@ -51,16 +53,11 @@ class Waiter:
         self._step = step
         self._context = copy_context() if context is None else context  # an empty one is false
 
-    def result(self) -> None:
-        """Raise `asyncio.CancelledError` if the task was cancelled."""
-        if self._cancelled is not None:
-            raise self._cancelled
-
     def cancel(self, msg: object = None) -> bool:
         """Let the task go on with its cancellation; return False if it is to go on already."""
         if self.is_done:
             return False
-        self._cancelled = asyncio.CancelledError() if msg is None else asyncio.CancelledError(msg)
+        self.result = partial(_raise, asyncio.CancelledError() if msg is None else asyncio.CancelledError(msg))
         self.wake()
         return True
 

@@ -3,11 +3,11 @@
 The envelope is the message with an empty bin in place of each payload. It is small, so it is queued, ordered, withdrawn
 and reported like any other message, and no handler can run before it is written.
 
-Rules (docs/wire.md, "Large messages"): a receiver assembles one message of a peer at a time, and uses memory only for
-the bytes that have arrived.
+Rules (docs/wire.md, "Large messages"): a receiver assembles one message of a peer at a time, and reserves memory for a
+segment when its first piece has arrived.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from io import BytesIO
 from itertools import islice
 from typing import Any, Self
@@ -69,14 +69,15 @@ def _longer_head(size: int) -> int:
 
 
 class Assembly:
-    """The payloads of one large message while they arrive.
+    """The payloads of one large message while they arrive. ``reserve`` makes the buffer for a segment of some length.
 
     >>> assembly = Assembly([[3]])
     >>> assembly.add(b"ab"), assembly.add(b"c"), assembly.fill([3, "log", b""])
     (True, True, [3, 'log', b'abc'])
     """
 
-    def __init__(self, sizes: Sequence[Sequence[int]]) -> None:
+    def __init__(self, sizes: Sequence[Sequence[int]], reserve: Callable[[int], BytesIO] = lambda _: BytesIO()) -> None:
+        self._reserve = reserve
         self._counts = list(map(len, sizes))
         self._sizes = [size for payload in sizes for size in payload]
         self._segments: list[bytes] = []
@@ -91,6 +92,8 @@ class Assembly:
         """Append the next piece; return False if it reaches beyond the end of its segment."""
         if self.is_complete or len(piece) > (missing := self._sizes[len(self._segments)] - self._growing.tell()):
             return False
+        if not self._growing.tell():
+            self._growing = self._reserve(missing)
         self._growing.write(piece)
         if len(piece) == missing:
             self._segments.append(self._growing.getvalue())

@@ -111,7 +111,7 @@ async def test_a_timeout_ends_the_wait() -> None:
 
 
 def test_an_exit_ends_the_loop_and_not_the_others() -> None:
-    seen: list[str] = []
+    seen, tasks = list[str](), list[asyncio.Task[None]]()
 
     async def main() -> None:
         one, other = waiter(), waiter()
@@ -124,7 +124,7 @@ def test_an_exit_ends_the_loop_and_not_the_others() -> None:
             await other
             seen.append("went on")
 
-        tasks = [asyncio.create_task(leave()), asyncio.create_task(stay())]
+        tasks.extend((asyncio.create_task(leave()), asyncio.create_task(stay())))
         await begin(tasks[1])
         resume_all(one, other)
         seen.append("returned")
@@ -133,6 +133,7 @@ def test_an_exit_ends_the_loop_and_not_the_others() -> None:
     with pytest.raises(SystemExit) as left:
         asyncio.run(main())
     assert left.value.code == 3
+    assert tasks[0].exception() is left.value
     assert seen == ["went on", "returned"]
 
 

@@ -1,0 +1,36 @@
+"""Memory for a large value that arrives in pieces.
+
+A buffer that grows is copied from time to time, which blocks the event loop. So the whole length is reserved at first;
+the system gives it memory when it is written. Linux is asked for huge pages: with those of 4 KiB, filling a buffer takes
+five times as long, and freeing 250 MB blocks the loop for 17 ms.
+"""
+
+import mmap
+from contextlib import suppress
+from io import BytesIO
+
+_HUGE_FROM = 4 << 20  # bytes: so there is a whole huge page in it
+_MADV_HUGEPAGE: int | None = getattr(mmap, "MADV_HUGEPAGE", None)
+
+
+def reserve(size: int) -> BytesIO:
+    """Return a buffer whose ``getvalue`` makes no copy when exactly ``size`` bytes were written.
+
+    >>> buffer = reserve(3)
+    >>> buffer.write(b"abc"), buffer.getvalue()
+    (3, b'abc')
+    """
+    buffer = BytesIO(bytes(size))
+    if size >= _HUGE_FROM and _MADV_HUGEPAGE is not None:
+        with buffer.getbuffer() as view, suppress(ImportError, OSError, AttributeError):
+            _advise_huge_pages(view)
+    return buffer
+
+
+def _advise_huge_pages(view: memoryview) -> None:
+    """Give advice that the system may ignore. `mmap` has it too, but its memory cannot become `bytes` without a copy."""
+    import ctypes  # noqa: PLC0415 - some builds of Python lack it
+
+    address = ctypes.addressof(ctypes.c_char.from_buffer(view))
+    skipped = -address % mmap.PAGESIZE
+    ctypes.CDLL(None).madvise(ctypes.c_void_p(address + skipped), ctypes.c_size_t(len(view) - skipped), _MADV_HUGEPAGE)
