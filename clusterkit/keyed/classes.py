@@ -123,7 +123,9 @@ class ActorClasses:
         _check_class(cls, options.factory or cls)
         schema = Schema(cls, options.factory or cls, _NOT_STATE)
         defaults = b"" if options.save == "never" else schema.pack_defaults()
-        return Persistence(schema, defaults, store, Tasks(f"actors/{self._node.kernel.id.name}", self._tasks))
+        return Persistence(
+            schema, defaults, store, Tasks(f"actors/{self._node.kernel.id.name}", self._tasks, logged=False)
+        )
 
     # -- leaving and coming back
 

@@ -17,6 +17,7 @@ from clusterkit.errors import ClusterError, NotSaved
 from clusterkit.kernel.request import CALL, SIGNAL, Request
 from clusterkit.keyed.copies import as_received
 from clusterkit.keyed.state import ActorState
+from clusterkit.wire.codec import SCALARS
 from clusterkit.wire.messages import Code
 from clusterkit.wire.signatures import UNTYPED
 
@@ -53,35 +54,34 @@ class ReplyGate:
         """Answer a call. Raises `UnsupportedPayload` and `MessageTooLarge`."""
         process = self._process
         may_leave = process.commit()
-        if request.link is None or not may_leave:  # the value may be a part of the state, and change with it
+        if type(value) not in SCALARS and (request.link is None or not may_leave):  # it may change with the state
             handler = type(process.actor).__handlers__.get(request.handler)
             value = as_received(value, "reply", (handler.signature if handler else UNTYPED).result)
         if may_leave:
             process.kernel.reply(request, value)
-        else:
-            self._hold(request, partial(process.kernel.reply, request, value))
+        elif request.expects_reply:
+            request.expects_reply = False  # nothing else answers it meanwhile
+            process.state.when_saved(partial(self._release, process.kernel.reply, request, value))
 
     def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
         """Answer a call with an error. What a handler has changed before a crash is not saved."""
         process = self._process
-        send = partial(process.kernel.fail, request, code, error, maybe=maybe)
+        send = partial(process.kernel.fail, error=error, maybe=maybe)
         if issubclass(type(error), type(process.actor).crash_on) or process.commit():
-            send()
-        else:
-            self._hold(request, send)
+            send(request, code)
+        elif request.expects_reply:
+            request.expects_reply = False
+            process.state.when_saved(partial(self._release, send, request, code))
 
-    def _hold(self, request: Request, send: Callable[[], None]) -> None:
-        if request.expects_reply:
-            request.expects_reply = False  # nothing else answers it meanwhile
-            self._process.state.when_saved(partial(self._release, request, send))
-
-    def _release(self, request: Request, send: Callable[[], None], failure: NotSaved | None) -> None:
+    def _release(
+        self, send: Callable[[Request, Any], None], request: Request, answer: Any, failure: NotSaved | None
+    ) -> None:
         request.expects_reply = True
         try:
             if failure is not None:
                 raise copy(failure)  # each caller adds its own traceback
-            send()
-        except ClusterError as error:
+            send(request, answer)
+        except Exception as error:  # noqa: BLE001 - the code of the user's types runs in it
             self._process.kernel.fail(request, Code.RAISED, error, maybe=True)
 
 

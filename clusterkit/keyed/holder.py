@@ -29,7 +29,7 @@ from clusterkit.keyed.options import ActorOptions
 from clusterkit.keyed.owners import ActorOwners
 from clusterkit.keyed.state import Persistence
 from clusterkit.keyed.usage import Usage
-from clusterkit.runtime import now
+from clusterkit.runtime import Tasks, now
 
 logger = logging.getLogger("clusterkit.actors")
 
@@ -72,7 +72,8 @@ class ClassHolder(GenServer):
         self._owners = owners
         self._has_alarms = has_alarms
         self._alarm_clock = AlarmClock(persistence.store, owners, self._wake)
-        self._handover = KeyHandover(node, owners, persistence.tasks, self._alarm_clock.reload)
+        self._tasks = Tasks(f"handover/{node.kernel.id.name}", persistence.writers)
+        self._handover = KeyHandover(node, owners, self._tasks, self._alarm_clock.reload)
         self._context = ClassContext(options.save, persistence, self._handover, self._alarm_clock)
         self._running: dict[str, Activation] = {}
         self._moving: set[str] = set()  # keys that run here and have another owner
@@ -240,4 +241,5 @@ class ClassHolder(GenServer):
         for activation in self._running.values():
             activation.kill()
         self._alarm_clock.close()
-        await self._context.persistence.tasks.aclose()
+        await self._tasks.aclose()
+        await self._context.persistence.writers.aclose()

@@ -23,6 +23,7 @@ from clusterkit.wire.codec import PLAIN, Codec
 from clusterkit.wire.codec_containers import TypedDictCodec
 from clusterkit.wire.field_checks import Mismatch
 from clusterkit.wire.payload import PayloadError, decode, decode_plain, encode
+from clusterkit.wire.payload_checks import is_plain
 from clusterkit.wire.signatures import LazyCodec
 
 _HINT = "if it is not state, begin its name with _"
@@ -99,12 +100,13 @@ class Schema:
     def pack(self, actor: Any, unknown: Mapping[str, bytes], last: bytes = b"") -> bytes:
         """Pack the fields of an actor, and the ``unknown`` ones that `restore` returned. Raises `UnsupportedPayload`.
 
-        This runs after each message. Plain values that equal the ``last`` result need none of the checks of `encode`.
+        This runs after each message. Plain values are packed once, and not checked if they equal the ``last`` result.
         """
         values = {name: getattr(actor, name) for name in self._names}
         try:
-            if self._packer.pack(values) == last:
-                return last
+            packed: bytes = self._packer.pack(values)
+            if packed == last or (not unknown and not self._codec.packs and is_plain(values, len(packed))):
+                return packed
         except (TypeError, ValueError, OverflowError):
             pass
         packed = encode(values, "state", self._codec)

@@ -70,7 +70,7 @@ def first_due(alarms: Mapping[str, Alarm]) -> float | None:
 
 def pack_snapshot(snapshot: ActorSnapshot) -> bytes:
     """Return a snapshot as a value of a store."""
-    packed: bytes = msgpack.packb((FORMAT, *snapshot))
+    packed: bytes = msgpack.packb((FORMAT, *snapshot), buf_size=256)  # by default it reserves 256 KiB
     return packed
 
 

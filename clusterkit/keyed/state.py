@@ -12,11 +12,13 @@ from typing import Any, NamedTuple
 
 from clusterkit.core.foreign_errors import name_of, text_of
 from clusterkit.core.text import one_line
-from clusterkit.errors import Conflict, NoQuorum, NotSaved, StateUnreadable, StoreError, UsageError
+from clusterkit.errors import NoQuorum, NotSaved, StateUnreadable, StoreError, UsageError
 from clusterkit.keyed.schema import Schema
 from clusterkit.keyed.snapshot import ActorSnapshot, Alarm
 from clusterkit.keyed.storage import SnapshotStore
 from clusterkit.runtime import Tasks
+from clusterkit.store.operations import OK, Outcome
+from clusterkit.store.pending import report_to
 
 logger = logging.getLogger("clusterkit.actors")
 
@@ -30,7 +32,7 @@ class Persistence(NamedTuple):
     defaults: bytes
     """The packed fields of a new actor, which need not be saved."""
     store: SnapshotStore
-    tasks: Tasks
+    writers: Tasks
 
 
 class ActorState:
@@ -50,13 +52,15 @@ class ActorState:
         self._version = ""
         self._attributes = 0  # how many the actor had at the last save
         self._unknown: dict[str, bytes] = {}
-        self._waiting: list[tuple[int, OnSaved]] = []  # each with the number of the snapshot that it waits for
-        self._writer: asyncio.Task[None] | None = None
+        self._writing: ActorSnapshot | None = None
+        self._waiting: list[OnSaved] = []  # for the write that is under way
+        self._waiting_next: list[OnSaved] = []
+        self._flushed: asyncio.Event | None = None
 
     @property
     def is_saving(self) -> bool:
         """Whether a write is under way."""
-        return self._writer is not None
+        return self._writing is not None
 
     async def load(self) -> None:
         """Give the actor its saved state. Raises `StateUnreadable` and `NoQuorum`."""
@@ -86,7 +90,7 @@ class ActorState:
             version = self._version
             if await self._persistence.store.version(self._key) == version:
                 return True
-            if self._writer is None and self._version == version:  # else the change was this run's own
+            if self._writing is None and self._version == version:  # else the change was this run's own
                 break
         return False
 
@@ -102,11 +106,13 @@ class ActorState:
         except Exception as error:  # noqa: BLE001 - the code of the user's types runs in it
             self._refuse_changes(_not_saved(self._shown, error))  # those of earlier handlers are still written
             return False
-        if fields != latest.fields or self.alarms != latest.alarms or (self.is_deleted and self._version):
+        must_delete = self.is_deleted and (self._version or self._writing is not None)
+        if fields != latest.fields or self.alarms != latest.alarms or must_delete:
             self._latest = ActorSnapshot(latest.saves + 1, fields, schema.types, dict(self.alarms))
-            if self._writer is None:
-                self._writer = self._persistence.tasks.spawn(self._write_all(), self._shown)
-        return self._writer is None
+            if self._writing is None:
+                self._write()
+            return False
+        return self._writing is None
 
     def _warn_of_strays(self) -> None:
         self._attributes = len(vars(self._actor))
@@ -117,43 +123,53 @@ class ActorState:
     def when_saved(self, callback: OnSaved) -> None:
         """Call ``callback`` when what `save` has begun is saved, or with the error."""
         if self.failure is None:
-            self._waiting.append((self._latest.saves, callback))
+            (self._waiting if self._latest is self._writing else self._waiting_next).append(callback)
         else:
             callback(self.failure)
 
     async def flush(self) -> bool:
         """Wait until what `save` has begun has ended, and return whether it is saved."""
-        if self._writer is not None:
-            await asyncio.wait([self._writer])
+        if self._writing is not None:
+            self._flushed = self._flushed or asyncio.Event()
+            await self._flushed.wait()
         return self.failure is None
 
-    async def _write_all(self) -> None:
-        try:
-            while (snapshot := self._latest) is not self.saved:
-                await self._write(snapshot)
-                self.saved = snapshot
-                waiting, self._waiting = self._waiting, [each for each in self._waiting if each[0] > snapshot.saves]
-                for _, callback in waiting[: len(waiting) - len(self._waiting)]:
-                    callback(None)
-                self._written(None)
-        except Exception as error:  # noqa: BLE001 - the callers' to handle
-            self.fail(_not_saved(self._shown, error))
-        finally:
-            self._writer = None
-
-    async def _write(self, snapshot: ActorSnapshot) -> None:
+    def _write(self) -> None:
+        snapshot = self._writing = self._latest
         store, had_alarms = self._persistence.store, bool(self.saved.alarms)
-        deletes = self.is_deleted and not snapshot.alarms
-        if had_alarms or not deletes:
-            self._version = await store.write(self._key, snapshot, self._version, had_alarms=had_alarms)
-        if deletes:
-            await store.delete(self._key, self._version)
-            self._version = ""
+        if self.is_deleted or bool(snapshot.alarms) != had_alarms:
+            deletes = self.is_deleted and not snapshot.alarms
+            steps = store.write_in_steps(self._key, snapshot, self._version, had_alarms=had_alarms, deletes=deletes)
+            report_to(self._wrote, self._persistence.writers.spawn(steps, self._shown))
+            return
+        try:
+            store.write(self._key, snapshot, self._version, self._wrote)
+        except Exception as error:  # noqa: BLE001 - the callers' to handle
+            self._wrote(error)
+
+    def _wrote(self, outcome: Outcome | BaseException) -> None:
+        assert self._writing is not None
+        snapshot, self._writing = self._writing, None
+        if isinstance(outcome, BaseException):
+            self.fail(_not_saved(self._shown, outcome))
+        elif outcome[0] != OK:
+            self.fail(_superseded(self._shown))
+        else:
+            self.saved, self._version = snapshot, outcome[2]
+            waiting, self._waiting, self._waiting_next = self._waiting, self._waiting_next, []
+            for callback in waiting:
+                callback(None)
+            self._written(None)
+            if self._latest is not snapshot:
+                self._write()
+        if self._writing is None and self._flushed is not None:
+            self._flushed.set()
+            self._flushed = None
 
     def fail(self, error: NotSaved) -> None:
         """Take no further changes, and give an error to all that wait."""
-        waiting, self._waiting = self._waiting, []
-        for _, callback in waiting:
+        waiting, self._waiting, self._waiting_next = self._waiting + self._waiting_next, [], []
+        for callback in waiting:
             callback(error)
         self._refuse_changes(error)
 
@@ -163,10 +179,12 @@ class ActorState:
             self._written(error)
 
 
-def _not_saved(shown: str, error: Exception) -> NotSaved:
-    if isinstance(error, Conflict):
-        text = f"a change of {shown} was not saved: another member has taken this key over and changed it; call again"
-        return NotSaved(text, reason="superseded", executed="maybe")
+def _superseded(shown: str) -> NotSaved:
+    text = f"a change of {shown} was not saved: another member has taken this key over and changed it; call again"
+    return NotSaved(text, reason="superseded", executed="maybe")
+
+
+def _not_saved(shown: str, error: BaseException) -> NotSaved:
     if isinstance(error, NoQuorum | StoreError | UsageError):
         silent = ", ".join(error.silent) if isinstance(error, NoQuorum) else ""
         why = f"{silent} did not answer" if silent else text_of(error).partition(";")[0]

@@ -10,7 +10,12 @@ from contextlib import suppress
 
 from clusterkit.errors import Conflict, NoQuorum
 from clusterkit.keyed.snapshot import ActorSnapshot, pack_snapshot, unpack_snapshot
+from clusterkit.store.entries import from_fields
+from clusterkit.store.limits import pack
+from clusterkit.store.operations import OK, KeyOperation, Outcome
+from clusterkit.store.pending import OnOutcome
 from clusterkit.store.placement import USUAL_COPIES
+from clusterkit.store.ring_store import key_places
 from clusterkit.store.stores import MAX_NAME, Stores
 
 _STATES, _ALARMS = "clusterkit.actors.", "clusterkit.alarms."
@@ -19,12 +24,14 @@ _SHARE = 0.8  # of a call's timeout: the caller learns that there is no majority
 
 
 class SnapshotStore:
-    """Reads and writes snapshots. All methods raise `NoQuorum`."""
+    """Reads and writes snapshots. All fail with `NoQuorum`; a write over another version has the outcome `CONFLICT`."""
 
     def __init__(self, stores: Stores, name: str, call_timeout: float) -> None:
         self._stores = stores
-        self._states = stores.find(_STATES + name, USUAL_COPIES, _SHARE * call_timeout)
-        self._index = stores.find(_ALARMS + name, USUAL_COPIES, _SHARE * call_timeout)
+        self._timeout = _SHARE * call_timeout
+        self._states = stores.find(_STATES + name, USUAL_COPIES, self._timeout)
+        self._index = stores.find(_ALARMS + name, USUAL_COPIES, self._timeout)
+        self._place = key_places(_STATES + name, USUAL_COPIES)
         self.ring_key = self._states.ring_key
 
     @property
@@ -46,20 +53,39 @@ class SnapshotStore:
             return None, item.version
         return max(map(unpack_snapshot, (item.value, *item.siblings)), key=lambda each: each.saves), item.version
 
-    async def write(self, key: str, snapshot: ActorSnapshot, version: str, *, had_alarms: bool) -> str:
-        """Replace one version of a snapshot, and return the new version. Raises `Conflict`."""
+    def write(self, key: str, snapshot: ActorSnapshot, version: str, callback: OnOutcome) -> None:
+        """Begin to replace one version of a snapshot, where the index stays as it is. Raises `MessageTooLarge`."""
+        self._stores.submit(self._operation(key, snapshot, version), self._timeout, callback)
+
+    async def write_in_steps(
+        self, key: str, snapshot: ActorSnapshot, version: str, *, had_alarms: bool, deletes: bool
+    ) -> Outcome:
+        """Replace one version of a snapshot and keep the index; then delete the snapshot, if it ``deletes``."""
+        if had_alarms or not deletes:
+            outcome = await self._write_indexed(key, snapshot, version, had_alarms=had_alarms)
+            if outcome[0] != OK or not deletes:
+                return outcome
+            version = outcome[2]
+        return await self._stores.do(self._operation(key, None, version), self._timeout)
+
+    async def _write_indexed(self, key: str, snapshot: ActorSnapshot, version: str, *, had_alarms: bool) -> Outcome:
         if snapshot.alarms and not had_alarms:
             await self._index.put(key, None)
         entry = await self._index.item(key) if had_alarms and not snapshot.alarms else None
-        version = await self._states.put(key, pack_snapshot(snapshot), version=version)
-        if entry is not None:
+        outcome = await self._stores.do(self._operation(key, snapshot, version), self._timeout)
+        if entry is not None and outcome[0] == OK:
             with suppress(Conflict, NoQuorum):  # an entry too many costs only a read
                 await self._index.delete(key, version=entry.version)
-        return version
+        return outcome
 
-    async def delete(self, key: str, version: str) -> None:
-        """Delete one version of a snapshot that has no alarms. Raises `Conflict`."""
-        await self._states.delete(key, version=version)
+    def _operation(self, key: str, snapshot: ActorSnapshot | None, version: str) -> KeyOperation:
+        """Return the put of a snapshot over a version; for None the delete."""
+        stores = self._stores
+        whole, part = self._place(key)
+        kind, packed = (
+            ("delete", None) if snapshot is None else ("put", pack(pack_snapshot(snapshot), stores.max_value))
+        )
+        return from_fields(KeyOperation, (kind, part, whole, packed, None, version, stores.new_request(), None))
 
     async def keys_with_alarms(self) -> AsyncIterator[str]:
         """Iterate over the index."""

@@ -48,6 +48,17 @@ class Operations(Protocol):
         """Return what asks all members."""
 
 
+def key_places(name: str, copies: int) -> Callable[[str], tuple[str, int]]:
+    """Return a function that gives a key of this store as the copies have it, and its partition."""
+    prefix, first = f"{name}\0", partition_of(copies, 0)
+
+    def place(key: str) -> tuple[str, int]:
+        whole = prefix + check_key(key)
+        return whole, first + crc32(whole.encode()) % PARTITIONS
+
+    return place
+
+
 class Store:
     """Values by key, shared by the members of a ring: ``node.store("carts")``.
 
@@ -76,7 +87,7 @@ class Store:
         self.name = name
         self._stores = stores
         self._copies = copies
-        self._first_part = partition_of(copies, 0)
+        self._place = key_places(name, copies)
         self._merge = merge
         self._prefix = f"{name}\0"
         self._unpack = unpack
@@ -84,11 +95,6 @@ class Store:
 
     def __repr__(self) -> str:
         return f"<Store {self.name!r}>"
-
-    def _place(self, key: str) -> tuple[str, int]:
-        """Return a key as the copies have it, and its partition."""
-        whole = self._prefix + check_key(key)
-        return whole, self._first_part + crc32(whole.encode()) % PARTITIONS
 
     def ring_key(self, key: str) -> str:
         """Return the place of a key on the hash ring: ``node.ring.range(place)`` are the members that should hold it."""

@@ -1,131 +1,18 @@
-"""Sends operations to the members that lead their partitions, many in one message, and again when those change."""
+"""Sends operations to the members that lead their partitions, and again when those change."""
 
 import asyncio
-from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from itertools import chain
-from math import inf
-from typing import Any, TypeAlias
 
 from clusterkit.core.backoff import Backoff
-from clusterkit.errors import ClusterError, NoQuorum
-from clusterkit.runtime import Tasks, clock, rng, until
-from clusterkit.store.operations import MOVED, SILENT, KeyOperation, Outcome
+from clusterkit.errors import NoQuorum
+from clusterkit.runtime import Tasks, rng, until
+from clusterkit.store.courier import LATE, NOBODY, Courier, Recipient, Work
+from clusterkit.store.operations import MOVED, KeyOperation, Outcome
 
-_MAX_BATCH = 1_000  # operations in one message
-_PATIENCE = 0.01  # seconds to wait for an answer before the next message is sent
 _FIRST_RETRY, _LAST_RETRY = 0.005, 0.25  # seconds
 _HOPS = 4  # members that name another one, before one of them must lead the partition itself
-_OPERATION = 96  # bytes beside key and value
-
-_NOBODY: Outcome = (MOVED, None, "", None, None)
-_LATE: Outcome = (SILENT, None, "", None, None)
-
-_Waiting: TypeAlias = tuple[KeyOperation, float, "asyncio.Future[Outcome]"]
-Work: TypeAlias = Callable[[Sequence[KeyOperation], float], Awaitable[Sequence[Any]]]
-"""Does operations within some seconds, and returns their outcomes."""
-
-
-class Courier:
-    """The operations for one member. Those that come while a message is on its way share the next one.
-
-    It does not wait long for an answer: a partition without a majority must not delay the others.
-    """
-
-    def __init__(self, work: Work, tasks: Tasks, limit: int) -> None:
-        self._work = work
-        self._tasks = tasks
-        self._limit = limit
-        self._loop = asyncio.get_running_loop()
-        self._now = clock()
-        self._waiting: deque[_Waiting] = deque()
-        self._sent: dict[int, list[_Waiting]] = {}  # by the turn in which they were sent
-        self._turn = 0  # counts the tasks that send, one at a time
-        self._is_sending = False
-        self._timer: asyncio.TimerHandle | None = None
-        self._sweep_at = inf
-
-    def do(self, operation: KeyOperation, deadline: float) -> "asyncio.Future[Outcome]":
-        """Do an operation. Its outcome is `MOVED` if the member cannot be asked."""
-        done: asyncio.Future[Outcome] = self._loop.create_future()
-        self._waiting.append((operation, deadline, done))
-        if deadline < self._sweep_at:
-            self._look_at(deadline)
-        if not self._is_sending:
-            self._begin_turn()
-        return done
-
-    def _look_at(self, deadline: float) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer, self._sweep_at = self._loop.call_at(deadline, self._sweep), deadline
-
-    def _sweep(self) -> None:
-        """End what is late: one timer for all operations, because most have an outcome long before."""
-        self._timer, self._sweep_at = None, inf
-        time = self._loop.time()
-        left = [each for each in self._all() if not each[2].done()]
-        for _, deadline, done in left:
-            if deadline <= time:
-                done.set_result(_LATE)
-        if later := [deadline for _, deadline, done in left if not done.done()]:
-            self._look_at(min(later))
-
-    def close(self) -> None:
-        """End all operations that wait."""
-        if self._timer is not None:
-            self._timer.cancel()
-        for _, _, done in self._all():
-            if not done.done():
-                done.set_result(_LATE)
-
-    def _all(self) -> list[_Waiting]:
-        return [*chain.from_iterable(self._sent.values()), *self._waiting]
-
-    def _begin_turn(self) -> None:
-        self._is_sending = True
-        self._turn += 1
-        self._tasks.spawn(self._send_all(self._turn), "operations")
-
-    async def _send_all(self, turn: int) -> None:
-        """Send one message after the other, until there is none, or until an answer takes long: then another task goes on."""
-        while turn == self._turn and (batch := self._take()):
-            self._sent[turn] = batch
-            late = self._loop.call_later(_PATIENCE, self._begin_turn)
-            try:
-                await self._send(batch)
-            finally:
-                late.cancel()
-                del self._sent[turn]
-            await asyncio.sleep(0)  # the callers that go on now share the next message too
-        if turn == self._turn:
-            self._is_sending = False
-
-    def _take(self) -> list[_Waiting]:
-        batch: list[_Waiting] = []
-        size = 0
-        while self._waiting and len(batch) < _MAX_BATCH:
-            operation, _, done = self._waiting[0]
-            size += _OPERATION + len(operation.key) + len(operation.packed or b"")
-            if operation.fence:
-                size += len(operation.fence[0].encode())
-            if size > self._limit and batch:
-                break
-            each = self._waiting.popleft()
-            if not done.done():
-                batch.append(each)
-        return batch
-
-    async def _send(self, batch: list[_Waiting]) -> None:
-        operations, deadlines, futures = zip(*batch, strict=True)
-        try:
-            outcomes = await self._work(operations, max(0.001, max(deadlines) - self._now()))
-        except ClusterError:
-            outcomes = [_NOBODY] * len(batch)
-        for done, outcome in zip(futures, outcomes, strict=True):
-            if not done.done():
-                done.set_result(outcome)
 
 
 class StoreRouter:
@@ -156,10 +43,12 @@ class StoreRouter:
         self._couriers: dict[str, Courier] = {}
         self._rng = rng(f"store:{me}")
 
-    def send(self, operation: KeyOperation, deadline: float) -> "asyncio.Future[Outcome] | None":
-        """Send an operation to the leader of its partition; None if that is not known."""
-        name = self._leaders.get(operation.part)
-        return None if name is None else (self._couriers.get(name) or self._new_courier(name)).do(operation, deadline)
+    def send(self, operation: KeyOperation, deadline: float, recipient: Recipient) -> bool:
+        """Send an operation to the leader of its partition; return False if that is not known."""
+        if (name := self._leaders.get(operation.part)) is None:
+            return False
+        (self._couriers.get(name) or self._new_courier(name)).do(operation, deadline, recipient)
+        return True
 
     def close(self) -> None:
         """End all operations that wait."""
@@ -175,15 +64,15 @@ class StoreRouter:
         is_sent = outcome is not None
         backoff = Backoff(_FIRST_RETRY, _LAST_RETRY, self._rng)
         with suppress(TimeoutError):
-            while outcome is not _LATE:
+            while outcome is not LATE:
                 if outcome is not None:
                     silent = tuple(outcome[2].split()) or silent
                     self._leaders.pop(operation.part, None)
                     await until(deadline, asyncio.sleep(backoff.next()))
                 if operation.part not in self._leaders:
                     await until(deadline, self._find(operation.part))
-                outcome = _NOBODY
-                if (sent := self.send(operation, deadline)) is not None:
+                outcome = NOBODY
+                if self.send(operation, deadline, sent := asyncio.Future[Outcome]()):
                     is_sent = True
                     outcome = await sent
                     if outcome[0] < MOVED:

@@ -19,6 +19,7 @@ from clusterkit.errors import ClusterError, ConfigError, NoQuorum, StoreError, U
 from clusterkit.kernel.events import StoreConflict
 from clusterkit.runtime import Tasks, clock, entropy, now, task_of
 from clusterkit.store.copy import Copy
+from clusterkit.store.courier import Work
 from clusterkit.store.directory import has_file, open_disk
 from clusterkit.store.entries import StoreEntry
 from clusterkit.store.journal import Disk
@@ -27,11 +28,12 @@ from clusterkit.store.member import StoreMember
 from clusterkit.store.merging import Merge, check_merge
 from clusterkit.store.operations import MOVED, SILENT, KeyOperation, Outcome
 from clusterkit.store.pages import ALL
+from clusterkit.store.pending import OnOutcome, PendingOperation, report_to
 from clusterkit.store.placement import MAX_COPIES, META_KEY, USUAL_COPIES
 from clusterkit.store.readers import Readers
 from clusterkit.store.records import pack_rows, unpack_rows
 from clusterkit.store.ring_store import Store
-from clusterkit.store.router import StoreRouter, Work
+from clusterkit.store.router import StoreRouter
 from clusterkit.store.server import SERVER, StoreServer
 from clusterkit.store.status import Holding, StoreStatus
 from clusterkit.store.views import VIEWS, Views
@@ -63,6 +65,7 @@ class Stores:
         self._directory = node.ring.state_directory
         self._server: Process | None = None
         self._tasks = Tasks(f"stores/{self._kernel.id.name}")
+        self._retries = Tasks(f"stores/{self._kernel.id.name}", self._tasks, logged=False)
         self._member: StoreMember | None = None
         self._router: StoreRouter | None = None
         self._readers: Readers | None = None
@@ -178,17 +181,39 @@ class Stores:
         assert self._router is not None
         assert self._member is not None
         self._member.check()
+        sent = self._kernel.loop.create_future()
+        outcome: Outcome | None = await sent if self._router.send(operation, deadline, sent) else None
+        if outcome is None or outcome[0] >= MOVED:
+            return await self._try_again(operation, deadline, outcome)
+        self.operations[operation.kind, outcome[0]] += 1
+        return outcome
+
+    async def _try_again(self, operation: KeyOperation, deadline: float, outcome: Outcome | None) -> Outcome:
+        assert self._router is not None
+        assert self._member is not None
+        self._member.check()
         try:
-            outcome = None if (sent := self._router.send(operation, deadline)) is None else await sent
-            if outcome is None or outcome[0] >= MOVED:
-                self._member.check()
-                outcome = await self._router.try_again(operation, deadline, outcome)
+            outcome = await self._router.try_again(operation, deadline, outcome)
         except NoQuorum:
             self.operations[operation.kind, SILENT] += 1
             self._member.check()
             raise
         self.operations[operation.kind, outcome[0]] += 1
         return outcome
+
+    def submit(self, operation: KeyOperation, timeout: float, callback: OnOutcome) -> None:
+        """Begin what `do` does, on the node's loop. Later ``callback`` gets the outcome or the error; it must not raise."""
+        pending = PendingOperation(operation, self._now() + timeout, callback, self._tried)
+        if not (self._is_open and self._router is not None and self._router.send(operation, pending.deadline, pending)):
+            report_to(callback, self._retries.spawn(self.do(operation, timeout), "operation"))
+
+    def _tried(self, pending: PendingOperation, outcome: Outcome) -> None:
+        if outcome[0] < MOVED:
+            self.operations[pending.operation.kind, outcome[0]] += 1
+            pending.callback(outcome)
+        else:
+            again = self._try_again(pending.operation, pending.deadline, outcome)
+            report_to(pending.callback, self._retries.spawn(again, "operation"))
 
     def own_copy(self, part: int) -> Copy | None:
         """Return the copy that this node holds of a partition; None if it should not have one."""
@@ -267,6 +292,7 @@ class Stores:
         self._is_open = False
         if self._router is not None:
             self._router.close()
+        await self._retries.aclose()
         await self._tasks.aclose()
 
 

@@ -14,8 +14,8 @@ from clusterkit import ClusterError, Config, Node
 from clusterkit.keyed.activation import Activation
 from clusterkit.keyed.handover import KeyHandover
 from clusterkit.keyed.route import Route
+from clusterkit.keyed.storage import SnapshotStore
 from clusterkit.runtime import rng
-from clusterkit.store.ring_store import Store
 from clusterkit.testing import Conditions, SimCluster, simulate
 from tests.support.journals import Journal, Ledger, hold_journals
 
@@ -146,8 +146,8 @@ def test_versions_alone_keep_two_copies_from_answering(monkeypatch: pytest.Monke
             break
     else:
         pytest.fail("there never were two copies")
-    put: Any = Store.put
-    monkeypatch.setattr(Store, "put", lambda self, key, value, version=None: put(self, key, value))
+    write: Any = SnapshotStore.write
+    monkeypatch.setattr(SnapshotStore, "write", lambda self, key, value, _, done: write(self, key, value, None, done))
     assert is_found("lost", ["join", "join"])
 
 

@@ -315,3 +315,17 @@ async def test_a_call_does_not_overtake_a_large_cast() -> None:
         await cart.drop_in("x" * (2 << 20))
         await cart.add("pear")
         assert [len(item) for item in await cart.read()] == [2 << 20, 4]
+
+
+class Ticket(Cart):
+    @call
+    async def tear_up(self) -> None:
+        await asyncio.sleep(0.0005)
+        self.delete_state()
+
+
+async def test_a_state_is_deleted_while_its_first_write_is_under_way() -> None:
+    async with ring_of(Ticket) as sim:
+        tickets = sim["a"].actors(Ticket)
+        await asyncio.gather(tickets["ada"].add("seat"), tickets["ada"].tear_up())
+        assert await tickets["ada"].read() == {}
