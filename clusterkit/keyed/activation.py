@@ -224,6 +224,8 @@ class Activation(Process):
             self._end_alarm(tag, alarm)
             raise
         self._end_alarm(tag, alarm)
+        if self._context.save == "after":  # only a write sets the clock for the next alarm
+            self.state.save()
 
     def _end_alarm(self, tag: str, alarm: Alarm) -> None:
         alarms = self.state.alarms

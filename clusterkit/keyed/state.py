@@ -42,7 +42,7 @@ class ActorState:
         self.alarms: dict[str, Alarm] = {}
         self.failure: NotSaved | None = None
         self.is_deleted = False
-        """Whether the next write deletes the snapshot."""
+        """Whether the next `save` deletes the snapshot."""
         self.saved = self._latest = ActorSnapshot(0, persistence.defaults, persistence.schema.types, {})
         self._persistence = persistence
         self._actor = actor
@@ -52,6 +52,7 @@ class ActorState:
         self._version = ""
         self._attributes = 0  # how many the actor had at the last save
         self._unknown: dict[str, bytes] = {}
+        self._deletes = False  # `is_deleted` when the latest snapshot was taken: a later handler may still crash
         self._writing: ActorSnapshot | None = None
         self._waiting: list[OnSaved] = []  # for the write that is under way
         self._waiting_next: list[OnSaved] = []
@@ -106,9 +107,10 @@ class ActorState:
         except Exception as error:  # noqa: BLE001 - the code of the user's types runs in it
             self._refuse_changes(_not_saved(self._shown, error))  # those of earlier handlers are still written
             return False
-        must_delete = self.is_deleted and (self._version or self._writing is not None)
+        must_delete = self.is_deleted and not self._deletes and (self._version or self._writing is not None)
         if fields != latest.fields or self.alarms != latest.alarms or must_delete:
             self._latest = ActorSnapshot(latest.saves + 1, fields, schema.types, dict(self.alarms))
+            self._deletes = self.is_deleted
             if self._writing is None:
                 self._write()
             return False
@@ -137,9 +139,9 @@ class ActorState:
     def _write(self) -> None:
         snapshot = self._writing = self._latest
         store, had_alarms = self._persistence.store, bool(self.saved.alarms)
-        if self.is_deleted or bool(snapshot.alarms) != had_alarms:
-            deletes = self.is_deleted and not snapshot.alarms
-            steps = store.write_in_steps(self._key, snapshot, self._version, had_alarms=had_alarms, deletes=deletes)
+        if self._deletes or bool(snapshot.alarms) != had_alarms:
+            kept = None if self._deletes else snapshot
+            steps = store.write_in_steps(self._key, kept, self._version, had_alarms=had_alarms)
             report_to(self._wrote, self._persistence.writers.spawn(steps, self._shown))
             return
         try:
@@ -168,6 +170,7 @@ class ActorState:
 
     def fail(self, error: NotSaved) -> None:
         """Take no further changes, and give an error to all that wait."""
+        self._latest = self._writing or self.saved
         waiting, self._waiting, self._waiting_next = self._waiting + self._waiting_next, [], []
         for callback in waiting:
             callback(error)

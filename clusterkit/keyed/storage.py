@@ -58,20 +58,13 @@ class SnapshotStore:
         self._stores.submit(self._operation(key, snapshot, version), self._timeout, callback)
 
     async def write_in_steps(
-        self, key: str, snapshot: ActorSnapshot, version: str, *, had_alarms: bool, deletes: bool
+        self, key: str, snapshot: ActorSnapshot | None, version: str, *, had_alarms: bool
     ) -> Outcome:
-        """Replace one version of a snapshot and keep the index; then delete the snapshot, if it ``deletes``."""
-        if had_alarms or not deletes:
-            outcome = await self._write_indexed(key, snapshot, version, had_alarms=had_alarms)
-            if outcome[0] != OK or not deletes:
-                return outcome
-            version = outcome[2]
-        return await self._stores.do(self._operation(key, None, version), self._timeout)
-
-    async def _write_indexed(self, key: str, snapshot: ActorSnapshot, version: str, *, had_alarms: bool) -> Outcome:
-        if snapshot.alarms and not had_alarms:
+        """Replace one version of a snapshot, or delete it for None, and keep the index."""
+        has_alarms = snapshot is not None and bool(snapshot.alarms)
+        if has_alarms and not had_alarms:
             await self._index.put(key, None)
-        entry = await self._index.item(key) if had_alarms and not snapshot.alarms else None
+        entry = await self._index.item(key) if had_alarms and not has_alarms else None
         outcome = await self._stores.do(self._operation(key, snapshot, version), self._timeout)
         if entry is not None and outcome[0] == OK:
             with suppress(Conflict, NoQuorum):  # an entry too many costs only a read

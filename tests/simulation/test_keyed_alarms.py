@@ -9,7 +9,7 @@ import pytest
 from clusterkit import ConfigError, GenServer, TimerFired, UsageError, call
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
-from tests.support.carts import key_on, ring_of, running
+from tests.support.carts import key_on, ring_of, running, writes
 
 pytestmark = pytest.mark.simulation(seed=1)
 
@@ -118,3 +118,24 @@ async def test_alarms_that_could_not_ring_are_refused() -> None:
             await sim["a"].actors(deaf)["ada"].at(1, "tick")
         with pytest.raises(ConfigError, match="tag"):
             await sim["a"].actors(Sleeper)["ada"].at(1, 7)
+
+
+async def test_a_state_expires_although_its_member_dies_after_one_write() -> None:
+    async with ring_of(Sleeper) as sim:
+        sleepers = sim["a"].actors(Sleeper)
+        await sleepers[key_on(sleepers, "b")].at(0.1, "expire")
+        before = writes(sim)
+        async with asyncio.timeout(1):
+            while writes(sim) == before:
+                await asyncio.sleep(0.0005)
+        sim.crash("b", reset=True)
+        await asyncio.sleep(10)
+        assert await stored(sim, "actors") == []
+
+
+async def test_alarms_do_not_wait_for_each_other_with_save_after() -> None:
+    async with ring_of(Sleeper, save="after") as sim:
+        sleeper = sim["a"].actors(Sleeper)["ada"]
+        await asyncio.gather(*(sleeper.at(1, tag) for tag in "abcdefgh"))
+        await asyncio.sleep(1.5)
+        assert len(await sleeper.read()) == 8

@@ -329,3 +329,40 @@ async def test_a_state_is_deleted_while_its_first_write_is_under_way() -> None:
         tickets = sim["a"].actors(Ticket)
         await asyncio.gather(tickets["ada"].add("seat"), tickets["ada"].tear_up())
         assert await tickets["ada"].read() == {}
+
+
+async def test_a_state_is_deleted_with_one_write() -> None:
+    async with ring_of(Ticket) as sim:
+        ticket = sim["a"].actors(Ticket)["ada"]
+        await ticket.add("seat")
+        await ticket.tear_up()
+        assert (await ticket.read(), writes(sim)) == ({}, 2)
+
+
+async def test_a_handler_that_deletes_and_crashes_leaves_the_changes_before_it() -> None:
+    class Brittle(Cart):
+        @call
+        async def tear_up(self) -> None:
+            self.delete_state()
+            raise ZeroDivisionError
+
+    async with ring_of(Brittle) as sim:
+        cart = sim["a"].actors(Brittle)["ada"]
+        await cart.read()
+        answers = await asyncio.gather(cart.add("pear"), cart.add("pear"), cart.tear_up(), return_exceptions=True)
+        assert (answers[1], await cart.read()) == (2, {"pear": 2})
+
+
+async def test_a_killed_actor_begins_no_further_write() -> None:
+    class Doomed(Cart):
+        @call
+        async def die(self) -> None:
+            assert self._clusterkit_process is not None
+            self._clusterkit_process.kill()
+
+    async with ring_of(Doomed) as sim:
+        cart = sim["a"].actors(Doomed)["ada"]
+        await cart.read()
+        await asyncio.gather(cart.add("pear"), cart.add("pear"), cart.die(), return_exceptions=True)
+        await asyncio.sleep(1)
+        assert writes(sim) == 1
