@@ -10,7 +10,7 @@ changed: what one version of a program has saved, the same version can read.
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from copy import deepcopy
-from functools import partial
+from functools import cached_property, partial
 from types import UnionType
 from typing import Any, ClassVar, Final, Union, get_args, get_origin
 from zlib import crc32
@@ -19,8 +19,9 @@ import msgpack
 
 from clusterkit.errors import ConfigError, UnsupportedPayload
 from clusterkit.wire.annotations import codec_of, hints_of, names_in, written_annotations
-from clusterkit.wire.codec import PLAIN, Codec
+from clusterkit.wire.codec import PLAIN, Codec, all_parts
 from clusterkit.wire.codec_containers import TypedDictCodec
+from clusterkit.wire.codec_objects import DataclassCodec, ModelCodec
 from clusterkit.wire.field_checks import Mismatch
 from clusterkit.wire.payload import PayloadError, decode, decode_plain, encode
 from clusterkit.wire.payload_checks import is_plain
@@ -93,9 +94,15 @@ class Schema:
     def pack_defaults(self) -> bytes:
         """Pack the fields of a new actor. Raises `ConfigError` if they cannot be saved."""
         try:
-            return self.pack(self._sample, {})
+            packed = self.pack(self._sample, {})
         except UnsupportedPayload as error:
             raise ConfigError(f"{type(self._sample).__name__} cannot be saved: {error}; {_HINT}") from None
+        for name, value in self._read_back(packed).items():
+            given, loaded = type(getattr(self._sample, name)), type(value)
+            if loaded.__module__ == "builtins" != given.__module__:
+                text = f"{type(self._sample).__name__}.{name} would be loaded as a plain {loaded.__name__}"
+                raise ConfigError(f"{text}: annotate it in the class as {given.__name__}; {_HINT}")
+        return packed
 
     def pack(self, actor: Any, unknown: Mapping[str, bytes], last: bytes = b"") -> bytes:
         """Pack the fields of an actor, and the ``unknown`` ones that `restore` returned. Raises `UnsupportedPayload`.
@@ -110,7 +117,21 @@ class Schema:
         except (TypeError, ValueError, OverflowError):
             pass
         packed = encode(values, "state", self._codec)
-        return _join({**_split(packed), **unknown}) if unknown else packed
+        whole = _join({**_split(packed), **unknown}) if unknown else packed
+        if whole != last and self._has_objects:
+            self._read_back(packed)
+        return whole
+
+    @cached_property
+    def _has_objects(self) -> bool:
+        """Whether loading runs validators, which have not seen what a handler assigned to an attribute."""
+        return any(isinstance(each, DataclassCodec | ModelCodec) for each in all_parts(self._codec.inner))
+
+    def _read_back(self, packed: bytes) -> Any:
+        try:
+            return decode(packed, "state", self._codec)
+        except PayloadError as error:
+            raise UnsupportedPayload(str(error), path=error.path) from None
 
     def restore(self, actor: Any, packed: bytes, types: Mapping[str, int]) -> dict[str, bytes]:
         """Give an actor its saved fields, and return those that its class lacks.

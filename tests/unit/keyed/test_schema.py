@@ -1,14 +1,15 @@
 """Fields of actors, and states that outlive the class which saved them."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
+from http import HTTPStatus
 from typing import Any, ClassVar
 
 import pytest
 
-from clusterkit import ConfigError
+from clusterkit import ConfigError, UnsupportedPayload
 from clusterkit.keyed.schema import Schema
 
 
@@ -109,3 +110,28 @@ def test_an_attribute_that_is_no_field_is_named_once() -> None:
     cart = schema.new()
     cart.key = cart.total = cart._cache = 1
     assert [schema.new_strays(cart) for _ in range(2)] == [["total"], []]
+
+
+@pytest.mark.parametrize("value", [Counter(), defaultdict(list), HTTPStatus.OK])
+def test_a_default_that_would_come_back_as_another_type_is_refused(value: Any) -> None:
+    attributes: dict[str, Any] = {"__init__": lambda self: setattr(self, "thing", value)}
+    with pytest.raises(ConfigError, match=f"Cart.thing.*annotate it in the class as {type(value).__name__}"):
+        schema_of(attributes).pack_defaults()
+    assert schema_of(attributes, thing=type(value)).pack_defaults()
+
+
+@dataclass
+class Stock:
+    left: int = 0
+
+    def __post_init__(self) -> None:
+        if self.left < 0:
+            raise ValueError("oversold")
+
+
+def test_an_object_that_its_class_would_refuse_to_load_is_not_saved() -> None:
+    schema = schema_of(stock=Stock)
+    cart, last = schema.new(), schema.pack_defaults()
+    cart.stock.left -= 1
+    with pytest.raises(UnsupportedPayload, match=r"stock.*oversold"):
+        schema.pack(cart, {}, last)
