@@ -18,6 +18,7 @@ from clusterkit.testing import ProcessCluster
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 from tests.integration.cli_runs import Run, run_all
 from tests.support import forked
+from tests.support.cable import Cable
 from tests.support.carts import Cart
 from tests.support.journals import Journal, Ledger
 
@@ -72,8 +73,24 @@ async def test_forty_users_lose_nothing_while_the_processes_are_killed_in_turn()
 
 
 @pytest.mark.parametrize("count", [2_000, pytest.param(100_000, marks=[pytest.mark.long, pytest.mark.timeout(3600)])])
-async def test_many_keys_while_members_join_leave_hang_and_are_killed(count: int) -> None:
+async def test_many_keys_while_members_join_leave_hang_are_killed_and_cut_off(count: int) -> None:
     keys, ledger, chance = [f"key-{number}" for number in range(count)], Ledger(), Random(1)
+
+    async def cut_off() -> None:
+        cable = Cable()
+        async with Node("edge@127.0.0.1:0", cookie=cluster.cookie, config=QUICK, network=cable) as edge:
+            await edge.ring.join("processes", [node.id.address], timeout=HUNG)
+            beyond = edge.actors(Journal)
+            its_keys = [key for key in keys[:200] if beyond.owner(key) == edge.id]
+            assert its_keys
+            await append_to_all(ledger, beyond, its_keys)
+            await all_copies(node)
+            with cable.unplugged():
+                assert not any(await asyncio.gather(*(ledger.append(beyond, key) for key in its_keys)))
+                await append_to_all(ledger, journals, its_keys)
+            await append_to_all(ledger, beyond, its_keys)
+            await all_copies(node)
+            await edge.aclose(drain=False)
 
     async def befall() -> None:
         await all_copies(node)
@@ -87,6 +104,7 @@ async def test_many_keys_while_members_join_leave_hang_and_are_killed(count: int
         await all_copies(node)
         cluster["c"].terminate()
         await cluster["c"].ended(timeout=120)
+        await cut_off()
 
     async with ProcessCluster("abcd", app=APP) as cluster, cluster.observer(config=QUICK) as node:
         journals = node.actors(Journal)
