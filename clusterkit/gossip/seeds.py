@@ -45,6 +45,24 @@ _SAME_COOKIE = "All nodes of a ring need the same cookie and, with TLS, certific
 _LATER = 30.0  # seconds between two rounds once this node has joined
 
 
+class _CookieDoubt:
+    """Counts the failed authentications at one seed: a connection that breaks in the handshake looks like one."""
+
+    def __init__(self) -> None:
+        self._left = _REJECTIONS
+
+    def accepted(self) -> None:
+        """Be more patient with a seed that has accepted the cookie."""
+        self._left = 2 * _REJECTIONS
+
+    def excuses(self, error: Exception) -> bool:
+        """Return whether an error is a failed authentication that does not prove another cookie yet."""
+        if type(error) is not AuthFailed:
+            return False
+        self._left -= 1
+        return self._left > 0
+
+
 class SeedDialer:
     """Dials the seeds of one ring. ``outbid`` is awaited with a later incarnation of this node that a seed knows."""
 
@@ -108,7 +126,8 @@ class SeedDialer:
             all_failed = not self._unanswered and None not in self._outcomes.values()
             if all_failed and alone and not self._has_answer():
                 raise TimeoutError
-            if all_failed and now() >= review_at:
+            is_due = now() >= review_at
+            if all_failed and is_due:
                 if not wait and self._nobody_listens():
                     raise TimeoutError
                 if self.failures and review_at < inf:
@@ -117,7 +136,7 @@ class SeedDialer:
                     logger.warning("node %s: no seed has accepted it yet (%s); still dialling", me, self.tried)
             self.news.clear()
             try:
-                await until(min(deadline, review_at) if all_failed else deadline, self.news.wait())
+                await until(min(deadline, review_at) if all_failed and not is_due else deadline, self.news.wait())
             except TimeoutError:
                 if now() >= deadline:
                     raise
@@ -189,29 +208,9 @@ class SeedDialer:
     async def _dial_until_accepted(self, address: SeedAddress) -> None:
         config = self._kernel.config
         backoff = Backoff(config.redial_first, config.redial_most, rng(f"seed:{address.shown}"))
-        once, rejections, review_at = self.accepted.is_set(), 0, now() + _REVIEW_AFTER
+        once, cookie, review_at = self.accepted.is_set(), _CookieDoubt(), now() + _REVIEW_AFTER
         try:
-            while self.fatal is None:
-                try:
-                    await self._kernel.links.dial_seed(address.host, address.port, address.name)
-                    rejections = -_REJECTIONS  # the seed has accepted our cookie
-                    self._outcomes[address] = None
-                except DialledSelf as error:
-                    self._own_addresses.add(address)
-                    del self._outcomes[address]
-                    if address.name is not None:
-                        self._refused[address] = WrongNode(f"dialled {address.name!r}, and {error}")
-                    return
-                except (OSError, ClusterError) as error:
-                    rejections += type(error) is AuthFailed
-                    guessing = type(error) is AuthFailed and rejections < _REJECTIONS
-                    final = await self._failed(address, error)
-                    outbid = isinstance(error, OldIncarnation) and error.known
-                    if not (guessing or outbid or isinstance(error, CrossedDials)):
-                        self._outcomes[address] = error
-                        self.news.set()
-                    if final and not guessing:
-                        return
+            while self.fatal is None and await self._dial_once(address, cookie):
                 if once or self.accepted.is_set():
                     return
                 delay = config.redial_first + backoff.next()
@@ -224,6 +223,29 @@ class SeedDialer:
         finally:
             self._dialling.pop(address, None)
             self.news.set()
+
+    async def _dial_once(self, address: SeedAddress, cookie: _CookieDoubt) -> bool:
+        """Dial a seed and record the outcome; return whether it may be dialled again."""
+        try:
+            await self._kernel.links.dial_seed(address.host, address.port, address.name)
+        except DialledSelf as error:
+            self._own_addresses.add(address)
+            del self._outcomes[address]
+            if address.name is not None:
+                self._refused[address] = WrongNode(f"dialled {address.name!r}, and {error}")
+            return False
+        except (OSError, ClusterError) as error:
+            is_final = await self._failed(address, error)
+            if cookie.excuses(error):
+                return True
+            is_outbid = isinstance(error, OldIncarnation) and error.known
+            if not (is_outbid or isinstance(error, CrossedDials)):
+                self._outcomes[address] = error
+                self.news.set()
+            return not is_final
+        cookie.accepted()
+        self._outcomes[address] = None
+        return True
 
     async def _failed(self, address: SeedAddress, error: OSError | ClusterError) -> bool:
         """Record a failure; return whether this address is not to be dialled again."""

@@ -3,11 +3,12 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from itertools import count
 
 import pytest
 
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import AuthFailed, ConfigError, NameConflict, WrongNode, WrongRing
+from clusterkit.errors import AuthFailed, ConfigError, JoinTimeout, NameConflict, WrongNode, WrongRing
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.gossip.seeds import SeedDialer
 from clusterkit.kernel.kernel import Kernel
@@ -132,6 +133,20 @@ async def test_a_callable_is_asked_anew_until_one_is_found() -> None:
         await eventually(lambda: dialer._kernel.links.get("b") is not None, timeout=60)
         assert asked > 2
         assert dialer.searching
+
+
+async def test_a_join_rests_while_its_callable_finds_no_seed(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with Floors() as floors, seeking(floors) as me:
+        dialer, looks = me.add(list), count()
+        clear = dialer.news.clear
+
+        def look() -> None:
+            assert next(looks) < 20
+            clear()
+
+        monkeypatch.setattr(dialer.news, "clear", look)
+        with pytest.raises(JoinTimeout):
+            await dialer.joined(3.0, alone=False, wait=True)
 
 
 async def test_a_callable_that_fails_is_a_failure_and_asked_again() -> None:
