@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import logging
 import typing
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol, TypeVar
@@ -21,6 +22,8 @@ from clusterkit.keyed.state import Persistence
 from clusterkit.keyed.storage import MAX_CLASS_NAME, SnapshotStore
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.stores import Stores
+
+logger = logging.getLogger("clusterkit.actors")
 
 A = TypeVar("A", bound=GenServer)
 _NOT_STATE = frozenset((*dir(GenServer), "key"))
@@ -123,6 +126,9 @@ class ActorClasses:
         _check_class(cls, options.factory or cls)
         schema = Schema(cls, options.factory or cls, _NOT_STATE)
         defaults = b"" if options.save == "never" else schema.pack_defaults()
+        for name, kind in schema.flattened().items() if defaults else ():
+            text = "%s.%s will be loaded as a plain value: annotate it in the class as %s"
+            logger.warning(text, cls.__name__, name, kind.__name__)
         return Persistence(
             schema, defaults, store, Tasks(f"actors/{self._node.kernel.id.name}", self._tasks, logged=False)
         )

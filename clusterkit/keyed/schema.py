@@ -10,6 +10,7 @@ changed: what one version of a program has saved, the same version can read.
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from copy import deepcopy
+from dataclasses import Field
 from functools import cached_property, partial
 from types import UnionType
 from typing import Any, ClassVar, Final, Union, get_args, get_origin
@@ -94,15 +95,17 @@ class Schema:
     def pack_defaults(self) -> bytes:
         """Pack the fields of a new actor. Raises `ConfigError` if they cannot be saved."""
         try:
-            packed = self.pack(self._sample, {})
+            return self.pack(self._sample, {})
         except UnsupportedPayload as error:
             raise ConfigError(f"{type(self._sample).__name__} cannot be saved: {error}; {_HINT}") from None
-        for name, value in self._read_back(packed).items():
-            given, loaded = type(getattr(self._sample, name)), type(value)
-            if loaded.__module__ == "builtins" != given.__module__:
-                text = f"{type(self._sample).__name__}.{name} would be loaded as a plain {loaded.__name__}"
-                raise ConfigError(f"{text}: annotate it in the class as {given.__name__}; {_HINT}")
-        return packed
+
+    def flattened(self) -> dict[str, type]:
+        """Return the fields whose defaults would be loaded as plain values, each with the type that it loses."""
+        given = {name: type(getattr(self._sample, name)) for name in self._names}
+        loaded = self._read_back(self.pack_defaults())
+        return {
+            name: kind for name, kind in given.items() if type(loaded[name]).__module__ == "builtins" != kind.__module__
+        }
 
     def pack(self, actor: Any, unknown: Mapping[str, bytes], last: bytes = b"") -> bytes:
         """Pack the fields of an actor, and the ``unknown`` ones that `restore` returned. Raises `UnsupportedPayload`.
@@ -179,6 +182,8 @@ def _is_constant(hint: Any) -> bool:
 
 def _default(cls: type, name: str, hint: Any) -> Callable[[], Any]:
     """Return what makes the first value of a field: a copy of the value in the class, None, or an empty one."""
+    if isinstance(getattr(cls, name, None), Field):
+        raise ConfigError(f"{cls.__name__}.{name} needs no field(): give a plain default, and each actor gets a copy")
     if hasattr(cls, name):
         return partial(deepcopy, getattr(cls, name))
     kind = get_origin(hint) or hint

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from collections import Counter
 from typing import Any
 
 import pytest
@@ -366,3 +367,13 @@ async def test_a_killed_actor_begins_no_further_write() -> None:
         await asyncio.gather(cart.add("pear"), cart.add("pear"), cart.die(), return_exceptions=True)
         await asyncio.sleep(1)
         assert writes(sim) == 1
+
+
+async def test_a_field_that_loses_its_type_is_named_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    class Counting(Cart):
+        def __init__(self) -> None:
+            self.visits = Counter[str]()
+
+    async with ring_of(Counting, "a") as sim:
+        assert await sim["a"].actors(Counting)["ada"].add("pear") == 1
+    assert "Counting.visits will be loaded as a plain value: annotate it in the class as Counter" in caplog.text

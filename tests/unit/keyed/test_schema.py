@@ -1,7 +1,7 @@
 """Fields of actors, and states that outlive the class which saved them."""
 
 from collections import Counter, defaultdict
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
 from http import HTTPStatus
@@ -113,11 +113,15 @@ def test_an_attribute_that_is_no_field_is_named_once() -> None:
 
 
 @pytest.mark.parametrize("value", [Counter(), defaultdict(list), HTTPStatus.OK])
-def test_a_default_that_would_come_back_as_another_type_is_refused(value: Any) -> None:
+def test_a_default_that_would_come_back_as_another_type_is_named(value: Any) -> None:
     attributes: dict[str, Any] = {"__init__": lambda self: setattr(self, "thing", value)}
-    with pytest.raises(ConfigError, match=f"Cart.thing.*annotate it in the class as {type(value).__name__}"):
-        schema_of(attributes).pack_defaults()
-    assert schema_of(attributes, thing=type(value)).pack_defaults()
+    assert schema_of(attributes).flattened() == {"thing": type(value)}
+    assert schema_of(attributes, thing=type(value)).flattened() == {}
+
+
+def test_a_default_in_the_manner_of_dataclasses_is_explained() -> None:
+    with pytest.raises(ConfigError, match=r"Cart\.things needs no field"):
+        schema_of({"things": field(default_factory=list)}, things=list[str])
 
 
 @dataclass
