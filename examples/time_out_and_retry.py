@@ -26,7 +26,7 @@ async def pay(till: Ref[Till], amount: int, takes: float = 0.0) -> int | None:
     except (CallTimeout, NodeDown) as error:
         print(f"{type(error).__name__}, executed: {error.executed}")
         if error.executed == "no":  # proven: no handler ran
-            return await till.with_(timeout=2.0).call(Till.pay, amount)
+            return await till.with_(timeout=10.0).call(Till.pay, amount)
         return None  # "maybe": only you know whether once more is harmless
     except (NoSuchServer, MailboxFull) as error:
         print("not now:", error)

@@ -12,6 +12,7 @@ def load(student: str) -> int:
     """Ask for one score; a plain function, so it runs in a thread and may block."""
     time.sleep(SLOW)  # noqa: TID251 - this is what makes it slow
     with closing(sqlite3.connect(os.environ["SCORES_DATABASE"])) as database, database:
+        database.execute("PRAGMA synchronous = OFF")  # the tally of questions need not wait for the disk
         database.execute("INSERT INTO asked VALUES (?)", [student])
         found = database.execute("SELECT score FROM scores WHERE student = ?", [student]).fetchone()
     if found is None:

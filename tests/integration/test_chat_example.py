@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import signal
+from itertools import count
 from pathlib import Path
 
 import httpx
@@ -29,13 +30,26 @@ async def enter(page: Page, name: str) -> None:
     await page.run(f"name.value = {json.dumps(name)}; name.onchange()")
 
 
-async def worker_of(page: Page, name: str) -> str:
-    """The worker that a person is connected to, as a page shows it."""
+async def worker_of(page: Page, name: str, *, refresh: bool = False) -> str:
+    """The worker that a person is connected to, as a page shows it; by itself it looks every two seconds."""
     find = (
         f"[...people.children].find(each => each.firstChild.textContent == {json.dumps(name)})?.lastChild.textContent"
     )
-    worker: str = await page.until(find)
+    worker: str = await page.until(f"look().then(() => {find})" if refresh else find)
     return worker
+
+
+async def leave_worker(page: Page, name: str, worker: str) -> str:
+    """Connect again until chance picks another worker; return the name that the person has there.
+
+    Each connection has a name of its own, because the list of people may still show earlier ones.
+    """
+    latest, numbers = name, count(2)
+    async with asyncio.timeout(PATIENCE):
+        while await worker_of(page, latest, refresh=True) == worker:
+            latest = f"{name} {next(numbers)}"
+            await enter(page, latest)
+    return latest
 
 
 async def write(page: Page, text: str) -> None:
@@ -69,8 +83,8 @@ async def talk_in_browsers(server: WebServer, folder: Path) -> None:
         ada, bob = await browser.open(server.url), await browser.open(server.url)
         await enter(ada, ADA)
         await enter(bob, BOB)
-        while await worker_of(bob, BOB) == (worker := await worker_of(bob, ADA)):
-            await enter(bob, BOB)  # connects again, by chance to another worker
+        worker = await worker_of(bob, ADA)
+        name = await leave_worker(bob, BOB, worker)
         await write(ada, ODD)
         await bob.until("messages.children.length == 1")
         assert await shown(bob) == [f"{ADA} {ODD}".replace("\n", "")]  # a line of an <input> has no line ends
@@ -88,9 +102,10 @@ async def talk_in_browsers(server: WebServer, folder: Path) -> None:
         await write(ada, "back again")
         await bob.until("messages.children.length == 4")
         texts = await shown(bob)
-        assert texts[1:] == [f"{BOB} are you there?", f"{BOB} hello?", f"{ADA} back again"]
+        assert texts[1:] == [f"{name} are you there?", f"{name} hello?", f"{ADA} back again"]
         await ada.until("messages.children.length == 4")
         assert await shown(ada) == texts
+        await ada.run("messages.replaceChildren()")  # so that the old page is not taken for the new one
         await ada.do("Page.reload")
         await ada.until(
             "document.readyState == 'complete' && typeof messages == 'object' && messages.children.length == 4"

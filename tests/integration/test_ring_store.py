@@ -34,6 +34,7 @@ async def test_all_members_read_and_write_the_same_values(start_node: NodeFactor
     assert await c.store("others").get("ada") is None
 
 
+@pytest.mark.simulation
 async def test_a_member_that_is_cut_off_does_not_begin_a_store_of_its_own(start_node: NodeFactory) -> None:
     a = await start_node("a")
     b, c = await start_node("b", seeds=(a,)), await start_node("c", seeds=(a,))

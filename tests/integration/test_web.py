@@ -89,8 +89,11 @@ async def test_a_reload_does_not_wait_for_browsers(tmp_path: Path) -> None:
     async with serve(*command, "tests.integration.web_apps:use_fastapi") as server:
         before = await pids(server, 1)
         async with listen(f"{server.url}/news") as events:
-            source.write_text("changed = True\n", encoding="utf-8")
-            assert [event async for event in events] == []
+            reading = asyncio.ensure_future(anext(events, None))
+            while not reading.done():  # uvicorn misses a change that comes before its first look at the file
+                source.touch()
+                await asyncio.wait([reading], timeout=20.0)
+            assert reading.result() is None
         await eventually(lambda: has_ended(before["shop-1"]), PATIENCE)  # it accepts until uvicorn's next tick
         after = await pids(server, 1)
         assert after.keys() == before.keys() == {"shop-1"}
