@@ -72,7 +72,6 @@ class Call(Outgoing, Waiter):
         "number",
         "outcome",
         "request",
-        "result",
         "slot",
         "started",
     )

@@ -110,9 +110,12 @@ class Inbound:
             self._deliver(link, messages, woken)
             if self._cancels:
                 self._cancel(link)
-        finally:
-            if woken:
-                resume(self._kernel.loop, woken)
+        except BaseException:
+            for waiter in woken:
+                waiter.resume_later()
+            raise
+        if woken:
+            resume(self._kernel.loop, woken)
 
     def _deliver(self, link: Link, messages: list[Any], woken: list[Waiter]) -> None:
         waiting = link.waiting

@@ -4,10 +4,12 @@ The loop would let an idle actor begin in its next iteration, and the caller go 
 takes its first step inside of the call, and the answer is often there when the call returns.
 
 Rules: no more than 4 such calls run inside of each other, so the stack stays short; and after a millisecond of them one
-call goes through the loop, so that a caller in a tight loop does not keep other tasks from running.
+call goes through the loop, so that a caller in a tight loop does not keep other tasks from running. So does a call
+made while an exception is handled: the actor would see it in `sys.exception`, and as the ``__context__`` of its errors.
 """
 
 import asyncio
+import sys
 
 from clusterkit.kernel.waiter import Waiter, resume
 from clusterkit.runtime import clock
@@ -32,7 +34,7 @@ class InnerCalls:
         if self._spent >= _MOST_SPENT:
             self._spent = 0.0
             return False
-        return self._depth < _MOST_DEEP
+        return self._depth < _MOST_DEEP and sys.exception() is None
 
     def run(self, reader: Waiter) -> None:
         """Let an actor handle its new message up to the first wait."""

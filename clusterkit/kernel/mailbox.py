@@ -8,11 +8,10 @@ place among them, do not count, and are never dropped.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Generator
-from types import NoneType
 from typing import Any, Literal, get_args
 
 from clusterkit.core.dataclass import dataclass
-from clusterkit.errors import ConfigError
+from clusterkit.errors import ConfigError, UsageError
 from clusterkit.kernel.request import CALL, SIGNAL, From, Holder, LargeRequest, Request
 from clusterkit.kernel.waiter import Waiter
 from clusterkit.transport.link import Link
@@ -63,7 +62,7 @@ class Mailbox:
 class Arrival(Waiter):
     """What the reader of an inbox awaits, again and again."""
 
-    __slots__ = ("_asyncio_future_blocking", "_context", "_loop", "_step", "is_done", "result")
+    __slots__ = ("_asyncio_future_blocking", "_context", "_loop", "_step", "is_done")
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -71,9 +70,10 @@ class Arrival(Waiter):
         self._step = None
 
     def __await__(self) -> Generator[Any, None, None]:
+        if not self.is_done:  # the other task would be forgotten, and could not even be cancelled
+            raise UsageError("another task waits for these messages already; read them from one task only")
         self.is_done = False
         self._asyncio_future_blocking = True  # the next lines are those of `Waiter`, inlined
-        self.result = NoneType
         return iter((self,))  # type: ignore[return-value]
 
 

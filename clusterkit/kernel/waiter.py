@@ -11,7 +11,6 @@ import asyncio
 from asyncio.tasks import _enter_task, _leave_task
 from collections.abc import Callable, Generator, Sequence
 from contextvars import Context, copy_context
-from functools import partial
 from types import NoneType
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -28,15 +27,14 @@ class Waiter:
         __slots__ = ()
     _loop: asyncio.AbstractEventLoop
     is_done: bool
-    _step: Callable[["Waiter"], object] | None
+    _step: Callable[[Any], object] | None
     _asyncio_future_blocking: bool
     _context: Context
-    result: Callable[[], None]  # raises the cancellation; else `NoneType`, which returns None without running Python
+    result = NoneType  # the task calls it: it returns None without running Python
 
     def __await__(self) -> Generator[Any, None, None]:
         """Wait until `resume` or `wake`."""
         self._asyncio_future_blocking = True
-        self.result = NoneType
         return iter((self,))  # type: ignore[return-value]  # a tuple costs less than a generator
 
     def wake(self) -> None:
@@ -45,6 +43,15 @@ class Waiter:
             self.is_done = True
             if self._step is not None:  # else the task has not begun to wait, and will not
                 self._loop.call_soon(self._step, self, context=self._context)
+
+    def resume_later(self) -> None:
+        """Do as `wake` for one whose ``is_done`` was set for `resume`."""
+        self.is_done = False
+        self.wake()
+
+    def done(self) -> bool:
+        """Return ``is_done``: anyio asks that of whatever a task waits for."""
+        return self.is_done
 
     # -- called by the task
 
@@ -57,15 +64,18 @@ class Waiter:
         """Let the task go on with its cancellation; return False if it is to go on already."""
         if self.is_done:
             return False
-        self.result = partial(_raise, asyncio.CancelledError() if msg is None else asyncio.CancelledError(msg))
-        self.wake()
+        self.is_done = True
+        if self._step is not None:
+            cancelled = self._loop.create_future()  # not kept here: another task may wait before this one goes on
+            cancelled.cancel(msg)
+            self._loop.call_soon(self._step, cancelled, context=self._context)
         return True
 
 
 def resume(loop: asyncio.AbstractEventLoop, waiters: Sequence[Waiter]) -> None:
     """Let the tasks of waiters go on here and now, one after the other, each up to its next ``await`` that waits.
 
-    The caller has set their ``is_done``.
+    The caller has set their ``is_done``, and handles no exception: the tasks would see it as their own.
     """
     running = task_of(loop)
     if running is not None:
@@ -75,10 +85,21 @@ def resume(loop: asyncio.AbstractEventLoop, waiters: Sequence[Waiter]) -> None:
             try:
                 waiter._context.run(waiter._step, waiter)  # type: ignore[arg-type]
             except BaseException as error:  # noqa: BLE001 - it goes where it goes from all that the loop runs
-                loop.call_soon(_raise, error)
+                if _is_entered(waiter._context):  # shared with a task further up the stack, so the step has not begun
+                    waiter.resume_later()
+                else:
+                    loop.call_soon(_raise, error)
     finally:
         if running is not None:
             _enter_task(loop, running)
+
+
+def _is_entered(context: Context) -> bool:
+    try:
+        context.run(lambda: None)
+    except RuntimeError:
+        return True
+    return False
 
 
 def _raise(error: BaseException) -> NoReturn:

@@ -1,5 +1,7 @@
 """What comes off the wire: calls that are given up, refusals, and batches that break the protocol."""
 
+import asyncio
+import sys
 from typing import Any
 
 import pytest
@@ -174,3 +176,18 @@ async def test_a_function_handles_calls_to_a_name_without_an_actor() -> None:
         pair.b.links.leaving = True
         pair.b.inbound.delivered(pair.back, [call_of(4, "topics")])
         assert len(handled) == 2
+
+
+async def test_a_reader_does_not_see_the_error_of_a_later_message() -> None:
+    async with linked() as pair:
+        inbox, _ = server(pair.b)
+
+        async def read() -> BaseException | None:
+            await inbox.arrival
+            return sys.exception()
+
+        reader = asyncio.create_task(read())
+        await asyncio.sleep(0)
+        with pytest.raises(ProtocolError):
+            pair.b.inbound.delivered(pair.back, [call_of(1), [int(Op.CALL)]])
+        assert await reader is None

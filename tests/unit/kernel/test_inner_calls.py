@@ -1,6 +1,7 @@
 """Idle actors that handle a call of their node before its caller waits, and when they do not."""
 
 import asyncio
+import sys
 
 from clusterkit import GenServer, Node, call
 from tests.conftest import NodeFactory
@@ -72,3 +73,18 @@ async def test_a_long_row_of_calls_inside_of_each_other_gets_through(start_node:
         await node.start(Echo(f"e{number - 1}" if number else None), name=f"e{number}")
     async with asyncio.timeout(20):
         assert await node.ref(Echo, "e29").call(Echo.depth) == 30
+
+
+async def test_a_handler_does_not_see_the_exception_that_its_caller_handles(start_node: NodeFactory) -> None:
+    class Witness(GenServer):
+        @call
+        async def handled(self) -> str:
+            return repr(sys.exception())
+
+    node: Node = await start_node("a")
+    witness = await node.start(Witness())
+    await asyncio.sleep(0)
+    try:
+        int("the caller's")
+    except ValueError:
+        assert await witness.call(Witness.handled) == "None"

@@ -3,8 +3,10 @@
 import asyncio
 from contextvars import Context, ContextVar
 
+import anyio
 import pytest
 
+from clusterkit.errors import UsageError
 from clusterkit.kernel.mailbox import Arrival
 from clusterkit.kernel.waiter import resume
 
@@ -152,3 +154,50 @@ async def test_a_task_keeps_a_context_that_is_still_empty() -> None:
     await begin(task)
     resume_all(one)
     assert await task == "its own"
+
+
+async def wait_on(one: Arrival) -> None:
+    await one
+
+
+async def test_a_cancellation_is_not_lost_when_another_task_takes_over_at_once() -> None:
+    one = waiter()
+    task = asyncio.create_task(wait_on(one))
+    await begin(task)
+    task.cancel()
+    asyncio.get_running_loop().call_soon(one.wake)
+    await one
+    assert task.cancelled()
+
+
+async def test_a_second_reader_is_refused_and_the_first_goes_on() -> None:
+    one = waiter()
+    task = asyncio.create_task(wait_on(one))
+    await begin(task)
+    with pytest.raises(UsageError, match="one task"):
+        one.__await__()
+    one.wake()
+    await task
+
+
+async def test_a_task_whose_context_is_in_use_goes_on_later() -> None:
+    one, shared = waiter(), Context()
+    task = asyncio.create_task(wait_on(one), context=shared)
+    await begin(task)
+    shared.run(resume_all, one)
+    await asyncio.sleep(0)
+    went_on = task.done()
+    if not went_on:
+        resume_all(one)  # else the loop could not close
+    assert went_on
+
+
+async def test_anyio_sees_that_a_task_waits() -> None:
+    one = waiter()
+    task = asyncio.create_task(wait_on(one))
+    await begin(task)
+    async with asyncio.timeout(DEADLINE):
+        await anyio.wait_all_tasks_blocked()
+        one.wake()
+        await anyio.wait_all_tasks_blocked()
+    assert task.done()
