@@ -38,7 +38,8 @@ class TopicMessage:
 class Subscription(EventStream[TopicMessage]):
     """The messages of a topic: ``async with topic.subscribe() as messages: async for message in messages``.
 
-    A `Lagged` stands wherever messages are missing. The iteration ends when the node closes. Read it from one task only.
+    A `Lagged` stands wherever messages are missing. The iteration ends when the node closes. Read it from one task only:
+    a second one that would wait gets `UsageError`.
     """
 
     def __init__(
