@@ -54,7 +54,7 @@ class SnapshotStore:
         return max(map(unpack_snapshot, (item.value, *item.siblings)), key=lambda each: each.saves), item.version
 
     def write(self, key: str, snapshot: ActorSnapshot, version: str, callback: OnOutcome) -> None:
-        """Begin to replace one version of a snapshot, where the index stays as it is. Raises `MessageTooLarge`."""
+        """Begin to replace one version of a snapshot, if the index needs no change. Raises `MessageTooLarge`."""
         self._stores.submit(self._operation(key, snapshot, version), self._timeout, callback)
 
     async def write_in_steps(
