@@ -184,7 +184,7 @@ _EXIT_CODES = (
     "-o",
     "--output",
     envvar="CLUSTERKIT_OUTPUT",
-    type=click.Choice(["auto", "table", "json"]),
+    type=click.Choice(["auto", "table", "json"], case_sensitive=False),
     default="auto",
     show_default=True,
     help="Output format; auto: a table on a terminal, JSON in a pipe.",

@@ -65,6 +65,7 @@ def parse_host_port(text: str, *, whole: str | None = None) -> tuple[str, int]:
     ('::1', 7022)
     """
     shown = text if whole is None else whole
+    _check_single(text, shown)
     if text.startswith("["):
         host, bracket, rest = text[1:].partition("]")
         if not bracket:
@@ -72,20 +73,37 @@ def parse_host_port(text: str, *, whole: str | None = None) -> tuple[str, int]:
         if not rest.startswith(":"):
             raise AddressError(f"address {shown!r}: no ':port' after ']'")
         port_text = rest[1:]
-        try:
-            IPv6Address(host)
-        except ValueError:
-            raise AddressError(f"address {shown!r}: {host!r} is not an IPv6 address") from None
+        if not is_ipv6(host):
+            raise AddressError(f"address {shown!r}: {host!r} is not an IPv6 address")
     else:
         host, colon, port_text = text.rpartition(":")
         if not colon:
             raise AddressError(f"address {shown!r}: no port; write host:port, as 127.0.0.1:7022")
-        if ":" in host:
+        if is_ipv6(host) or is_ipv6(text):
             raise AddressError(f"address {shown!r}: an IPv6 host goes in brackets, as [::1]:7022")
         _check_host(host, shown)
     if not re.fullmatch("[0-9]{1,5}", port_text) or int(port_text) > 65535:
         raise AddressError(f"address {shown!r}: port {port_text!r} is not a number from 0 to 65535")
     return host, int(port_text)
+
+
+def _check_single(text: str, shown: str) -> None:
+    """Refuse a URL and a list of addresses, each with a message of its own."""
+    if re.search(r"\S\s*[,;]\s*\S|:\d+\s+\S", text):
+        raise AddressError(f"address {shown!r}: this is a list of addresses; give each one separately")
+    if "://" in text:
+        raise AddressError(f"address {shown!r}: this is a URL; write it without scheme and path, as 127.0.0.1:7022")
+
+
+def is_ipv6(host: str) -> bool:
+    """Return whether a host is an IPv6 address, without brackets."""
+    if ":" not in host:
+        return False
+    try:
+        IPv6Address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def _check_host(host: str, shown: str) -> None:
@@ -134,6 +152,7 @@ class NodeId:
         """Read ``name@host:port``; raise `AddressError` that says what is wrong."""
         if not isinstance(text, str):
             raise AddressError(f"an address is a str like 'name@host:port', not {type(text).__name__}: {text!r}")
+        _check_single(text, text)
         name, at, rest = text.partition("@")
         if not at:
             raise AddressError(f"address {text!r}: no '@'; write name@host:port, as foo@127.0.0.1:7022")

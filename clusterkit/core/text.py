@@ -1,4 +1,11 @@
-"""Make text from other nodes safe for logs and terminals."""
+"""Make text from users and other nodes safe for logs and terminals."""
+
+_JOINERS = "\u200c\u200d"  # invisible, but part of Persian and Indic words and of emoji
+
+
+def is_visible(char: str) -> bool:
+    """Return whether a character may be written to a terminal or a log as it is."""
+    return char.isprintable() or char in _JOINERS
 
 
 def one_line(text: str) -> str:
@@ -7,4 +14,4 @@ def one_line(text: str) -> str:
     >>> one_line("bad\n  thing\x1b[2J")
     'bad thing?[2J'
     """
-    return "".join(char if char.isprintable() else "?" for char in " ".join(text.split()))
+    return "".join(char if is_visible(char) else "?" for char in " ".join(text.split()))

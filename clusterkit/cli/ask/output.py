@@ -6,6 +6,7 @@ program can read, errors as JSON included.
 
 import json
 import math
+import re
 import sys
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -14,10 +15,11 @@ import click
 
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.settings import Format
-from clusterkit.core.text import one_line
+from clusterkit.core.text import is_visible, one_line
 
 _MOST_SHOWN = 200  # characters of a value in a line
 _EXACT = 1 << 53  # jq and JavaScript round greater numbers
+_NOT_ASCII = re.compile("[\x7f-\U0010ffff]")
 
 
 def wants_json(chosen: Format) -> bool:
@@ -27,7 +29,7 @@ def wants_json(chosen: Format) -> bool:
 
 def print_answer(data: Any, shown: Callable[[Any], str], chosen: Format) -> None:
     """Print an answer."""
-    click.echo(json.dumps({"ok": True, "data": plain(data)}) if wants_json(chosen) else shown(data))
+    click.echo(to_json({"ok": True, "data": data}) if wants_json(chosen) else shown(data))
 
 
 def plain(value: Any) -> Any:
@@ -52,13 +54,24 @@ def plain(value: Any) -> Any:
     return value.isoformat() if hasattr(value, "isoformat") else str(value)
 
 
+def to_json(value: Any, indent: int | None = None) -> str:
+    """Format a value as JSON that people can read.
+
+    Only control characters are escaped. If stdout is not UTF-8, everything but ASCII is, so that no value is lost.
+    """
+    if (getattr(sys.stdout, "encoding", None) or "utf-8").lower() not in {"utf-8", "utf8"}:
+        return json.dumps(plain(value), indent=indent)
+    text = json.dumps(plain(value), indent=indent, ensure_ascii=False)
+    return _NOT_ASCII.sub(lambda found: found[0] if is_visible(found[0]) else json.dumps(found[0])[1:-1], text)
+
+
 def short_json(value: Any) -> str:
     """Format a value as JSON in a part of a line.
 
     >>> short_json({"a": "x" * 300})[-9:]
     'xxxxxx...'
     """
-    text = json.dumps(plain(value))
+    text = to_json(value)
     return text if len(text) <= _MOST_SHOWN else f"{text[: _MOST_SHOWN - 3]}..."
 
 
@@ -69,7 +82,7 @@ def _field(name: object, value: Any) -> Any:
 def print_json_failure(failure: Failure) -> None:
     """Print a failure for a program."""
     error = {"code": failure.code, "message": failure.message, "hint": failure.hint}
-    click.echo(json.dumps({"ok": False, "error": error}))
+    click.echo(to_json({"ok": False, "error": error}))
 
 
 def print_failure(message: str, hint: str = "", *, color: bool | None = None) -> None:

@@ -5,7 +5,6 @@ one is asked.
 """
 
 import os
-import sys
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -13,14 +12,13 @@ from typing import TYPE_CHECKING, Any
 from clusterkit.cli.ask.failure import usage
 from clusterkit.cli.ask.output import print_answer, wants_json
 from clusterkit.cli.ask.settings import Settings
-from clusterkit.core.identity import check_name
+from clusterkit.core.identity import check_name, is_ipv6
 from clusterkit.errors import ConfigError
 
 if TYPE_CHECKING:
     from clusterkit.cli.ask.context import Context
     from clusterkit.cli.ask.question import Question, Target
 
-_MOST = 1 << 20  # characters of stdin: a message takes no more
 _UNNOTICED = 0.1  # seconds
 
 
@@ -35,17 +33,6 @@ def answer(settings: Settings, question: "Question", shown: Callable[[Any], str]
     data = ask(target_of(settings), question)
     print_answer(data, shown, settings.output)
     return data
-
-
-def read_stdin() -> str:
-    """Read stdin, up to the size of a message; raises `Failure`."""
-    try:
-        text = sys.stdin.read(_MOST + 1)
-    except ValueError as error:
-        raise usage(f"stdin is not text: {error}", "it must be UTF-8") from None
-    if len(text) > _MOST:
-        raise usage(f"stdin has more than {_MOST} characters", "that is the maximum of one message")
-    return text
 
 
 def target_of(settings: Settings) -> "Target":
@@ -74,7 +61,8 @@ def client_of(settings: Settings) -> dict[str, Any]:
     if found.group is not None:
         return _client_of_group(settings, found, expect)
     cookie = find_cookie(found.cookie_files, os.environ)
-    return {"host": found.host, "port": found.port, "cookie": cookie, "tls": _find_tls(found), "expect": expect}
+    host = _host(found.host)
+    return {"host": host, "port": found.port, "cookie": cookie, "tls": _find_tls(found), "expect": expect}
 
 
 def _client_of_group(settings: Settings, found: "Context", expect: str | None) -> dict[str, Any]:
@@ -94,6 +82,16 @@ def _client_of_group(settings: Settings, found: "Context", expect: str | None) -
     find = partial(find_node, found.group, given, other, settings.timeout)
     with asyncio.Runner() as runner:
         return run_work(runner, find()) | {"find": find}
+
+
+def _host(host: str | None) -> str | None:
+    """Return a host without the brackets of an IPv6 address; raises `Failure` for a URL, a list, or a host with a port."""
+    if host is None:
+        return None
+    bare = host.removeprefix("[").removesuffix("]")
+    if not is_ipv6(bare) and any(char in host for char in ":/@,; "):
+        raise usage(f"{host!r} is not a host name or an IP address", "name one host and its port: -H HOST -p PORT")
+    return bare
 
 
 def _name(name: str | None, what: str) -> str | None:

@@ -1,5 +1,6 @@
 """Format tables for people: numbers to the right, states in colour."""
 
+import unicodedata
 from collections.abc import Sequence
 
 import click
@@ -29,9 +30,17 @@ def table(head: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
     bo         12
     """
     cells = [[one_line(str(cell)) for cell in row] for row in rows]
-    widths = [max(len(row[column]) for row in [head, *cells]) for column in range(len(head))]
+    widths = [max(_columns(row[column]) for row in [head, *cells]) for column in range(len(head))]
     right = [bool(cells) and all(_is_number(row[column]) for row in cells) for column in range(len(head))]
     return "\n".join(_line(row, widths, right) for row in [head, *cells])
+
+
+def _columns(cell: str) -> int:
+    """Count the columns of a terminal that a text fills: two for a Chinese character, none for an accent."""
+    if cell.isascii():
+        return len(cell)
+    spacing = (char for char in cell if unicodedata.category(char) not in {"Mn", "Me", "Cf"})
+    return sum(2 if unicodedata.east_asian_width(char) in "WF" else 1 for char in spacing)
 
 
 def _is_number(cell: str) -> bool:
@@ -42,7 +51,7 @@ def _line(row: Sequence[str], widths: Sequence[int], right: Sequence[bool]) -> s
     cells = [
         click.style(cell, fg=_COLOURS[cell]) + " " * (width - len(cell))
         if cell in _COLOURS
-        else (cell.rjust(width) if to_right else cell.ljust(width))
+        else (cell.rjust(width) if to_right else cell + " " * (width - _columns(cell)))
         for cell, width, to_right in zip(row, widths, right, strict=True)
     ]
     return "  ".join(cells).rstrip()

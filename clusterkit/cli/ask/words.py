@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from clusterkit.cli.ask.failure import Failure, usage
-from clusterkit.cli.ask.session import read_stdin
+from clusterkit.cli.ask.stdin import read_stdin
 from clusterkit.core.identity import NodeId, check_name, format_host_port, parse_host_port
 from clusterkit.errors import ConfigError
 
@@ -74,10 +74,10 @@ def read_address(words: Sequence[str]) -> str:
 
 
 def with_stdin(words: Sequence[str]) -> list[str]:
-    """Replace ``-`` by the words of stdin; raises `Failure` if there are no words."""
+    """Replace ``-`` by the words of stdin, which blanks or commas separate; raises `Failure` if there are no words."""
     given: list[str] = []
     for word in words:
-        given += read_stdin().split() if word == "-" else [word]
+        given += read_stdin().replace(",", " ").split() if word == "-" else [word]
     if not given:
         raise usage("no node was given", _FORMS)
     return given
@@ -95,7 +95,7 @@ def _node(words: Sequence[str]) -> str:
 
 
 def _host_port(host: str, port: str) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return f"[{host}]:{port}" if ":" in host and not any(char in host for char in "/,[") else f"{host}:{port}"
 
 
 def _dialable(node: NodeId) -> str:

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from clusterkit.cli.ask.failure import ExitCode, Failure, usage
-from clusterkit.cli.ask.output import plain
-from clusterkit.cli.ask.session import answer, read_stdin
+from clusterkit.cli.ask.output import to_json
+from clusterkit.cli.ask.session import answer
 from clusterkit.cli.ask.settings import Settings
+from clusterkit.cli.ask.stdin import read_stdin
 from clusterkit.cli.ask.tables import counted, span, table
 from clusterkit.cli.commands.keyed import ask_class, show_class
 from clusterkit.cli.commands.ring import Node, addressed
@@ -184,7 +185,7 @@ def read_arguments(texts: Sequence[str]) -> tuple[list[Any], dict[str, Any]]:
 
 def _read_value(text: str) -> Any:
     """Read a value as JSON, else as text; a text that only begins like JSON is an error."""
-    if text[:1] in {"{", "[", '"'} or text == "-":
+    if text[:1] in {"{", "[", '"', "\ufeff"} or text == "-":
         return read_json(text)
     try:
         return json.loads(text)
@@ -196,7 +197,7 @@ def read_json(text: str | None) -> Any:
     """Read a value in JSON, ``-`` from stdin; raises `Failure`."""
     if text is None:
         return None
-    text = read_stdin() if text == "-" else text
+    text = read_stdin() if text == "-" else text.removeprefix("\ufeff")  # "$(cat FILE)" keeps a byte-order mark
     try:
         return json.loads(text)
     except (ValueError, RecursionError) as error:
@@ -221,7 +222,7 @@ def show_value(value: Any) -> str:
     """
     if isinstance(value, str):
         return "\n".join(one_line(line) if not line.isprintable() else line for line in value.split("\n"))
-    return json.dumps(plain(value), indent=2)
+    return to_json(value, indent=2)
 
 
 # -- services

@@ -10,6 +10,7 @@ from clusterkit.cli.ask.duration import Duration
 from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.cli.ask.session import answer
 from clusterkit.cli.ask.settings import Settings
+from clusterkit.cli.ask.size import Size
 from clusterkit.cli.ask.tables import counted, table
 from clusterkit.cli.commands.actors import show_value
 from clusterkit.cli.commands.ring import Node
@@ -41,9 +42,9 @@ def cache() -> None:
     ),
     click.option(
         "--max-bytes",
-        type=click.IntRange(1),
+        type=Size(1),
         metavar="BYTES",
-        help="Limit the memory of each group on this node.  [default: 64 MiB]",
+        help="Limit the memory of each group on this node: bytes, or a size such as 64MB.  [default: 64 MiB]",
     ),
     click.option(
         "--ttl",

@@ -66,7 +66,7 @@ def doctor(settings: Settings, listen: str | None) -> int:
 
 
 @click.command()
-@click.argument("shell", type=click.Choice(list(_SHELLS)))
+@click.argument("shell", type=click.Choice(list(_SHELLS), case_sensitive=False))
 @click.option("-q", "--quiet", is_flag=True, help="Omit the instructions.")
 @click.pass_context
 def completion(context: click.Context, shell: str, *, quiet: bool) -> None:

@@ -6,7 +6,6 @@ pipe does, not at the next event.
 """
 
 import asyncio
-import json
 import os
 import stat
 import sys
@@ -19,7 +18,7 @@ import click
 from clusterkit.cli.ask.event_lines import as_json, as_line
 from clusterkit.cli.ask.failure import ExitCode
 from clusterkit.cli.ask.follow import CONNECTED, DISCONNECTED, MISSED, Event, Wire, closing, follow, run_following
-from clusterkit.cli.ask.output import plain, wants_json
+from clusterkit.cli.ask.output import to_json, wants_json
 from clusterkit.cli.ask.session import client_of
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.runtime import Tasks
@@ -86,7 +85,7 @@ def monitor(settings: Settings, /, types: tuple[str, ...], nodes: tuple[str, ...
     settings.speaks_json = wants_json(settings.output)
 
     def printed(event: Event) -> None:
-        click.echo(json.dumps(plain(as_json(event))) if settings.speaks_json else as_line(event))
+        click.echo(to_json(as_json(event)) if settings.speaks_json else as_line(event))
 
     def aside(event: Event) -> None:
         click.echo(as_line(event), err=True)

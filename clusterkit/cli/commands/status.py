@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from clusterkit.cli.ask.duration import Minutes
 from clusterkit.cli.ask.failure import ExitCode
 from clusterkit.cli.ask.session import answer
 from clusterkit.cli.ask.settings import Settings
@@ -32,14 +33,14 @@ _LEAST_ROOM = 30  # columns for a problem; on a narrower terminal the terminal w
 @click.option(
     "--last",
     "minutes",
-    type=click.IntRange(1, 10_080),
+    type=Minutes(0, 10_080, min_open=True),
     default=10,
     show_default=True,
     metavar="MINUTES",
-    help="Include problems of the last MINUTES.",
+    help="Include problems of the last MINUTES, or of a duration such as 30s or 1h.",
 )
 @click.pass_obj
-def status(settings: Settings, minutes: int) -> int:
+def status(settings: Settings, minutes: float) -> int:
     """Show the health of the cluster: members, crashed actors, lost messages, blocked loops, versions.
 
     It asks every member. Exit code 0 if all answer and nothing is wrong, else 1.

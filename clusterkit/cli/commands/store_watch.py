@@ -4,7 +4,6 @@ Rules: a line for each event on a terminal, a JSON object with ``type`` in a pip
 why, and the watch begins again after `Resynced`. It ends as soon as the reader of the pipe does.
 """
 
-import json
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -13,7 +12,7 @@ import click
 
 from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.follow import Wire, closing, reconnect, run_following
-from clusterkit.cli.ask.output import plain, print_failure, short_json, wants_json
+from clusterkit.cli.ask.output import print_failure, short_json, to_json, wants_json
 from clusterkit.cli.ask.session import client_of
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.commands.monitor import Enough, while_read
@@ -32,7 +31,7 @@ def watch_store(settings: Settings, store: str, options: Mapping[str, Any], coun
 
     def show(event: Mapping[str, Any]) -> None:
         nonlocal left
-        click.echo(json.dumps(plain(event)) if settings.speaks_json else as_line(event))
+        click.echo(to_json(event) if settings.speaks_json else as_line(event))
         if left is not None and event["type"] in _COUNTED:
             left -= 1
             if not left:

@@ -26,6 +26,7 @@ from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.cli.ask.output import print_failure
 from clusterkit.cli.ask.session import client_of, target_of
 from clusterkit.cli.ask.settings import Settings
+from clusterkit.cli.ask.stdin import read_line
 from clusterkit.cli.prompt.board import Board, logged_on
 from clusterkit.cli.prompt.completion import Names, PromptCompleter
 from clusterkit.cli.prompt.host import RING, BackgroundLoop, HostedNode
@@ -274,7 +275,7 @@ def _reader(prompt: Prompt, board: Board) -> Callable[[], str]:
 
 
 def _next_line() -> str:
-    line = sys.stdin.readline()
+    line = read_line()
     if not line:
         raise EOFError
     return line

@@ -161,3 +161,23 @@ def test_only_an_address_of_a_machine_can_be_dialled() -> None:
         AddressError, match=r"address 'a@0.0.0.0:7000': other nodes cannot dial .* listen='0.0.0.0:7000'"
     ):
         check_dialable(NodeId.parse("a@0.0.0.0:7000"))
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("10.0.0.1:7022,10.0.0.2:7022", "a list"),
+        ("one:7022 two:7022", "a list"),
+        ("[::1]:7022; [::2]:7022", "a list"),
+        ("one,two:7022", "a list"),
+        ("http://one:7022", "a URL"),
+        ("tcp://[::1]:7022/", "a URL"),
+        ("http://one", "a URL"),
+        ("one:7022:7023", "neither a name nor an IP address"),
+    ],
+)
+def test_only_an_ipv6_host_gets_the_hint_about_brackets(text: str, cause: str) -> None:
+    with pytest.raises(AddressError, match=cause):
+        parse_host_port(text)
+    with pytest.raises(AddressError, match=cause):
+        NodeId.parse(f"a@{text}")

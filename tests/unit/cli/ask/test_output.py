@@ -1,5 +1,6 @@
 """Answers: as JSON for programs, as a table for people."""
 
+import io
 import json
 from datetime import UTC, datetime
 from typing import Any
@@ -7,7 +8,7 @@ from typing import Any
 import click
 import pytest
 
-from clusterkit.cli.ask.output import plain, print_answer, print_failure
+from clusterkit.cli.ask.output import plain, print_answer, print_failure, to_json
 from clusterkit.core.text import one_line
 
 
@@ -54,3 +55,17 @@ def test_an_incarnation_is_exact_for_readers_that_round_numbers() -> None:
     [member] = json.loads(printed, parse_int=float)["members"]  # as JavaScript and jq do
     assert int(member["incarnation"]) == incarnation
     assert plain({"incarnation": 7, "answer": 1 << 60}) == {"incarnation": 7, "answer": 1 << 60}
+
+
+def test_json_shows_letters_and_escapes_what_a_terminal_would_obey() -> None:
+    value = {"名前": "Zoë 🙂 می\u200cروم", "bad": "\x1b\x7f\x9b\u2028\u202e\ud800\U000e0001"}
+    text = to_json(value)
+    assert value["名前"] in text
+    assert text.partition('"bad"')[2].isascii()
+    assert text.partition('"bad"')[2].isprintable()
+    assert json.loads(text) == value
+
+
+def test_json_loses_nothing_on_a_terminal_without_utf8(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdout", io.TextIOWrapper(io.BytesIO(), "latin-1"))
+    assert to_json(["é", "日"]) == '["\\u00e9", "\\u65e5"]'

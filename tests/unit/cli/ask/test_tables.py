@@ -50,3 +50,8 @@ def test_a_span_of_time_is_short(seconds: float, said: str) -> None:
 
 def test_none_of_them_is_a_plural_too() -> None:
     assert [counted(n, "node") for n in range(3)] == ["0 nodes", "1 node", "2 nodes"]
+
+
+def test_wide_characters_and_accents_keep_the_columns_aligned() -> None:
+    shown = table(("KEY", "VALUE"), [("日本語", "x"), ("e\u0301", "y")])
+    assert shown.splitlines() == ["KEY     VALUE", "日本語  x", "e\u0301       y"]

@@ -1,0 +1,61 @@
+"""Read standard input in the encoding that the sender used: Windows programs write byte-order marks and UTF-16."""
+
+import io
+import json
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from typing import Any, TextIO
+
+from clusterkit.cli.ask.failure import usage
+
+_MOST = 1 << 20  # characters: a message takes no more
+
+
+def read_stdin() -> str:
+    """Read the rest of stdin, up to the size of a message; raises `Failure`."""
+    with _reading() as stdin:
+        text = stdin.read(_MOST + 1)
+    if len(text) > _MOST:
+        raise usage(f"stdin has more than {_MOST} characters", "that is the maximum of one message")
+    return text
+
+
+def read_line() -> str:
+    """Read the next line of stdin, or an empty text at its end; raises `Failure`."""
+    with _reading() as stdin:
+        return stdin.readline()
+
+
+@contextmanager
+def _reading() -> Iterator[TextIO]:
+    if sys.stdin is None:
+        raise usage("stdin is closed")
+    try:
+        yield _decoded(sys.stdin)
+    except ValueError as error:
+        raise usage(f"stdin is not text: {error}", "it must be UTF-8 or UTF-16") from None
+
+
+@cache
+def _decoded(stdin: TextIO) -> TextIO:
+    """Choose the encoding by the first bytes. The result is cached because it reads ahead."""
+    if not isinstance(stdin, io.TextIOWrapper) or stdin.isatty():
+        return stdin
+    buffer: Any = stdin.buffer
+    if not hasattr(buffer, "peek"):
+        buffer = io.BufferedReader(buffer)
+    start = buffer.peek(4)
+    encoding = json.detect_encoding(start)
+    if encoding == "utf-8" and not _is_utf8(start):
+        encoding = stdin.encoding  # that of the locale
+    return io.TextIOWrapper(buffer, encoding)
+
+
+def _is_utf8(start: bytes) -> bool:
+    try:
+        start.decode()
+    except UnicodeDecodeError as error:
+        return error.end == len(start) and error.reason == "unexpected end of data"
+    return True

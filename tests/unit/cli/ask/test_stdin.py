@@ -1,0 +1,38 @@
+"""Standard input as Windows programs and other locales write it."""
+
+import io
+
+import pytest
+
+from clusterkit.cli.ask.failure import Failure
+from clusterkit.cli.ask.stdin import read_line, read_stdin
+from clusterkit.cli.commands.actors import read_json
+
+
+def pipe(monkeypatch, data, locale="utf-8"):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(data), locale, errors="surrogateescape"))
+
+
+@pytest.mark.parametrize("mark", ["", "\ufeff"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le"])
+@pytest.mark.parametrize("locale", ["utf-8", "ascii", "cp1252"])
+def test_json_is_read_in_every_unicode_encoding(monkeypatch, mark, encoding, locale):
+    pipe(monkeypatch, f'{mark}{{"name": "Zoë 李"}}\r\n'.encode(encoding), locale)
+    assert read_json("-") == {"name": "Zoë 李"}
+
+
+def test_an_argument_may_begin_with_a_byte_order_mark():
+    assert read_json("\ufeff[1]") == [1]
+
+
+def test_other_bytes_are_in_the_encoding_of_the_locale_or_refused(monkeypatch):
+    pipe(monkeypatch, b'"Zo\xeb"', "latin-1")
+    assert read_json("-") == "Zoë"
+    pipe(monkeypatch, b'"Zo\xeb"')
+    with pytest.raises(Failure, match="not text"):
+        read_json("-")
+
+
+def test_the_rest_follows_the_lines_that_were_read(monkeypatch):
+    pipe(monkeypatch, "minsert -\r\na@h:1\r\n".encode("utf-16"))
+    assert (read_line(), read_stdin(), read_line()) == ("minsert -\n", "a@h:1\n", "")
