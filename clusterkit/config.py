@@ -4,9 +4,9 @@ All durations are in seconds (float), all sizes in bytes. Most programs keep the
 """
 
 from collections.abc import Sequence
-from dataclasses import field, fields, replace
+from dataclasses import InitVar, field, fields, replace
 from math import inf
-from typing import Self
+from typing import Any, Self
 
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
@@ -75,6 +75,14 @@ class Timers:
     pulse: float = 0.1
     """Maximum seconds between two ticks while a probe or suspicion is pending, so that short stalls are noticed."""
 
+    def __post_init__(self) -> None:
+        for name in (timer.name for timer in fields(self)):
+            value = getattr(self, name)
+            if isinstance(value, bool) or not isinstance(value, int | float) or not value >= 0:
+                raise ConfigError(f"{name} is {value!r}: it must be a number that is not negative")
+        if not self.probe_interval:
+            raise ConfigError("probe_interval is 0: it must be a positive number")
+
     @classmethod
     def wan(cls) -> "Timers":
         """Return the profile for wide-area networks: all timeouts for other members are four times as long."""
@@ -84,7 +92,7 @@ class Timers:
         return replace(lan, **{name: 4 * getattr(lan, name) for name in durations})
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Config:
     """The settings of one node. No limit can be switched off.
 
@@ -168,7 +176,7 @@ class Config:
 
     auto_remove_after: float | None = None
     """Seconds after which a down member is removed from the ring, if more than half of all members are on this side of a
-    partition; None: never automatically."""
+    partition; None: never automatically. For the nodes of a group the default is 60 seconds."""
 
     lock_lease: float = 10.0
     """Seconds after which others may take over the locks of a node that is silent. It gives them up itself after three
@@ -191,7 +199,17 @@ class Config:
     """Seconds that the event loop may be blocked before a thread logs the handler that blocks it; None: no thread.
     After 3 s other members consider the node down."""
 
-    def __post_init__(self) -> None:
+    # The names that the program gave. `dataclasses.replace` passes every field, and with them the value of this
+    # argument, which it reads from the attribute of the same name.
+    _given: InitVar[frozenset[str] | None] = None
+
+    def __new__(cls, *_: Any, _given: frozenset[str] | None = None, **values: Any) -> Self:
+        """Remember which settings were given, for `with_defaults`."""
+        self = super().__new__(cls)
+        object.__setattr__(self, "_given", frozenset(values) if _given is None else _given)
+        return self
+
+    def __post_init__(self, _given: object = None) -> None:
         for each in fields(self):
             value = getattr(self, each.name)
             if value is None and each.name in ("auto_remove_after", "watchdog", "value_limit"):
@@ -216,6 +234,18 @@ class Config:
         for less, more in _ORDERED:
             if not getattr(self, less) <= getattr(self, more):
                 raise ConfigError(f"{less} is {getattr(self, less)}, over {more}, which is {getattr(self, more)}")
+
+    def with_defaults(self, **defaults: Any) -> Self:
+        """Return these settings with other defaults for the fields that were not set.
+
+        >>> Config(call_timeout=2.0).with_defaults(call_timeout=9.0, auto_remove_after=60.0).call_timeout
+        2.0
+        >>> [config.with_defaults(auto_remove_after=60.0).auto_remove_after for config in (Config(), Config(auto_remove_after=None))]
+        [60.0, None]
+        """
+        plain, given = Config(), vars(self)["_given"]
+        unset = [name for name in defaults if name not in given and getattr(self, name) == getattr(plain, name)]
+        return replace(self, **{name: defaults[name] for name in unset})
 
     @property
     def large_limit(self) -> int | None:

@@ -24,26 +24,23 @@ from clusterkit.errors import ConfigError, ServerDown, UsageError
 from clusterkit.gossip.discovery import Seeds, read_environment
 from clusterkit.gossip.group import FORGET_AFTER, Group
 from clusterkit.gossip.ring import GossipRing
-from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.events import E
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.telemetry import Telemetry
-from clusterkit.kernel.watchdog import Watchdog
 from clusterkit.keyed.classes import ActorClasses
+from clusterkit.lifecycle import Lifecycle, NodePlan
 from clusterkit.locks.locks import Locks
 from clusterkit.moved import former_arguments
 from clusterkit.registry.services import Services
-from clusterkit.runtime import Shielded, Tasks, in_thread, now
-from clusterkit.storage.state_file import StateFile
+from clusterkit.runtime import Tasks, now
 from clusterkit.store.stores import Stores
 from clusterkit.topics.topics import Topics
 from clusterkit.transport.base import Network
 from clusterkit.transport.secret_files import find_cookies, has_cookies
 from clusterkit.transport.tcp import TcpNetwork
 from clusterkit.transport.tls import TLS
-from clusterkit.wire.channel import Reason
 from clusterkit.wire.proof import Party, prepare_cookies
 
 if TYPE_CHECKING:
@@ -88,11 +85,12 @@ class Node:
     - ``tls``: encrypt all connections, with certificates on both sides.
     - ``config``: limits and timeouts.
     - ``state_dir``: a directory in which the node keeps its ring, incarnation and stores between restarts.
+    - ``seeds``: for a group only. A node with an address gives its seeds to ``node.ring.join``.
     - ``network``: another way to connect than TCP, for tests. It excludes ``tls``.
 
     Leaving the block closes the node as `aclose` does: actors finish their queued messages, and the node leaves the
-    ring, within `Config.drain_timeout` seconds. After an exception nothing is drained, and closing takes at most half
-    a second. A closed node cannot be opened again.
+    ring, within `Config.drain_timeout` seconds. After an exception or a cancellation nothing is drained, and closing
+    takes at most half a second. A closed node cannot be opened again.
 
     Raises `ConfigError` for invalid arguments, and `AddressError` for an address that other nodes cannot reach.
     """
@@ -118,38 +116,32 @@ class Node:
             state_dir = settings.state_dir if state_dir is None else state_dir
         if address is None:
             raise ConfigError("no address: give Node('name@host:port') or set CLUSTERKIT_ADDRESS")
-        self._group = Group.of(address, seeds, os.environ)
-        if self._group is not None:
+        group = self._group = Group.of(address, seeds, os.environ)
+        self._config = config or Config()
+        if group is not None:
             if listen is not None:
                 raise ConfigError(
                     f"listen is for Node('name@host:port'); a node of group {address!r} takes a free port"
                 )
-            address = self._group.provisional
-            config = config or Config(auto_remove_after=FORGET_AFTER)
-        self._given = NodeId.parse(address)
-        self._listen = parse_host_port(listen) if listen is not None else (self._given.host, self._given.port)
-        check_dialable(self._given)
-        if cookie is None and (self._group is None or has_cookies(os.environ)):
+            address = group.provisional
+            self._config = self._config.with_defaults(auto_remove_after=FORGET_AFTER)
+        given = NodeId.parse(address)
+        bind = parse_host_port(listen) if listen is not None else (given.host, given.port)
+        check_dialable(given)
+        if cookie is None and (group is None or has_cookies(os.environ)):
             cookie = find_cookies(os.environ)
         self._keys = prepare_cookies(cookie) if cookie is not None else ()
-        self._config = config or Config()
         self._network = network or TcpNetwork(tls)
-        self._state_path = state_dir
-        self._state_directory = StateDirectory(None)
-        self._kernel: Kernel | None = None
-        self._ring: GossipRing | None = None
-        self._capabilities: list[Capability] = []
-        self._tasks = Tasks(f"node/{self._given.name}")
+        self._tasks = Tasks(f"node/{given.name}")
         self._actors = ActorTable(self, self._tasks)
-        self._watchdog: Watchdog | None = None
-        self._opening = False
-        self.closing_deadline = 0.0
-        self._closing: asyncio.Future[None] | None = None  # while the node closes; done when it has closed
+        plan = NodePlan(given, bind, group, state_dir, self._make_kernel, self._make_capabilities)
+        self._life = Lifecycle(plan, self._actors, self._tasks)
+        self._kernel: Kernel | None = None
 
     def __repr__(self) -> str:
         kernel = self._kernel
         state = "not started" if kernel is None else "closed" if kernel.closed else f"ring {self.ring.id!r}"
-        return f"<Node {self._given if kernel is None else kernel.id} {state}>"
+        return f"<Node {self._life.address if kernel is None else kernel.id} {state}>"
 
     # -- capabilities, in the order in which they are opened
 
@@ -184,64 +176,17 @@ class Node:
         return await self.__aenter__()
 
     async def __aenter__(self) -> Self:
-        if self._kernel is not None or self._opening:
-            state = "closed" if self._kernel is not None and self._kernel.closed else "open already"
-            raise UsageError(f"node {self._given.name} is {state}: a Node cannot be restarted; create a new one")
-        self._opening = True
-        try:
-            return await self._open()
-        except BaseException:
-            if self._group is not None:
-                await self._group.leave()
-            raise
-        finally:
-            self._opening = False
-
-    async def _open(self) -> Self:
-        if (group := self._group) is not None:
-            self._given = await group.enter()
-            self._keys = self._keys or prepare_cookies(group.cookie)
-        me = self._given.with_incarnation(await self._first_incarnation())
-        kernel = Kernel(me, Party(me.name, me.incarnation), self._keys, self._network, self._config)
-        self._kernel = kernel
-        self._ring = GossipRing(kernel, self._state_directory)
-        try:
-            self._watch_loop(kernel)
-            for provided in vars(Node).values():
-                if isinstance(provided, Provided):
-                    self._capabilities.append(provided.open(self))
-            for process in list(self._actors.processes.values()):
-                await self._actors.started(process)
-            port = await self._listen_at(kernel)
-            if not me.port:
-                kernel.set_port(port)
-            if group is not None:
-                await group.join(kernel.id, self._ring)
-        except BaseException:
-            await self._shut(Reason.STOP, 0.0)
-            raise
+        await self._life.open()
         return self
 
-    async def _listen_at(self, kernel: Kernel) -> int:
-        if self._group is None:
-            return await kernel.links.listen(*self._listen)
-        return await self._group.listen(kernel.id.host, kernel.links.listen)
+    def _make_kernel(self, me: NodeId) -> Kernel:
+        if not self._keys and self._group is not None:
+            self._keys = prepare_cookies(self._group.cookie)
+        self._kernel = Kernel(me, Party(me.name, me.incarnation), self._keys, self._network, self._config)
+        return self._kernel
 
-    def _watch_loop(self, kernel: Kernel) -> None:
-        if (limit := self._config.watchdog) is not None:
-            self._watchdog = Watchdog(limit, kernel.id.name, kernel.telemetry, self._actors.find_handler)
-            self._watchdog.start()
-
-    async def _first_incarnation(self) -> int:
-        """Return the incarnation of this run: with a state directory it is above all earlier ones, and saved."""
-        if (directory := self._state_path) is not None:
-            name = self._given.name
-            self._state_directory = StateDirectory(await in_thread(lambda: StateFile.open(directory, name)))
-        try:
-            return await self._state_directory.draw()
-        except BaseException:
-            await self._state_directory.aclose()
-            raise
+    def _make_capabilities(self) -> Iterator[Capability]:
+        return (provided.open(self) for provided in vars(Node).values() if isinstance(provided, Provided))
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         await self.aclose(drain=kind is None)
@@ -253,46 +198,16 @@ class Node:
         seconds together; without it half a second. Without ``leave`` the node stays a member that is down: with a
         state directory its next run is in the ring again.
 
-        Closing a closed node does nothing; a second call during the first waits for it. Raises `UsageError` in an
-        actor of this node, since the node waits for its actors.
+        Closing cannot be interrupted: if the caller is cancelled, the draining ends, and the cancellation takes effect
+        when the node is closed. Closing a closed node does nothing; a second call during the first waits for it.
+        Raises `UsageError` in an actor of this node, since the node waits for its actors.
         """
-        if (kernel := self._kernel) is None or (kernel.closed and self._closing is None):
-            return
-        kernel.check_loop()
-        if self._actors.current is not None:
-            raise UsageError("an actor cannot close its own node: the node waits for its actors")
-        while self._closing is not None:
-            await Shielded(self._closing)
-        if kernel.closed:
-            return
-        reason = Reason.LEAVE if leave and self.ring.id else Reason.STOP
-        await self._shut(reason, self._config.drain_timeout if drain else 0.5, drain=drain)
+        await self._life.aclose(drain=drain, leave=leave)
 
-    async def _shut(self, reason: Reason, budget: float, *, drain: bool = False) -> None:
-        assert self._kernel is not None
-        assert self._ring is not None
-        deadline = self.closing_deadline = now() + budget
-        closing = self._closing = self._kernel.loop.create_future()
-        try:
-            for capability in reversed(self._capabilities):
-                await capability.aclose()
-            if drain and reason is Reason.LEAVE:
-                await self._ring.presence.hand_over(now() + budget / 4)
-            self._kernel.links.leaving = True
-            await self._actors.stop_all(deadline, drain=drain)
-            await self._ring.aclose(leave=reason is Reason.LEAVE, deadline=deadline)
-            await self._kernel.aclose(reason, deadline)
-            for each in (self._kernel.events, self._kernel.telemetry):
-                await each.callbacks.aclose(deadline)
-            await self._tasks.aclose()
-            await self._state_directory.aclose()
-            if self._group is not None:
-                await self._group.leave()
-        finally:
-            if self._watchdog is not None:
-                self._watchdog.close()
-            self._closing = None
-            closing.set_result(None)
+    @property
+    def closing_deadline(self) -> float:
+        """While the node closes: when it has to be closed. For capabilities; not part of the public interface."""
+        return self._life.deadline
 
     async def run_until_signal(self) -> str:
         """Wait for SIGINT or SIGTERM and return its name. A second signal ends the process at once.
@@ -326,9 +241,9 @@ class Node:
     @property
     def ring(self) -> GossipRing:
         """The ring: its members and the owners of keys, with methods to join and leave."""
-        if self._ring is None:
+        if (ring := self._life.ring) is None:
             raise self._not_started()
-        return self._ring
+        return ring
 
     @property
     def config(self) -> Config:
@@ -343,7 +258,8 @@ class Node:
         return self._kernel
 
     def _not_started(self) -> UsageError:
-        return UsageError(f"node {self._given.name} is not started: `async with node:` or `await node.open()` first")
+        name = self._life.address.name
+        return UsageError(f"node {name} is not started: `async with node:` or `await node.open()` first")
 
     @former_arguments(told="callback")
     def on(self, kind: type[E], callback: Callable[[E], object]) -> Callable[[], None]:
@@ -362,7 +278,7 @@ class Node:
             "handled": self._actors.handled,
             "crashes": kernel.counters["crashes"],
         }
-        stalls = {"loop_stalls": self._watchdog.stalls if self._watchdog is not None else 0}
+        stalls = {"loop_stalls": watchdog.stalls if (watchdog := self._life.watchdog) is not None else 0}
         return {**kernel.links.stats(), **kernel.counters, **actors, **stalls}
 
     @property

@@ -19,14 +19,15 @@ import threading
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator
-from functools import partial
-from typing import Any, Protocol, TypeAlias, TypeVar, cast
+from functools import partial, wraps
+from typing import Any, Generic, ParamSpec, Protocol, TypeAlias, TypeVar, cast
 
 from clusterkit.core.foreign_errors import printable
 from clusterkit.forks import run_in_children
 from clusterkit.signals import wait_for_signal  # noqa: F401 - programs import it from here
 
 T = TypeVar("T")
+P = ParamSpec("P")
 _CANCELS = 3  # how often a task is cancelled, a second apart
 _MOST_THREADS = 32  # for name resolution, and as many for other work
 _SUSPENDED: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))  # None on Windows
@@ -327,17 +328,19 @@ class Tasks:
         return task in self._running
 
     async def aclose(self) -> None:
-        """Cancel all tasks but the calling one, and wait up to 3 s until they have ended."""
-        me = asyncio.current_task()
+        """Cancel all tasks but the `callers`, and wait up to 3 s until they have ended."""
         for _ in range(_CANCELS):
-            waiting = [task for task in self._running if task is not me]
+            waiting = self._others()
             for task in waiting:
                 task.cancel()
             if waiting:
                 await asyncio.wait(waiting, timeout=1.0)
-        for task in self._running:
-            if task is not me:
-                logger.error("task %s does not end: it swallows its cancellation", task.get_name())
+        for task in self._others():
+            logger.error("task %s does not end: it swallows its cancellation", task.get_name())
+
+    def _others(self) -> list[asyncio.Task[Any]]:
+        spared = callers()
+        return [task for task in self._running if task not in spared]
 
 
 def _begin_later(work: Coroutine[Any, Any, T], name: str, context: contextvars.Context) -> asyncio.Task[T]:
@@ -356,6 +359,70 @@ def _begin_later(work: Coroutine[Any, Any, T], name: str, context: contextvars.C
     is_early = False
     task.add_done_callback(lambda _: work.close())  # one that was cancelled may never have begun
     return task
+
+
+class Uninterrupted(Generic[T]):
+    """Work that must not stop halfway, such as releasing resources. It runs in a task of its own, and must end by itself.
+
+    A ``finally`` block is not enough: a second cancellation interrupts it, and anyio repeats a cancellation at every
+    ``await``. `asyncio.shield` is not enough either, because its caller continues while the resources are still held.
+    """
+
+    def __init__(self, work: Coroutine[Any, Any, T], name: str) -> None:
+        self.waiters: list[asyncio.Task[Any] | None] = []
+        self.task = _begin_later(work, name, contextvars.copy_context())
+        _UNINTERRUPTED[self.task] = self
+        self.task.add_done_callback(_UNINTERRUPTED.pop)
+        self.task.add_done_callback(lambda _: work.close())  # a task that was cancelled may never have begun
+
+    async def wait(self, on_cancel: Callable[[], None] | None = None) -> T:
+        """Wait until the work has ended, and return its result or raise its error.
+
+        If the caller is cancelled, ``on_cancel`` is called, and `asyncio.CancelledError` is raised after the work has
+        ended. An error of the work is logged in that case.
+        """
+        cancelled: asyncio.CancelledError | None = None
+        self.waiters.append(me := asyncio.current_task())
+        try:
+            while not self.task.done():
+                try:
+                    await asyncio.wait({self.task})
+                except asyncio.CancelledError as error:
+                    if cancelled is None and on_cancel is not None:
+                        on_cancel()
+                    cancelled = cancelled or error
+        finally:
+            self.waiters.remove(me)
+        if cancelled is None:
+            return self.task.result()
+        if not self.task.cancelled() and (failure := self.task.exception()) is not None:
+            logger.error("task %s failed", self.task.get_name(), exc_info=printable(failure))
+        try:
+            raise cancelled
+        finally:
+            del cancelled  # it refers to this frame: a reference cycle
+
+
+_UNINTERRUPTED: dict[asyncio.Task[Any], Uninterrupted[Any]] = {}
+
+
+def uninterrupted(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+    """Decorate an async function so that each call runs to its end before a cancellation takes effect."""
+
+    @wraps(function)
+    async def run(*args: P.args, **kwargs: P.kwargs) -> T:
+        return await Uninterrupted(function(*args, **kwargs), function.__qualname__).wait()
+
+    return run
+
+
+def callers() -> list[asyncio.Task[Any] | None]:
+    """Return the current task and, if it is `Uninterrupted`, the tasks that wait for it. It must not wait for them."""
+    found = [asyncio.current_task()]
+    for task in found:
+        if task in _UNINTERRUPTED:
+            found.extend(_UNINTERRUPTED[task].waiters)
+    return found
 
 
 class Shielded(Awaitable[T]):

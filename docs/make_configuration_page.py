@@ -77,7 +77,15 @@ NODE = (
         "a directory for what the node keeps between restarts: its ring, its incarnation and its copies of stores",
         "all nodes may be down at once, and no seed has a fixed address",
     ),
-    Setting("Node(config=)", (), "`Config()`", "the settings of `Config`, below", "see there"),
+    Setting(
+        "Node(config=)",
+        (),
+        "`Config()`",
+        "the settings of `Config`, below. Each has a [variable](#config-for-clusterkit-start) like these two for"
+        " `clusterkit start`",
+        "see there",
+        ("CLUSTERKIT_CALL_TIMEOUT", "CLUSTERKIT_TIMERS_PROBE_INTERVAL"),
+    ),
     Setting("Node(network=)", (), "TCP", "another way to connect, instead of TLS too", "in tests"),
     Setting("ring.join(ring_id)", ("ring",), "none", "the name of the ring", "required"),
     Setting(

@@ -20,8 +20,9 @@ A = TypeVar("A", bound=GenServer)
 class Host(Protocol):
     """An open node."""
 
-    closing_deadline: float
-    """While the node closes: when it has to be closed, in loop time."""
+    @property
+    def closing_deadline(self) -> float:
+        """While the node closes: when it has to be closed, in loop time."""
 
     @property
     def kernel(self) -> Kernel:

@@ -143,13 +143,16 @@ class Ref(Generic[A_co]):
             return self._address
         return Address(self.node, self._address.to, pinned=self._address.pinned or isinstance(self._address.to, int))
 
-    def with_(self, *, timeout: float | EllipsisType = ..., retry: int = 0) -> Ref[A_co]:
+    def with_(self, *, timeout: float | EllipsisType = ..., retry: int | EllipsisType = ...) -> Ref[A_co]:
         """Return a reference to the same actor with another timeout, in seconds, or with retries.
 
         A call or cast that fails is repeated up to ``retry`` times, after growing random delays of at most a second.
         It is repeated only if no handler has run (``error.executed == "no"``) and the reason may pass. The timeout
-        covers all attempts together. Raises `ConfigError` for an invalid value.
+        covers all attempts together. An option that is not given stays as it is in this reference; ``retry=0`` turns
+        retries off. Raises `ConfigError` for an invalid value.
         """
+        if isinstance(retry, EllipsisType):
+            retry = self._retry
         if isinstance(retry, bool) or not isinstance(retry, int) or retry < 0:
             raise ConfigError(f"retry is {retry!r}: it must be an int of at least 0")
         seconds = self._timeout if isinstance(timeout, EllipsisType) else check_timeout(timeout)

@@ -13,7 +13,7 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.events import LinkUp
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.kernel.kernel import Kernel, new_incarnation
-from clusterkit.runtime import entropy, now
+from clusterkit.runtime import entropy, now, uninterrupted
 from clusterkit.transport.base import Network
 from clusterkit.transport.tcp import TcpNetwork
 from clusterkit.transport.tls import TLS
@@ -76,6 +76,7 @@ class Client:
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         await self.aclose(1.0 if kind is None else 0.0)
 
+    @uninterrupted
     async def aclose(self, timeout: float = 1.0) -> None:
         """Close the connection, in at most ``timeout`` seconds. May be called twice."""
         if self._kernel is not None and not self._kernel.closed:

@@ -14,7 +14,7 @@ from typing import Protocol, Self
 from clusterkit.core.identity import NodeId, check_name, format_host_port
 from clusterkit.errors import ConfigError, JoinTimeout, ListenError
 from clusterkit.gossip.discovery import Seeds, check_seeds, find_addresses
-from clusterkit.runtime import entropy, in_thread, resolve
+from clusterkit.runtime import entropy, in_thread, resolve, uninterrupted
 from clusterkit.storage.local_group import LocalGroup
 from clusterkit.transport.own_address import address_towards, host_name
 
@@ -75,8 +75,10 @@ class Group:
                 seeds or [seed for each in environ.get("CLUSTERKIT_SEEDS", "").split(",") if (seed := each.strip())],
             )
         if seeds:
+            listed = repr(seeds) if isinstance(seeds, list | tuple) else "seeds"
             raise ConfigError(
-                f"seeds are for a group, as Node('chat', seeds=...); {address!r} joins by node.ring.join(...)"
+                f"Node(seeds=...) is for a group, such as Node('chat', seeds=...). {address!r} also needs the name of a"
+                f" ring: remove seeds=, open the node, and write `await node.ring.join('my-ring', {listed})`"
             )
         return None
 
@@ -91,10 +93,14 @@ class Group:
         Raises `StateError` if the folder of the group cannot be used, and `JoinTimeout` if no seed can be resolved.
         """
         host = await self._host()
-        secret = entropy(32).hex()
-        self._place = await in_thread(lambda: LocalGroup.open(self.name, secret))
+        number = await self._take_place(entropy(32).hex())
         machine = host_name() if self.seeds else ""
-        return NodeId(node_name(self.name, self._place.number, machine), host, 0)
+        return NodeId(node_name(self.name, number, machine), host, 0)
+
+    @uninterrupted  # the thread takes the place in any case, so `leave` must know of it
+    async def _take_place(self, secret: str) -> int:
+        self._place = await in_thread(lambda: LocalGroup.open(self.name, secret))
+        return self._place.number
 
     async def _host(self) -> str:
         """Return the address of this machine that the seeds reach, or else that of its own name."""
@@ -134,7 +140,7 @@ class Group:
         """Let the others on this machine find the node, and join all that run; alone it starts their ring."""
         place = self._place
         assert place is not None
-        await in_thread(lambda: place.announce(str(node)))
+        await uninterrupted(in_thread)(lambda: place.announce(str(node)))  # `leave` closes the file that it writes
         found = await self.find()
         await ring.join(self.name, self.find if found else (), alone=True)
 

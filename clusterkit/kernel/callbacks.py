@@ -17,7 +17,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Generic, TypeVar
 
 from clusterkit.errors import UsageError
-from clusterkit.runtime import Tasks, now
+from clusterkit.runtime import Tasks, callers, now
 
 logger = logging.getLogger("clusterkit.callbacks")
 
@@ -36,8 +36,8 @@ class CallbackTasks:
 
     async def aclose(self, deadline: float) -> None:
         """Wait a second for running and queued calls, or until ``deadline``, then cancel them."""
-        me = asyncio.current_task()
-        if others := [task for task in self.busy.values() if task is not me]:
+        spared = callers()
+        if others := [task for task in self.busy.values() if task not in spared]:
             await asyncio.wait(others, timeout=max(0.0, min(_CLOSE_TIMEOUT, deadline - now())))
         self.closed = True
         await self.tasks.aclose()

@@ -23,7 +23,7 @@ from clusterkit.forks import keep_from_children
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.metrics.collector import PATIENCE, SILENT, NodeCollector, Reading, is_open, to_families
 from clusterkit.node import Node
-from clusterkit.runtime import Daemon, in_thread
+from clusterkit.runtime import Daemon, in_thread, uninterrupted
 
 logger = logging.getLogger("clusterkit.metrics")
 
@@ -85,6 +85,7 @@ class Endpoint:
             while not wait(0.0):
                 self._server.handle_request()
 
+    @uninterrupted
     async def aclose(self) -> None:
         """Stop serving. The node does this when it closes. May be called twice."""
         with suppress(OSError):

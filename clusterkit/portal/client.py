@@ -25,7 +25,7 @@ from clusterkit.portal.items import PortalItem, check_value
 from clusterkit.portal.link import Calls, PortalLink, Portals
 from clusterkit.portal.messages import proto
 from clusterkit.portal.server import DEFAULT
-from clusterkit.runtime import Tasks, entropy, now, rng, until
+from clusterkit.runtime import Tasks, entropy, now, rng, uninterrupted, until
 from clusterkit.store.changes import KeyDeleted, KeyPut, Resynced, StoreEvent, Synced
 from clusterkit.store.limits import check_key, check_prefix, check_ttl, check_version
 from clusterkit.transport.base import Network
@@ -79,6 +79,7 @@ class PortalClient:
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
 
+    @uninterrupted
     async def aclose(self) -> None:
         """Close the connection. Watches have their own, and end by themselves. May be called twice."""
         self._closed = True
@@ -188,6 +189,7 @@ class PortalChanges:
             raise PortalDown(f"no Portal answered within {self._timeout:g} s: {self._portals}") from None
         return self
 
+    @uninterrupted
     async def __aexit__(self, *_: object) -> None:
         await self._leave()
 

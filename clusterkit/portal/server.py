@@ -12,7 +12,7 @@ from clusterkit.core.identity import format_host_port, parse_host_port
 from clusterkit.errors import ConfigError, ListenError, UsageError
 from clusterkit.portal.keys import AnyStore
 from clusterkit.portal.session import PortalSession, answer_all
-from clusterkit.runtime import Tasks, is_simulated, now, until
+from clusterkit.runtime import Tasks, is_simulated, now, uninterrupted, until
 from clusterkit.transport.base import Listener, Network, Stream
 from clusterkit.transport.crowd import AVAILABLE, Crowd
 from clusterkit.transport.tcp import TcpNetwork
@@ -73,6 +73,7 @@ class Portal:
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
 
+    @uninterrupted
     async def aclose(self) -> None:
         """Stop listening, and close all connections. May be called twice."""
         if self._listener is not None:

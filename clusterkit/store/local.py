@@ -19,7 +19,7 @@ from typing import Any, Self, TypeAlias, TypeVar
 
 from clusterkit.errors import StoreError, UsageError
 from clusterkit.kernel.listeners import EventStream, Listeners
-from clusterkit.runtime import Tasks, Threads, now, wall_time
+from clusterkit.runtime import Tasks, Threads, now, uninterrupted, wall_time
 from clusterkit.store.changes import WatchQueue
 from clusterkit.store.fencing import Fencing, NamedToken, check_fence
 from clusterkit.store.file import StoreFile
@@ -72,6 +72,15 @@ class LocalStore:
         """Open the file and read it; create it if only its folder exists. Raises `StoreError`."""
         if self._writer is not None or self._closed:
             raise UsageError("a LocalStore is opened once: create a new one")
+        try:
+            await self._begin()
+        except asyncio.CancelledError:
+            await self.aclose()
+            raise
+        return self
+
+    @uninterrupted  # a thread opens and locks the file, and a thread cannot be cancelled
+    async def _begin(self) -> None:
         if self._path is not None:
             self._file, self._table = await self._threads.run(partial(_open, self._path))
             self._offset = self._saved_at = self._file.clock
@@ -80,11 +89,11 @@ class LocalStore:
         self._offset -= now()
         self._tasks = Tasks("store")
         self._writer = self._tasks.spawn(self._write_batches(), "writer")
-        return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
 
+    @uninterrupted
     async def aclose(self) -> None:
         """Finish the writes that wait, and close the file. May be called twice."""
         self._closed = True

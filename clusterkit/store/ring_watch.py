@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable
 from typing import Protocol, Self
 
 from clusterkit.errors import UsageError
+from clusterkit.runtime import uninterrupted
 from clusterkit.store.backlog import RESYNCED, SYNCED
 from clusterkit.store.changes import Resynced, StoreEvent, Synced
 from clusterkit.store.pages import KeyUpdate
@@ -41,6 +42,7 @@ class RingWatch:
         self._source = await self._begin()
         return self
 
+    @uninterrupted
     async def __aexit__(self, *_: object) -> None:
         source, self._source = self._source, None
         if source is not None:

@@ -17,7 +17,7 @@ from typing import Self
 from clusterkit.config import Config
 from clusterkit.errors import UsageError
 from clusterkit.node import Node
-from clusterkit.runtime import now
+from clusterkit.runtime import now, uninterrupted
 from clusterkit.testing.sim_cluster import App, NotSettled, names
 from clusterkit.testing.views import disagreement
 
@@ -106,6 +106,7 @@ class LocalCluster:
     ) -> None:
         await self._end(drain=kind is None)
 
+    @uninterrupted
     async def _end(self, *, drain: bool) -> None:
         async with asyncio.TaskGroup() as group:
             for name in list(self._nodes):

@@ -24,6 +24,7 @@ from types import TracebackType
 from typing import Self
 
 from clusterkit.errors import ClusterError
+from clusterkit.runtime import uninterrupted
 
 _PREFIX = "clusterkit"
 _NETWORK = "10.77.0"
@@ -144,6 +145,7 @@ class Namespaces:
     ) -> None:
         await self._end()
 
+    @uninterrupted
     async def _end(self) -> None:
         """Delete all namespaces with their contents."""
         for space in (*map(self._space, self.names), self._switch):

@@ -30,6 +30,7 @@ from typing import Any, Protocol, Self
 
 from clusterkit import runtime
 from clusterkit.errors import ClusterError, UsageError
+from clusterkit.runtime import uninterrupted
 from clusterkit.testing import fork_server
 from clusterkit.testing.child import REPORT
 
@@ -291,6 +292,7 @@ class Processes:
             self._directory = Path(self._temporary.name)
         return self
 
+    @uninterrupted
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:

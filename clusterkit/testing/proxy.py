@@ -20,6 +20,7 @@ from typing import Self
 from clusterkit import runtime
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import UsageError
+from clusterkit.runtime import uninterrupted
 
 Span = tuple[float, float]
 _CHUNK = 64 * 1024
@@ -103,6 +104,7 @@ class ChaosProxy:
         self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
         return self
 
+    @uninterrupted
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:

@@ -28,7 +28,7 @@ from typing import Any, Self, TypeVar
 from clusterkit.config import Config
 from clusterkit.errors import ClusterError, JoinTimeout, UsageError
 from clusterkit.node import Node
-from clusterkit.runtime import now
+from clusterkit.runtime import now, uninterrupted
 from clusterkit.testing.loop import running_simulation
 from clusterkit.testing.machine import Machine
 from clusterkit.testing.network import HostNetwork, World
@@ -300,6 +300,7 @@ class SimCluster:
     ) -> None:
         await self._end(gently=kind is None)
 
+    @uninterrupted
     async def _end(self, *, gently: bool) -> None:
         living, self._lives = list(self._lives.values()), {}
         self.world.heal()

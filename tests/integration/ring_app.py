@@ -159,7 +159,7 @@ class Obeyed:
 
     async def saved(self) -> dict[str, int]:
         """The weights of the members that are in the state directory, by name."""
-        store = self._node._state_directory._store
+        store = self._node._life.state_directory._store
         if store is None or store.saved is None:
             return {}
         message = unpack(store.saved.state)

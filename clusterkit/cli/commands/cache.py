@@ -83,7 +83,8 @@ def serve(settings: Settings, /, groups: tuple[str, ...], http: str | None, *, n
     kept = {name: value for name in _KEPT if (value := options.pop(name)) is not None}
     plan = plan_of(settings, options)
     serving = Serving(read_groups(groups, own=not no_own), read_http(http), kept | {"owns": not no_own})
-    return run_node(replace(plan, app=serving.app, app_name="of the cache", config=CONFIG, ends_within=AT_MOST))
+    config = plan.config.with_defaults(drain_timeout=CONFIG.drain_timeout)
+    return run_node(replace(plan, app=serving.app, app_name="of the cache", config=config, ends_within=AT_MOST))
 
 
 # -- questions

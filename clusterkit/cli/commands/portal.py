@@ -8,7 +8,15 @@ from click.core import ParameterSource
 
 from clusterkit.cli.ask.failure import usage
 from clusterkit.cli.ask.settings import Settings
-from clusterkit.cli.commands.start import CONFIG_OPTION, LAST_OPTIONS, MEMBER_OPTIONS, plan_of, tls_of, with_options
+from clusterkit.cli.commands.start import (
+    CONFIG_OPTION,
+    LAST_OPTIONS,
+    MEMBER_OPTIONS,
+    SETTINGS_OF_FILE,
+    plan_of,
+    tls_of,
+    with_options,
+)
 
 if TYPE_CHECKING:
     from clusterkit.cli.run.portal import Server
@@ -142,3 +150,5 @@ def _check_alone() -> None:
         if option.name in _OF_A_MEMBER and source in {ParameterSource.COMMANDLINE, ParameterSource.DEFAULT_MAP}:
             name = option.opts[0] if isinstance(option, click.Option) else "NAME@HOST:PORT"
             raise usage(f"{name} needs --ring ID", _ALONE)
+    if (file := context.meta.get(SETTINGS_OF_FILE)) and file.values:
+        raise usage(f"{next(iter(file.values))} in --config {file.path} needs --ring ID", _ALONE)

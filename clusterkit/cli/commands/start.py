@@ -1,7 +1,7 @@
 """``clusterkit start`` and ``demo``, and the options of every command that runs a node.
 
 Rules: an option overrides its environment variable, and that the file of ``--config``; the file uses the names
-of the options, and an unknown name is an error.
+of the options and of the fields of `Config`, and an unknown name is an error.
 """
 
 import os
@@ -21,11 +21,13 @@ from clusterkit.cli.ask.toml_text import parse_toml
 if TYPE_CHECKING:
     from clusterkit.cli.ask.cookie import Cookies
     from clusterkit.cli.run.node import StartPlan
+    from clusterkit.config import Config
     from clusterkit.transport.tls import TLS
 
 F = TypeVar("F", bound=Callable[..., Any])
 _MOST = 1 << 20  # bytes of a file of options
 _COOKIE_VARIABLES = ("CLUSTERKIT_COOKIE", "CLUSTERKIT_COOKIE_FILE")
+SETTINGS_OF_FILE = "clusterkit.settings"  # the key in click's `Context.meta` for the fields of `Config` in the file
 _TLS = ("tls_cert", "tls_key", "tls_ca")
 
 
@@ -33,13 +35,20 @@ _TLS = ("tls_cert", "tls_key", "tls_ca")
 
 
 def _read_options(context: click.Context, _: click.Parameter, file: Path | None) -> None:
-    """Read defaults for the options from a file."""
+    """Read defaults for the options, and the fields of `Config`, from a file."""
+    from clusterkit.cli.run.node_config import FIELDS, SettingsFile  # noqa: PLC0415 - so that a command costs only what it needs
+
     if file is None or context.resilient_parsing:
         return
     options = {name: each for each in context.command.params if not _is_global(each) for name in _names(each)}
-    given = _read_toml(file)
+    given = dict(_read_toml(file))
+    settings = {
+        name: given.pop(name) for name in list(given) if name not in options and name.replace("-", "_") in FIELDS
+    }
+    context.meta[SETTINGS_OF_FILE] = SettingsFile(str(file), settings)
     if unknown := sorted(given.keys() - options.keys()):
-        hint = f"the options are {', '.join(sorted(options))}"
+        fields = sorted({name.replace("_", "-") for name in FIELDS} - options.keys())
+        hint = f"the options are {', '.join(sorted(options))}; the settings of Config are {', '.join(fields)}"
         raise usage(f"--config {file}: unknown option {unknown[0]!r}", hint)
     found: dict[str, Any] = {}
     for name, value in given.items():
@@ -97,7 +106,7 @@ CONFIG_OPTION = click.option(
     envvar="CLUSTERKIT_CONFIG",
     callback=_read_options,
     metavar="FILE",
-    help="TOML file with these options by name (address, ring, seed = [...]); the command line and the environment override it.",
+    help="TOML file with these options by name (address, ring, seed = [...]) and the fields of Config (call-timeout, voters = [...]); the command line and the environment override it.",
 )
 MEMBER_OPTIONS = (
     click.option(
@@ -183,7 +192,18 @@ def plan_of(settings: Settings, options: dict[str, Any]) -> "StartPlan":
     cookies, tls = _find_cookies(settings, options.pop("cookie_file")), tls_of(settings, options)
     options["seeds"] = _find_seeds(options["seeds"])
     options["metrics"] = read_metrics(options["metrics"])
-    return StartPlan(**options, cookies=cookies, tls=tls, debug=settings.debug)
+    config = _config_of(options)
+    return StartPlan(**options, cookies=cookies, tls=tls, config=config, debug=settings.debug)
+
+
+def _config_of(options: dict[str, Any]) -> "Config":
+    """Make the `Config` of a node. Options that are named after one of its fields are taken out of ``options``."""
+    from clusterkit.cli.run.node_config import FIELDS, read_config  # noqa: PLC0415 - so that a command costs only what it needs
+
+    given = {name: value for name in FIELDS if (value := options.pop(name, None)) is not None}
+    of_file = {name: given.pop(name) for name in list(given) if _is_from_file(name)}
+    file = click.get_current_context().meta.get(SETTINGS_OF_FILE)
+    return read_config(file and file._replace(values={**file.values, **of_file}), os.environ, given)
 
 
 def _is_from_file(name: str) -> bool:

@@ -14,7 +14,7 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import field, replace
+from dataclasses import field
 from pathlib import Path
 from typing import Any
 
@@ -51,7 +51,6 @@ class StartPlan:
     app_name: str = ""
     join_timeout: float = 10.0
     state_dir: str | None = None
-    auto_remove_after: float | None = None
     metrics: tuple[str, int] | None = None
     tls: TLS | None = None
     config: Config = field(default_factory=Config)
@@ -168,8 +167,9 @@ async def _run(plan: StartPlan, cookies: list[bytes]) -> None:
 
 
 def _node(plan: StartPlan, cookies: list[bytes]) -> Node:
-    config = replace(plan.config, auto_remove_after=plan.auto_remove_after)
-    return Node(plan.address, listen=plan.listen, cookie=cookies, tls=plan.tls, config=config, state_dir=plan.state_dir)
+    return Node(
+        plan.address, listen=plan.listen, cookie=cookies, tls=plan.tls, config=plan.config, state_dir=plan.state_dir
+    )
 
 
 @contextmanager

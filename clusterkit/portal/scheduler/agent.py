@@ -31,7 +31,7 @@ from clusterkit.portal.scheduler.processes import WorkerProcesses
 from clusterkit.portal.scheduler.records import WORKERS, AgentHost, Worker
 from clusterkit.portal.scheduler.roster import Roster
 from clusterkit.portal.scheduler.tasks import Task
-from clusterkit.runtime import Shielded, Tasks, Threads, now, until, wall_time
+from clusterkit.runtime import Shielded, Tasks, Threads, now, uninterrupted, until, wall_time
 
 T = TypeVar("T")
 LEASE = 3.0  # seconds
@@ -93,7 +93,12 @@ class Agent:
         """Find the workers that still run, and begin. Raises `StateError` if the folder cannot be used."""
         if self._lease is not None:
             raise UsageError("an Agent is used once: create a new one")
-        await self._do(self._processes.open)
+        try:
+            await uninterrupted(self._do)(self._processes.open)
+        except asyncio.CancelledError:
+            await uninterrupted(self._do)(self._processes.close)
+            self._threads.close()
+            raise
         for name, each in self._processes.running.items():
             self._roster.adopt(name, each.task, now())
         former = self._processes.agent
@@ -272,6 +277,7 @@ class Agent:
 
     # -- the end
 
+    @uninterrupted
     async def __aexit__(self, *_: object) -> None:
         assert self._lease is not None
         try:

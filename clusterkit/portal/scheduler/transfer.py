@@ -18,7 +18,7 @@ from clusterkit.portal.scheduler.overview import describe_hosts, describe_worker
 from clusterkit.portal.scheduler.placement import may_leave, place
 from clusterkit.portal.scheduler.records import HOSTS, REQUESTS, WORKERS, AgentHost, Worker, read_object
 from clusterkit.portal.scheduler.requests import REMEMBERED, RequestProgress, WorkerRequest, progress_of, read_request
-from clusterkit.runtime import Tasks, now, until
+from clusterkit.runtime import Tasks, now, uninterrupted, until
 from clusterkit.store.changes import KeyPut
 
 CREATE_WORKER = "CreateWorker"
@@ -67,6 +67,7 @@ class Transfer:
         self._tasks.spawn(self._take_orders(), "orders")
         return self
 
+    @uninterrupted
     async def __aexit__(self, *_: object) -> None:
         assert self._tasks is not None
         await self._tasks.aclose()

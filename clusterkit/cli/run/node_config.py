@@ -1,0 +1,148 @@
+"""The `Config` of a node that a command runs, from the file of ``--config``, the environment and the options.
+
+Nothing here names a field. The annotation of a field says how its value is read, and `Config` checks the result. The
+field ``call_timeout`` is ``call-timeout`` in the file and CLUSTERKIT_CALL_TIMEOUT in the environment. A field that holds
+a dataclass is a table in the file, ``[timers]``, and has a variable for each of its own fields,
+CLUSTERKIT_TIMERS_PROBE_INTERVAL. A string in its place names a profile, which is a class method: ``timers = "wan"``.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import fields, is_dataclass, replace
+from types import NoneType, UnionType
+from typing import Any, NamedTuple, Union, get_args, get_origin, get_type_hints
+
+from clusterkit.cli.ask.duration import parse_duration
+from clusterkit.cli.ask.failure import usage
+from clusterkit.cli.ask.size import parse_size
+from clusterkit.config import Config
+from clusterkit.errors import ConfigError
+
+_BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
+_NONE = ("none", "never", "off")
+
+
+class SettingsFile(NamedTuple):
+    """The fields of `Config` that a file sets, by the names that it uses."""
+
+    path: str
+    values: Mapping[str, Any]
+
+
+def _fields_of(cls: Any) -> dict[str, tuple[Any, ...]]:
+    """Return the fields of a dataclass, each with the types that it accepts."""
+    hints = get_type_hints(cls)
+    return {field.name: _alternatives(hints[field.name]) for field in fields(cls)}
+
+
+def _alternatives(hint: Any) -> tuple[Any, ...]:
+    return tuple(
+        get_origin(option) or option
+        for option in (get_args(hint) if get_origin(hint) in (Union, UnionType) else [hint])
+    )
+
+
+FIELDS = _fields_of(Config)
+
+
+def _table_of(types: tuple[Any, ...]) -> Any:
+    """Return the dataclass among some types, or None."""
+    return next(filter(is_dataclass, types), None)
+
+
+def variables_of(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that are set, by the name of their field: ``call_timeout`` or ``timers.probe_interval``."""
+    inner = [
+        f"{name}.{field}" for name, types in FIELDS.items() if (cls := _table_of(types)) for field in _fields_of(cls)
+    ]
+    variables = {name: f"CLUSTERKIT_{name.replace('.', '_').upper()}" for name in (*FIELDS, *inner)}
+    return {name: variable for name, variable in variables.items() if environ.get(variable, "").strip()}
+
+
+def read_config(file: SettingsFile | None, environ: Mapping[str, str], options: Mapping[str, Any]) -> Config:
+    """Combine the settings: an option overrides its variable, and a variable overrides the file. Raises `Failure`."""
+    given: dict[str, tuple[Any, str]] = {}  # the value and its origin, by the name of the field
+    if file is not None:
+        for name, value in _flattened(file.values).items():
+            given[name.replace("-", "_")] = value, f"{name} in --config {file.path}"
+    given |= {name: (environ[variable].strip(), variable) for name, variable in variables_of(environ).items()}
+    given |= {name: (value, f"--{name.replace('_', '-')}") for name, value in options.items()}
+    values: dict[str, Any] = {}
+    tables: dict[str, dict[str, Any]] = {}
+    for name, (value, origin) in given.items():
+        outer, _, inner = name.partition(".")
+        try:
+            if inner:
+                tables.setdefault(outer, {})[inner] = _read(value, _inner_types(outer, inner))
+            else:
+                values[name] = _read(value, FIELDS[name])
+        except ValueError as error:
+            raise usage(f"{origin}: {error}") from None
+    try:
+        return Config(**values | {name: _filled(name, values.get(name), table) for name, table in tables.items()})
+    except ConfigError as error:
+        origins = [origin for name, (_, origin) in given.items() if name.rpartition(".")[2] in str(error)]
+        raise usage(str(error), f"check {' and '.join(origins)}" if origins else "") from None
+
+
+def _flattened(values: Mapping[str, Any]) -> dict[str, Any]:
+    flat: dict[str, Any] = {}
+    for name, value in values.items():
+        flat |= {f"{name}.{key}": each for key, each in value.items()} if isinstance(value, dict) else {name: value}
+    return flat
+
+
+def _inner_types(outer: str, inner: str) -> tuple[Any, ...]:
+    if (cls := _table_of(FIELDS[outer])) is None:
+        raise ValueError(f"{outer} is a single value, not a table")
+    known = _fields_of(cls)
+    if inner not in known:
+        raise ValueError(f"unknown setting; {outer} has {', '.join(name.replace('_', '-') for name in known)}")
+    return known[inner]
+
+
+def _filled(name: str, base: Any, table: Mapping[str, Any]) -> Any:
+    """Return the value of a field that holds a dataclass. Another value of the field becomes its first argument."""
+    cls = _table_of(FIELDS[name])
+    try:
+        return replace(base, **table) if isinstance(base, cls) else cls(*([] if base is None else [base]), **table)
+    except TypeError as error:
+        raise ConfigError(f"{name} is incomplete or invalid: {error}") from None
+
+
+def _read(value: Any, types: tuple[Any, ...]) -> Any:
+    """Convert a string to one of the types of a field. Other values stay as they are. Raises `ValueError`."""
+    if not isinstance(value, str):
+        return tuple(value) if isinstance(value, list) else value
+    word = value.strip().lower()
+    if Sequence in types and ("," in value or str not in types):
+        return tuple(item for part in value.split(",") if (item := part.strip()))
+    if str in types:
+        return value
+    if NoneType in types and word in _NONE:
+        return None
+    if bool in types:
+        return _BOOLEANS.get(word, value)
+    if float in types or int in types:
+        return _read_number(value, is_whole=float not in types)
+    if (cls := _table_of(types)) is not None:
+        return _profile(cls, word)
+    return value
+
+
+def _read_number(text: str, *, is_whole: bool) -> float:
+    try:
+        return parse_size(text) if is_whole else parse_duration(text)
+    except ValueError:
+        expected = (
+            "a whole number, or a size such as 64MB" if is_whole else "a number, or a duration such as 500ms or 1h"
+        )
+        raise ValueError(f"{text!r} is not {expected}") from None
+
+
+def _profile(cls: Any, name: str) -> Any:
+    profiles = {"default": cls} | {
+        each: getattr(cls, each) for each, member in vars(cls).items() if isinstance(member, classmethod)
+    }
+    if name not in profiles:
+        raise ValueError(f"{name!r} is not a profile: write {' or '.join(profiles)}, or set single fields")
+    return profiles[name]()

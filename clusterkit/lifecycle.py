@@ -1,0 +1,204 @@
+"""Opening and closing a node: the order of the steps, and what happens when one is cancelled or fails.
+
+Rules:
+
+- Whatever opening has acquired is released before an error or a cancellation leaves `Lifecycle.open`.
+- Closing runs in a task of its own and performs every step, even if its caller is cancelled or an earlier step fails.
+- Cancelling a caller of `Lifecycle.aclose` ends the draining: the remaining steps get half a second.
+"""
+
+import asyncio
+import logging
+import os
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import NamedTuple
+
+from clusterkit.actors.capability import Capability
+from clusterkit.actors.table import ActorTable
+from clusterkit.core.dataclass import dataclass
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import UsageError
+from clusterkit.gossip.group import Group
+from clusterkit.gossip.ring import GossipRing
+from clusterkit.gossip.state_directory import StateDirectory
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.kernel.watchdog import Watchdog
+from clusterkit.runtime import Tasks, Uninterrupted, in_thread, now, uninterrupted
+from clusterkit.storage.state_file import StateFile
+from clusterkit.wire.channel import Reason
+
+logger = logging.getLogger("clusterkit.node")
+
+_WITHOUT_DRAIN = 0.5  # seconds to close after an exception or a cancellation
+_ATTEMPTS = 3  # of a step that is cancelled
+
+
+@dataclass(frozen=True, slots=True)
+class NodePlan:
+    """The arguments of a node. The node of a group gets its name and port when it opens."""
+
+    address: NodeId
+    listen: tuple[str, int]
+    group: Group | None
+    state_dir: str | os.PathLike[str] | None
+    make_kernel: Callable[[NodeId], Kernel]
+    make_capabilities: Callable[[], Iterable[Capability]]
+
+
+class _Step(NamedTuple):
+    """One step of closing."""
+
+    run: Callable[[], Awaitable[object]]
+    drains: bool = False
+    """Whether it waits until the deadline, and may be cancelled and run again with an earlier one."""
+
+
+class Lifecycle:
+    """The resources of one node, from `open` to `aclose`."""
+
+    def __init__(self, plan: NodePlan, actors: ActorTable, tasks: Tasks) -> None:
+        self.address = plan.address
+        self.kernel: Kernel | None = None
+        self.ring: GossipRing | None = None
+        self.watchdog: Watchdog | None = None
+        self.state_directory = StateDirectory(None)
+        self.deadline = 0.0
+        """While the node closes: when it has to be closed, in loop time."""
+        self._plan = plan
+        self._actors = actors
+        self._tasks = tasks
+        self._capabilities: list[Capability] = []
+        self._opening: asyncio.Event | None = None
+        self._closing: Uninterrupted[None] | None = None
+        self._drain = False
+        self._step: _Step | None = None
+
+    # -- opening
+
+    async def open(self) -> None:
+        """Acquire everything, start the capabilities and listen. Raises `UsageError` if the node was opened before."""
+        if self.kernel is not None or self._opening is not None:
+            state = "closed" if self.kernel is not None and self.kernel.closed else "open already"
+            raise UsageError(f"node {self.address.name} is {state}: a Node cannot be restarted; create a new one")
+        opening = self._opening = asyncio.Event()
+        try:
+            await self._open()
+        except BaseException:
+            await self._begin_closing(Reason.STOP, 0.0, drain=False).wait()
+            raise
+        finally:
+            self._opening = None
+            opening.set()
+
+    async def _open(self) -> None:
+        group = self._plan.group
+        if group is not None:
+            self.address = await group.enter()
+        kernel, ring = await self._start()
+        if group is None:
+            port = await kernel.links.listen(*self._plan.listen)
+        else:
+            port = await group.listen(kernel.id.host, kernel.links.listen)
+        if not self.address.port:
+            kernel.set_port(port)
+        if group is not None:
+            await group.join(kernel.id, ring)
+
+    @uninterrupted  # threads open and lock files here, and a thread cannot be cancelled
+    async def _start(self) -> tuple[Kernel, GossipRing]:
+        if (directory := self._plan.state_dir) is not None:
+            self.state_directory = StateDirectory(
+                await in_thread(partial(StateFile.open, directory, self.address.name))
+            )
+        kernel = self.kernel = self._plan.make_kernel(self.address.with_incarnation(await self.state_directory.draw()))
+        ring = self.ring = GossipRing(kernel, self.state_directory)
+        if (limit := kernel.config.watchdog) is not None:
+            self.watchdog = Watchdog(limit, kernel.id.name, kernel.telemetry, self._actors.find_handler)
+            self.watchdog.start()
+        self._capabilities.extend(self._plan.make_capabilities())
+        for process in list(self._actors.processes.values()):
+            await self._actors.started(process)
+        return kernel, ring
+
+    # -- closing
+
+    async def aclose(self, *, drain: bool, leave: bool) -> None:
+        """Close the node as `Node.aclose` describes. A node that is opening is closed when it is open."""
+        if self._opening is not None:
+            await self._opening.wait()
+        kernel, ring, closing = self.kernel, self.ring, self._closing
+        if kernel is None or ring is None or (closing is not None and closing.task.done()):
+            return
+        kernel.check_loop()
+        if self._actors.current is not None:
+            raise UsageError("an actor cannot close its own node: the node waits for its actors")
+        if closing is None:
+            reason = Reason.LEAVE if leave and ring.id else Reason.STOP
+            closing = self._begin_closing(reason, kernel.config.drain_timeout if drain else _WITHOUT_DRAIN, drain=drain)
+        await closing.wait(on_cancel=self._stop_draining)
+
+    def _begin_closing(self, reason: Reason, timeout: float, *, drain: bool) -> Uninterrupted[None]:
+        self.deadline, self._drain = now() + timeout, drain
+        closing = Uninterrupted(self._close(reason, timeout), f"node/{self.address.name}/closing")
+        if self.kernel is not None:  # without one, the node may be opened again
+            self._closing = closing
+        return closing
+
+    def _stop_draining(self) -> None:
+        self._drain = False
+        if self.deadline > now() + _WITHOUT_DRAIN:
+            self.deadline = now() + _WITHOUT_DRAIN
+            if self._closing is not None and self._step is not None and self._step.drains:
+                self._closing.task.cancel()
+
+    def _steps(self, reason: Reason, timeout: float) -> Iterable[_Step]:
+        """Yield the steps of closing in their order. Each reads the deadline when it runs."""
+        kernel, ring = self.kernel, self.ring
+        if kernel is not None and ring is not None:
+            for capability in reversed(self._capabilities):
+                yield _Step(capability.aclose)
+            if reason is Reason.LEAVE:
+                yield _Step(partial(self._hand_over, ring, timeout / 4), drains=True)
+            kernel.links.leaving = True
+            yield _Step(lambda: self._actors.stop_all(self.deadline, drain=self._drain), drains=True)
+            yield _Step(lambda: ring.aclose(leave=reason is Reason.LEAVE, deadline=self.deadline))
+            yield _Step(lambda: kernel.aclose(reason, self.deadline), drains=True)
+            yield _Step(lambda: kernel.events.callbacks.aclose(self.deadline))
+            yield _Step(lambda: kernel.telemetry.callbacks.aclose(self.deadline))
+            yield _Step(self._tasks.aclose)
+        yield _Step(self.state_directory.aclose)
+        if self._plan.group is not None:
+            yield _Step(self._plan.group.leave)
+        if self.watchdog is not None:
+            self.watchdog.close()
+
+    async def _hand_over(self, ring: GossipRing, timeout: float) -> None:
+        if self._drain:
+            await ring.presence.hand_over(now() + timeout)
+
+    async def _close(self, reason: Reason, timeout: float) -> None:
+        """Run all steps; then raise the first error. Later errors are logged."""
+        errors: list[Exception] = []
+        for step in self._steps(reason, timeout):
+            try:
+                await self._run(step)
+            except Exception as error:
+                if errors:
+                    logger.exception("node %s could not close one of its parts", self.address.name)
+                errors.append(error)
+        if errors:
+            raise errors[0]
+
+    async def _run(self, step: _Step) -> None:
+        """Run a step, and again if it is cancelled: by `_stop_draining`, or by a program that cancels all tasks."""
+        self._step = step
+        for _ in range(_ATTEMPTS):
+            try:
+                await step.run()
+                break
+            except asyncio.CancelledError:
+                self._step = None
+                self._stop_draining()
+                if (task := asyncio.current_task()) is not None:
+                    task.uncancel()

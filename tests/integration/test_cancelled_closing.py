@@ -1,0 +1,206 @@
+"""Whenever a task is cancelled while it opens or closes something, nothing stays open."""
+
+import asyncio
+import itertools
+import socket
+import time
+
+import anyio
+import pytest
+
+from clusterkit import ActorStopped, Config, GenServer, LocalStore, Node, cast
+from clusterkit.command.client import Client
+from clusterkit.portal import Portal, PortalClient
+from clusterkit.runtime import uninterrupted
+from clusterkit.storage.local_group import running_nodes
+from clusterkit.storage.state_file import StateFile
+from clusterkit.testing import LocalCluster
+
+COOKIE = "the cookie of all tests"
+FOREVER = Config(drain_timeout=3600.0)
+
+
+class Worker(GenServer):
+    def __init__(self):
+        self.busy = asyncio.Event()
+        self.ended = False
+
+    @cast
+    async def hang(self) -> None:
+        self.busy.set()
+        await asyncio.Event().wait()
+
+    async def terminate(self, reason):
+        await asyncio.sleep(0)
+        self.ended = True
+
+
+async def one_iteration():
+    time.sleep(0.0002)  # lets threads run
+    await asyncio.sleep(0)
+
+
+async def cancel_everywhere(use, check=lambda: None):
+    """Run ``use`` many times, and cancel it after more and more iterations of the loop, at every await from then on."""
+    before = asyncio.all_tasks()
+    for run in itertools.count():
+        task = asyncio.create_task(use())
+        for _ in range(run + int(1.2**run)):
+            await one_iteration()
+        finished = task.done()
+        while task.cancel():
+            await one_iteration()
+        assert task.cancelled() or task.result() is None
+        assert asyncio.all_tasks() <= before
+        check()
+        if finished:
+            return
+
+
+def is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+async def test_a_node_releases_its_port_directory_and_place(tmp_path, monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "groups"))
+    nodes = []
+
+    async def use():
+        nodes.append(Node("shop", state_dir=tmp_path / "state"))
+        async with nodes[-1] as node:
+            await node.start(Worker())
+
+    def check():
+        StateFile.open(tmp_path / "state", "shop-1").close()
+        assert not list(tmp_path.glob("groups/shop/[0-9]*"))
+        assert running_nodes("shop") == ([], b"")
+        kernel = nodes[-1]._kernel
+        assert kernel is None or (kernel.closed and not (kernel.id.port and is_listening(kernel.id.port)))
+
+    await cancel_everywhere(use, check)
+
+
+async def test_a_local_store_releases_its_file(tmp_path):
+    async def use():
+        async with LocalStore(tmp_path / "store") as store:  # raises if an earlier run still holds the file
+            await store.put("key", 1)
+
+    await cancel_everywhere(use)
+
+
+async def test_a_portal_and_its_client_end_their_tasks():
+    async def use():
+        async with (
+            LocalStore() as store,
+            Portal(store, "127.0.0.1:0") as portal,
+            PortalClient(portal.address) as client,
+        ):
+            await client.set("key", "value")
+            async with client.watch() as changes:
+                await anext(changes)
+
+    await cancel_everywhere(use)
+
+
+async def test_a_local_cluster_and_a_client_end_their_tasks():
+    async def use():
+        async with LocalCluster(1) as cluster:
+            [node] = cluster.running
+            node.set_cookies(COOKIE)
+            async with Client(node.id.host, node.id.port, cookie=COOKIE) as client:
+                await client.call("ping")
+
+    await cancel_everywhere(use)
+
+
+async def test_a_cancelled_anyio_scope_closes_the_node_and_leaves_the_ring():
+    async with Node("a@127.0.0.1:0", cookie=COOKIE) as other:
+        await other.ring.join("shop")
+        worker = Worker()
+        with anyio.CancelScope() as scope:
+            async with Node("b@127.0.0.1:0", cookie=COOKIE) as node:
+                await node.ring.join("shop", [other.id.address])
+                await node.start(worker)
+                scope.cancel()
+                await anyio.sleep_forever()
+        assert scope.cancelled_caught
+        assert worker.ended
+        assert not is_listening(node.id.port)
+        async with asyncio.timeout(30):
+            while other.ring.get("b") is not None:
+                await asyncio.sleep(0.01)
+
+
+async def test_a_timeout_ends_the_draining_and_is_raised_when_the_node_is_closed():
+    node = await Node("a@127.0.0.1:0", cookie=COOKIE, config=FOREVER).open()
+    idle, busy = Worker(), Worker()
+    await node.start(idle)
+    await (await node.start(busy)).cast(Worker.hang)
+    await busy.busy.wait()
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0.05):
+            await node.aclose()
+    assert idle.ended
+    assert node.inspect() == []
+    assert not is_listening(node.id.port)
+
+
+async def test_a_program_that_cancels_all_tasks_still_closes_the_node(tmp_path):
+    node = await Node("a@127.0.0.1:0", cookie=COOKIE, config=FOREVER, state_dir=tmp_path).open()
+    busy = Worker()
+    await (await node.start(busy)).cast(Worker.hang)
+    closing = asyncio.create_task(node.aclose())
+    while not node.kernel.links.leaving:
+        await asyncio.sleep(0)
+    for task in asyncio.all_tasks() - {asyncio.current_task()}:
+        task.cancel()
+    await asyncio.wait([closing])
+    assert not is_listening(node.id.port)
+    StateFile.open(tmp_path, "a").close()
+
+
+async def test_a_step_that_fails_does_not_skip_the_others(tmp_path, monkeypatch):
+    async def fail():
+        raise OSError("no luck")
+
+    node = await Node("a@127.0.0.1:0", cookie=COOKIE, state_dir=tmp_path).open()
+    monkeypatch.setattr(node.services, "aclose", fail)
+    with pytest.raises(OSError, match="no luck"):
+        await node.aclose()
+    assert not is_listening(node.id.port)
+    StateFile.open(tmp_path, "a").close()
+
+
+async def test_a_node_that_is_closed_while_it_opens_ends_up_closed(tmp_path):
+    node = Node("a@127.0.0.1:0", cookie=COOKIE, state_dir=tmp_path)
+    await asyncio.gather(node.open(), node.aclose())
+    assert node.kernel.closed
+    assert not is_listening(node.id.port)
+
+
+async def test_a_callback_can_close_its_node(caplog):
+    closed = asyncio.Event()
+    node = await Node("a@127.0.0.1:0", cookie=COOKIE).open()
+
+    async def close(event):
+        await node.aclose()
+        closed.set()
+
+    node.on(ActorStopped, close)
+    await node.stop(await node.start(Worker()))
+    await asyncio.wait_for(closed.wait(), 30)
+    assert "does not end" not in caplog.text
+
+
+async def test_an_error_during_a_cancelled_close_is_logged(caplog):
+    @uninterrupted
+    async def close():
+        task.cancel()
+        await asyncio.sleep(0)
+        raise OSError("no luck")
+
+    task = asyncio.create_task(close())
+    await asyncio.wait([task])
+    assert task.cancelled()
+    assert "no luck" in caplog.text
