@@ -147,9 +147,9 @@ if TYPE_CHECKING:
     from clusterkit.store.changes import KeyPut as KeyPut
     from clusterkit.store.changes import Resynced as Resynced
     from clusterkit.store.changes import Synced as Synced
+    from clusterkit.store.client.status import StoreStatus as StoreStatus
     from clusterkit.store.local import LocalStore as LocalStore
-    from clusterkit.store.ring_store import Store as Store
-    from clusterkit.store.status import StoreStatus as StoreStatus
+    from clusterkit.store.store import Store as Store
     from clusterkit.store.table import Item as Item
     from clusterkit.topics.delivery import Sent as Sent
     from clusterkit.topics.interest import Subscriber as Subscriber
@@ -437,8 +437,8 @@ _HOMES = {
     "clusterkit.keyed.actors": ("Actors",),
     "clusterkit.store.changes": ("KeyDeleted", "KeyPut", "Resynced", "Synced"),
     "clusterkit.store.local": ("LocalStore",),
-    "clusterkit.store.ring_store": ("Store",),
-    "clusterkit.store.status": ("StoreStatus",),
+    "clusterkit.store.store": ("Store",),
+    "clusterkit.store.client.status": ("StoreStatus",),
     "clusterkit.store.table": ("Item",),
     "clusterkit.topics.delivery": ("Sent",),
     "clusterkit.topics.interest": ("Subscriber",),

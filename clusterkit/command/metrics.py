@@ -16,7 +16,7 @@ from clusterkit.gossip.members import State
 from clusterkit.kernel.telemetry import LOOP_LAG
 from clusterkit.locks.locks import Locks
 from clusterkit.runtime import memory, processor_time
-from clusterkit.store.operations import CONFLICT, OK, SILENT, STALE
+from clusterkit.store.protocol.operations import CONFLICT, OK, SILENT, STALE
 from clusterkit.store.stores import Stores
 from clusterkit.topics.topics import Topics
 from clusterkit.wire.proof import Role

@@ -16,9 +16,9 @@ from clusterkit.command.arguments import checked_text, checked_wait, show
 from clusterkit.errors import ConfigError, MailboxFull, NodeDown, UsageError
 from clusterkit.runtime import Tasks, entropy, now
 from clusterkit.store.changes import Resynced, StoreEvent, Synced
+from clusterkit.store.client.watch import RingWatch
 from clusterkit.store.limits import check_key
-from clusterkit.store.ring_store import Store
-from clusterkit.store.ring_watch import RingWatch
+from clusterkit.store.store import Store
 from clusterkit.store.stores import Stores
 from clusterkit.store.table import Item
 from clusterkit.wire.payload import encode

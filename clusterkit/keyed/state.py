@@ -17,8 +17,8 @@ from clusterkit.keyed.schema import Schema
 from clusterkit.keyed.snapshot import ActorSnapshot, Alarm
 from clusterkit.keyed.storage import SnapshotStore
 from clusterkit.runtime import Tasks
-from clusterkit.store.operations import OK, Outcome
-from clusterkit.store.pending import report_to
+from clusterkit.store.client.pending import report_to
+from clusterkit.store.protocol.operations import OK, Outcome
 
 logger = logging.getLogger("clusterkit.actors")
 

@@ -10,12 +10,12 @@ from contextlib import suppress
 
 from clusterkit.errors import Conflict, NoQuorum
 from clusterkit.keyed.snapshot import ActorSnapshot, pack_snapshot, unpack_snapshot
-from clusterkit.store.entries import from_fields
+from clusterkit.store.client.pending import OnOutcome
 from clusterkit.store.limits import pack
-from clusterkit.store.operations import OK, KeyOperation, Outcome
-from clusterkit.store.pending import OnOutcome
-from clusterkit.store.placement import USUAL_COPIES
-from clusterkit.store.ring_store import key_places
+from clusterkit.store.protocol.entries import from_fields
+from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome
+from clusterkit.store.replication.placement import USUAL_COPIES
+from clusterkit.store.store import key_places
 from clusterkit.store.stores import MAX_NAME, Stores
 
 _STATES, _ALARMS = "clusterkit.actors.", "clusterkit.alarms."
@@ -55,7 +55,7 @@ class SnapshotStore:
 
     def write(self, key: str, snapshot: ActorSnapshot, version: str, callback: OnOutcome) -> None:
         """Begin to replace one version of a snapshot, if the index needs no change. Raises `MessageTooLarge`."""
-        self._stores.submit(self._operation(key, snapshot, version), self._timeout, callback)
+        self._stores.backend.submit(self._operation(key, snapshot, version), self._timeout, callback)
 
     async def write_in_steps(
         self, key: str, snapshot: ActorSnapshot | None, version: str, *, had_alarms: bool
@@ -65,7 +65,7 @@ class SnapshotStore:
         if has_alarms and not had_alarms:
             await self._index.put(key, None)
         entry = await self._index.item(key) if had_alarms and not has_alarms else None
-        outcome = await self._stores.do(self._operation(key, snapshot, version), self._timeout)
+        outcome = await self._stores.backend.do(self._operation(key, snapshot, version), self._timeout)
         if entry is not None and outcome[0] == OK:
             with suppress(Conflict, NoQuorum):  # an entry too many costs only a read
                 await self._index.delete(key, version=entry.version)
@@ -73,7 +73,7 @@ class SnapshotStore:
 
     def _operation(self, key: str, snapshot: ActorSnapshot | None, version: str) -> KeyOperation:
         """Return the put of a snapshot over a version; for None the delete."""
-        stores = self._stores
+        stores = self._stores.backend
         whole, part = self._place(key)
         kind, packed = (
             ("delete", None) if snapshot is None else ("put", pack(pack_snapshot(snapshot), stores.max_value))

@@ -15,9 +15,9 @@ from typing import Protocol, Self, TypeAlias
 from clusterkit.errors import Conflict
 from clusterkit.portal.catch_up import CatchUp, KeyEvent
 from clusterkit.portal.items import PortalItem, check_value, conflict_of, item_of
+from clusterkit.store.client.watch import RingWatch
 from clusterkit.store.local import LocalStore
-from clusterkit.store.ring_store import Store
-from clusterkit.store.ring_watch import RingWatch
+from clusterkit.store.store import Store
 from clusterkit.store.watch import LocalWatch
 
 AnyStore: TypeAlias = LocalStore | Store

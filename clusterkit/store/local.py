@@ -21,9 +21,9 @@ from clusterkit.errors import StoreError, UsageError
 from clusterkit.kernel.listeners import EventStream, Listeners
 from clusterkit.runtime import Tasks, Threads, now, uninterrupted, wall_time
 from clusterkit.store.changes import WatchQueue
-from clusterkit.store.fencing import Fencing, NamedToken, check_fence
 from clusterkit.store.file import StoreFile
 from clusterkit.store.limits import check_key, check_prefix, check_ttl, check_version, pack, unpack
+from clusterkit.store.protocol.fencing import Fencing, NamedToken, check_fence
 from clusterkit.store.table import Batch, Item, Table, TableChange, item_of
 from clusterkit.store.watch import LocalWatch
 

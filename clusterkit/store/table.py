@@ -18,8 +18,8 @@ from sortedcontainers import SortedDict, SortedSet
 
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import Conflict
-from clusterkit.store.fencing import stale_token
 from clusterkit.store.limits import pack, unpack
+from clusterkit.store.protocol.fencing import stale_token
 
 MAX_EXPIRED = 1_000  # values that expire in one batch; the next batch has more
 

@@ -7,9 +7,9 @@ from functools import partial
 import pytest
 
 from clusterkit import ConfigError, KeyDeleted, KeyPut, Node, Resynced, StoreConflict, StoreStatus, Synced, UsageError
-from clusterkit.store import pages
 from clusterkit.store.changes import StoreEvent
-from clusterkit.store.ring_watch import RingWatch
+from clusterkit.store.client import pages
+from clusterkit.store.client.watch import RingWatch
 from tests.conftest import QUICK, NodeFactory, eventually
 
 SOON = 60.0

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from clusterkit import Config, Node, NoQuorum, StateError, StoreError
-from clusterkit.store.member import StoreMember
-from clusterkit.store.replica_file import FILE, ReplicaFile
+from clusterkit.store.replication.member import StoreMember
+from clusterkit.store.replication.replica_file import FILE, ReplicaFile
 from tests.conftest import COOKIE, QUICK, eventually
 
 PATIENT = replace(QUICK, call_timeout=60.0, drain_timeout=60.0)  # the machine may be busy
@@ -62,7 +62,7 @@ async def three(start: Start) -> list[Node]:
 
 
 def member(node: Node) -> StoreMember:
-    found = node.store._member
+    found = node.store.backend._member
     assert found is not None
     return found
 
@@ -127,8 +127,8 @@ async def test_a_killed_member_comes_back_and_gets_only_what_it_missed(
     monkeypatch.setattr(StoreMember, "answer", count)
     c = await start("c", a, port=port)
     copies = member(c).replicas.copies
-    assert any(copy.entries for copy in copies.values())  # before others sent anything
-    await eventually(lambda: {part: copy.tip for part, copy in copies.items()} == tips(a, b, c))
+    assert any(replica.entries for replica in copies.values())  # before others sent anything
+    await eventually(lambda: {part: replica.last for part, replica in copies.items()} == tips(a, b, c))
     assert await read(c) == [2, *[1] * (len(KEYS) - 1)]
     assert await c.store("carts").get("from c") == 1
     assert not calls["copy_from"] + calls["values"]
@@ -136,7 +136,7 @@ async def test_a_killed_member_comes_back_and_gets_only_what_it_missed(
 
 def tips(*nodes: Node) -> dict[int, Any]:
     """The last change of each partition, as the member has it that leads it."""
-    return {part: led.copy.tip for node in nodes for part, led in member(node).leadership.led.items()}
+    return {part: led.replica.last for node in nodes for part, led in member(node).leadership.led.items()}
 
 
 async def test_files_that_cannot_be_used_are_refused_when_the_node_starts(start: Start, tmp_path: Path) -> None:
@@ -159,7 +159,7 @@ async def test_files_that_cannot_be_used_are_refused_when_the_node_starts(start:
     file.unlink()  # as the message says
     c = await start("c", nodes[0])
     assert await read(c) == [1] * len(KEYS)
-    await eventually(lambda: sum(len(copy.entries) for copy in member(c).replicas.copies.values()) == len(KEYS))
+    await eventually(lambda: sum(len(replica.entries) for replica in member(c).replicas.copies.values()) == len(KEYS))
 
 
 async def test_a_member_with_a_full_disk_stands_aside(start: Start, caplog: pytest.LogCaptureFixture) -> None:
@@ -212,7 +212,7 @@ async def test_who_leaves_hands_its_copies_over_and_forgets_them(start: Start, t
     await fill(a, 1)
     await c.aclose()
     file = ReplicaFile.open(tmp_path / "c", "")
-    assert not [copy for copy in file.load().values() if copy.entries]
+    assert not [replica for replica in file.load().values() if replica.entries]
     file.close()
     await a.store("carts").delete(KEYS[0])
     c = await start("c", a)

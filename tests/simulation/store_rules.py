@@ -22,12 +22,12 @@ import pytest
 from clusterkit import ClusterError, Config, Conflict, Node
 from clusterkit.actors.host import Host
 from clusterkit.runtime import now, rng
-from clusterkit.store import stores
-from clusterkit.store.copy import Copy
-from clusterkit.store.entries import StoreEntry
-from clusterkit.store.journal import Disk, Header
-from clusterkit.store.member import StoreMember
-from clusterkit.store.ring_store import Store
+from clusterkit.store.client import ring as stores
+from clusterkit.store.protocol.entries import StoreEntry
+from clusterkit.store.protocol.replica import Replica
+from clusterkit.store.replication.journal import Disk, Header
+from clusterkit.store.replication.member import StoreMember
+from clusterkit.store.store import Store
 from clusterkit.testing.history import History, Operation
 from clusterkit.testing.linearizability import Register, linearizable
 from clusterkit.testing.path import Conditions
@@ -48,14 +48,14 @@ class SimDisk:
         self.entries: dict[tuple[int, str], StoreEntry] = {}
         self.headers: dict[int, Header] = {}
 
-    def load(self) -> dict[int, Copy]:
+    def load(self) -> dict[int, Replica]:
         """Return the copies as they were written last."""
-        copies: dict[int, Copy] = {}
-        for part, (promised, standing, before, changes) in self.headers.items():
-            copy = copies[part] = Copy()
+        copies: dict[int, Replica] = {}
+        for part, (promised, status, before, changes) in self.headers.items():
+            replica = copies[part] = Replica()
             entries = {key: entry for (its, key), entry in self.entries.items() if its == part}
-            copy.replace(entries, standing, before, changes)
-            copy.promised = promised
+            replica.replace(entries, status, before, changes)
+            replica.promised = promised
         return copies
 
     def write(
@@ -69,7 +69,7 @@ class SimDisk:
                 self.entries[place] = entry
         for part, header in headers.items():
             former = self.headers.get(part)
-            if former is not None and former.standing.tip == header.before:
+            if former is not None and former.status.last == header.before:
                 kept = header._replace(before=former.before, changes=(*former.changes, *header.changes))
             else:
                 kept = header
@@ -137,7 +137,7 @@ async def leaders_that_are_cut_off() -> Evidence:
 
 
 def _leads(node: Node) -> bool:
-    return node.store._member is not None and bool(node.store._member.leadership.led)
+    return node.store.backend._member is not None and bool(node.store.backend._member.leadership.led)
 
 
 async def members_that_move() -> Evidence:
@@ -245,16 +245,16 @@ async def _recover(sim: SimCluster, evidence: Evidence) -> None:
 
 
 def _unfinished(sim: SimCluster) -> Iterator[str]:
-    members = [node.store._member for node in sim.running if node.store._member is not None]
+    members = [node.store.backend._member for node in sim.running if node.store.backend._member is not None]
     leds = {part: (member, led) for member in members for part, led in member.leadership.led.items()}
-    for part in {part for member in members for part, copy in member.replicas.copies.items() if copy.reign.number}:
+    for part in {part for member in members for part, replica in member.replicas.copies.items() if replica.term.number}:
         if part not in leds:
             yield f"{part} has no leader"
             continue
         member, led = leds[part]
         wanted = member.placement.wanted(part)
-        if led.copy.sets != (wanted,) or {member.me, *led.followers} != set(wanted):
-            yield f"{part} is held by {led.copy.sets}, followed by {set(led.followers)}, wanted by {wanted}"
+        if led.replica.sets != (wanted,) or {member.me, *led.followers} != set(wanted):
+            yield f"{part} is held by {led.replica.sets}, followed by {set(led.followers)}, wanted by {wanted}"
 
 
 async def use(evidence: Evidence, node: Node, numbers: Iterator[int]) -> None:
@@ -263,7 +263,7 @@ async def use(evidence: Evidence, node: Node, numbers: Iterator[int]) -> None:
     chance = rng(f"client {name}")
     while not evidence.is_over:
         await asyncio.sleep(evidence.pace * chance.random())
-        if node.store._is_closed:
+        if node.store.backend._is_closed:
             return
         await act(evidence.history, name, store, chance, chance.choice(evidence.keys), next(numbers))
 

@@ -14,13 +14,13 @@ import pytest
 
 from clusterkit import NoQuorum
 from clusterkit.runtime import now
-from clusterkit.store import election, fast_path, leadership, stream
-from clusterkit.store.copy import Copy
-from clusterkit.store.leadership import Leadership
-from clusterkit.store.member import StoreMember
-from clusterkit.store.operations import KeyOperation, decide
-from clusterkit.store.quorum import newest
-from clusterkit.store.ring_store import Store
+from clusterkit.store.protocol.operations import KeyOperation, decide
+from clusterkit.store.protocol.quorum import newest
+from clusterkit.store.protocol.replica import Replica
+from clusterkit.store.replication import election, fast_path, leadership, stream
+from clusterkit.store.replication.leadership import Leadership
+from clusterkit.store.replication.member import StoreMember
+from clusterkit.store.store import Store
 from clusterkit.testing import SimCluster, simulate
 from tests.simulation.actor_faults import all_of
 from tests.simulation.store_rules import (
@@ -75,7 +75,7 @@ async def test_under_load_one_follower_rests_and_takes_over_when_the_other_hangs
         store = sim["a"].store("carts")
         await sim.run("a", all_of(*(put(store, key, 0) for key in MANY)))
         await asyncio.sleep(10.0)
-        member = sim["a"].store._member
+        member = sim["a"].store.backend._member
         assert member is not None
         key = next(key for key in MANY if store._place(key)[1] in member.leadership.led)
         resting = set()
@@ -135,7 +135,7 @@ async def test_a_partition_whose_leader_gave_its_copy_away_and_stopped_gets_anot
                 leadership.connect(led, others)
             await asyncio.sleep(0.1)  # until the others have copies
             for led in leadership.led.values():
-                leadership.move(led, (others,), led.copy.clock)
+                leadership.move(led, (others,), led.replica.clock)
             assert await sim.run(member.me[0], leadership.settle([*leadership.led.values()], now() + 1)) == {}
             for part in [*leadership.led]:
                 leadership.stop(part)
@@ -189,7 +189,7 @@ async def test_large_values_that_are_read_at_once_do_not_share_one_answer() -> N
 
 
 def member_of(sim: SimCluster, name: str) -> StoreMember:
-    member = sim[name].store._member
+    member = sim[name].store.backend._member
     assert member is not None
     return member
 
@@ -231,7 +231,7 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 
 
 def an_answer_needs_no_majority(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leadership, "have_majority", lambda *_: True)
+    monkeypatch.setattr(leadership, "has_quorum", lambda *_: True)
 
 
 def a_new_leader_takes_the_oldest_copy(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -248,7 +248,7 @@ def a_leader_answers_reads_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     def read_alone(self: Leadership, operations: Sequence[KeyOperation], deadline: float, answer: Any) -> None:
         if all(each.kind == "get" and each.part in self.led for each in operations):
             led = [self.led[each.part] for each in operations]
-            answer([decide(its.copy, each, its.reign, 0, 0.0)[0] for its, each in zip(led, operations, strict=True)])
+            answer([decide(its.replica, each, its.term, 0, 0.0)[0] for its, each in zip(led, operations, strict=True)])
         else:
             begin(self, operations, deadline, answer)
 
@@ -257,12 +257,12 @@ def a_leader_answers_reads_alone(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def a_write_goes_over_any_version(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        leadership, "decide", lambda copy, operation, *rest: decide(copy, operation._replace(version=None), *rest)
+        leadership, "decide", lambda replica, operation, *rest: decide(replica, operation._replace(version=None), *rest)
     )
 
 
 def a_repeated_write_happens_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Copy, "requests", property(lambda _: {}, lambda *_: None), raising=False)
+    monkeypatch.setattr(Replica, "requests", property(lambda _: {}, lambda *_: None), raising=False)
 
 
 @pytest.mark.parametrize(

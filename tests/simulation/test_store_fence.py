@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from clusterkit import KeyPut, NoQuorum, StaleToken, Synced
-from clusterkit.store import leadership
-from clusterkit.store.ring_store import Store
+from clusterkit.store.replication import leadership
+from clusterkit.store.store import Store
 from clusterkit.testing import SimCluster, simulate
 from clusterkit.testing.history import History, Operation
 from tests.simulation import store_rules

@@ -13,9 +13,9 @@ import pytest
 
 from clusterkit import Config, KeyDeleted, KeyPut, NoQuorum, Resynced, Store, Synced
 from clusterkit.runtime import now, rng
-from clusterkit.store.backlog import WatchBacklog
-from clusterkit.store.news import Progress, StoreNews
-from clusterkit.store.pages import Gathering, KeyUpdate, updates_in
+from clusterkit.store.client.backlog import WatchBacklog
+from clusterkit.store.client.news import Progress, StoreNews
+from clusterkit.store.client.pages import Gathering, KeyUpdate, updates_in
 from clusterkit.testing import SimCluster, simulate
 from clusterkit.testing.path import Conditions
 

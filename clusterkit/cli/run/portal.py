@@ -20,7 +20,7 @@ from clusterkit.node import Node
 from clusterkit.runtime import Tasks
 from clusterkit.signals import wait_for_signal
 from clusterkit.store.local import LocalStore
-from clusterkit.store.ring_store import Store
+from clusterkit.store.store import Store
 from clusterkit.transport.tls import TLS
 
 Server: TypeAlias = Callable[[LocalStore | Store], AbstractAsyncContextManager[str]]

@@ -3,26 +3,26 @@
 from collections.abc import Iterable
 from typing import Any
 
-from clusterkit.store.copy import Copy
-from clusterkit.store.entries import CopyChange, Reign, StoreEntry
 from clusterkit.store.limits import pack
+from clusterkit.store.protocol.entries import Change, StoreEntry, Term
+from clusterkit.store.protocol.replica import Replica
 
-REIGN = Reign(1, "a/1", "1.a/1")
+REIGN = Term(1, "a/1", "1.a/1")
 
 
 def put(
-    copy: Copy, stamp: int, key: str, value: Any, reign: Reign = REIGN, siblings: Iterable[StoreEntry] = ()
+    replica: Replica, stamp: int, key: str, value: Any, term: Term = REIGN, siblings: Iterable[StoreEntry] = ()
 ) -> StoreEntry:
     """Write a value."""
-    entry = StoreEntry(pack(value), reign, stamp, None, tuple(siblings))
-    copy.apply(CopyChange(key, entry, reign, stamp))
+    entry = StoreEntry(pack(value), term, stamp, None, tuple(siblings))
+    replica.apply(Change(key, entry, term, stamp))
     return entry
 
 
-def copy_of(**values: Any) -> Copy:
+def copy_of(**values: Any) -> Replica:
     """Return a copy with some values, whose stamps are 1, 2, ..."""
-    copy = Copy()
-    copy.adopt(REIGN)
+    replica = Replica()
+    replica.adopt(REIGN)
     for stamp, (key, value) in enumerate(values.items(), 1):
-        put(copy, stamp, key, value)
-    return copy
+        put(replica, stamp, key, value)
+    return replica

@@ -1,0 +1,57 @@
+r"""What a `Store` needs from the place where its values are kept.
+
+A back end sees whole keys, ``"<store>\0<key>"``, and packed values. Operations and outcomes are those of
+`clusterkit.store.protocol.operations`.
+"""
+
+from collections import Counter
+from typing import Protocol
+
+from clusterkit.store.client.pages import Page, Scope
+from clusterkit.store.client.pending import OnOutcome
+from clusterkit.store.client.status import Holding, StoreStatus
+from clusterkit.store.client.watch import Source
+from clusterkit.store.protocol.operations import KeyOperation, Outcome
+
+
+class Backend(Protocol):
+    """The storage of one node. A ``timeout`` of None stands for `Config.call_timeout`."""
+
+    max_value: int
+    """The size limit of a packed value, in bytes."""
+    operations: Counter[tuple[str, int]]
+    """How many operations have ended, by kind and outcome."""
+
+    @property
+    def is_used(self) -> bool:
+        """Whether anything may be stored."""
+
+    def new_request(self) -> bytes:
+        """Return an id for a write, so that it is applied once however often it is sent."""
+
+    async def do(self, operation: KeyOperation, timeout: float | None = None) -> Outcome:
+        """Read or write one key. Raises `NoQuorum` and `StoreError`."""
+
+    def submit(self, operation: KeyOperation, timeout: float, callback: OnOutcome) -> None:
+        """Start `do` without a task. ``callback`` gets the outcome or the error later, and must not raise."""
+
+    async def stale(self, part: int, key: str) -> Outcome:
+        """Read a key in the quickest way, which may miss the latest writes."""
+
+    async def page(self, scope: Scope, after: str, timeout: float | None = None) -> Page:
+        """Return the first keys after one, in order."""
+
+    async def watch(self, scope: Scope) -> Source:
+        """Begin to watch the keys of a scope."""
+
+    async def copies_in_use(self) -> list[int]:
+        """Return the values of ``copies`` under which keys may be stored."""
+
+    async def status(self, scope: Scope) -> StoreStatus:
+        """Return how well the keys of a scope are replicated."""
+
+    def holding(self) -> Holding | None:
+        """Count the replicas and keys on this node; None if it has none."""
+
+    async def aclose(self) -> None:
+        """End listings and watches. Single operations must continue until the node's actors have stopped."""

@@ -1,0 +1,143 @@
+"""What a watcher of a ring's store has still to read: first what is there, then `Synced`, then each change. Pure.
+
+The state comes in pages, in the order of the keys, when the reader has read the last one. Changes of keys that it has passed wait
+until after `Synced`; those of later keys are in the pages that are still to come.
+
+A reader that falls behind gets the last value of each key. When these take too much memory too, they are dropped, and the
+state comes again after `Resynced`.
+"""
+
+from collections import deque
+
+from clusterkit.store.changes import MAX_CHANGES, MAX_WAITING
+from clusterkit.store.client.pages import KeyUpdate, Page
+
+SYNCED = KeyUpdate(0, "", None)  # stands for `Synced`: no key is empty
+RESYNCED = KeyUpdate(1, "", None)  # stands for `Resynced`
+
+
+class WatchBacklog:
+    """The unread updates of one watcher.
+
+    >>> backlog = WatchBacklog()
+    >>> backlog.begin_page()
+    ''
+    >>> backlog.end_page(Page([KeyUpdate(768, "ada", b"x")], {}, last=""))
+    >>> backlog.take().key, backlog.take() == SYNCED, backlog.take()
+    ('ada', True, None)
+    """
+
+    def __init__(self, limit: int = MAX_CHANGES, size: int = MAX_WAITING) -> None:
+        self._limit = limit
+        self._max_size = size
+        self._state: deque[KeyUpdate] = deque()
+        self._passed = ""  # the last key of the last page
+        self._is_reading = True  # the state: more pages follow
+        self._is_asking = False  # for a page
+        self._is_synced = False
+        self._is_lost = False  # changes are missing
+        self._changes: deque[KeyUpdate] = deque()
+        self._merged: dict[str, KeyUpdate] = {}  # the last change of each key, once the reader is behind
+        self._size = 0  # bytes of the changes in both
+
+    def __len__(self) -> int:
+        """Count the changes that wait."""
+        return len(self._changes) + len(self._merged)
+
+    # -- the state
+
+    @property
+    def needs_page(self) -> bool:
+        """Whether the reader has read all but the next page of the state."""
+        return self._is_reading and not self._state
+
+    def begin_page(self) -> str:
+        """Return the key after which the next page begins. From now on all changes wait, until it is there."""
+        self._is_asking = True
+        return self._passed
+
+    def cancel_page(self) -> None:
+        """Give up the page that was begun."""
+        self._is_asking = False
+
+    def end_page(self, page: Page) -> None:
+        """Add a page. All changes that were made before it was read have been put here."""
+        self._is_asking = False
+        self._state.extend(page.updates)
+        waiting = [*self._changes, *self._merged.values()]
+        self._clear()
+        for update in waiting:
+            if not self._is_in(page, update):
+                self._wait(update)
+        self._passed = page.last
+        self._is_reading = page.last != ""
+
+    def _is_in(self, page: Page, update: KeyUpdate) -> bool:
+        """Return whether this page or a later one has a change."""
+        if update.key <= self._passed:
+            return False
+        if page.last and update.key > page.last:
+            return True
+        position = page.positions.get(update.part)
+        return position is not None and update.stamp <= position.stamp
+
+    # -- changes
+
+    def put(self, update: KeyUpdate) -> None:
+        """Add a change; those of one partition come in order."""
+        if not self._is_lost and (self._is_asking or not self._is_reading or update.key <= self._passed):
+            self._wait(update)
+
+    def lose(self) -> None:
+        """Note that changes are missing: the state comes again."""
+        self._is_lost = True
+        self._clear()
+
+    def _clear(self) -> None:
+        self._changes.clear()
+        self._merged = {}
+        self._size = 0
+
+    def _wait(self, update: KeyUpdate) -> None:
+        self._size += update.size
+        if self._merged:
+            self._merge(update)
+        else:
+            self._changes.append(update)
+            if len(self._changes) > self._limit or self._size > self._max_size:
+                while self._changes:
+                    self._merge(self._changes.popleft())
+        if self._size > self._max_size:
+            self.lose()
+
+    def _merge(self, update: KeyUpdate) -> None:
+        if (former := self._merged.get(update.key)) is not None:
+            self._size -= former.size
+        self._merged[update.key] = update
+
+    # -- the reader
+
+    def take(self) -> KeyUpdate | None:
+        """Remove and return the next update; None if a page is needed, or when the reader has all."""
+        if self._state:
+            return self._state.popleft()
+        if self._is_reading:
+            return None
+        if self._is_lost:
+            self._is_lost = self._is_synced = False
+            self._is_reading = True
+            return RESYNCED
+        if not self._is_synced:
+            self._is_synced = True
+            return SYNCED
+        return self._take_change()
+
+    def _take_change(self) -> KeyUpdate | None:
+        if self._changes:
+            update = self._changes.popleft()
+        elif self._merged:
+            update = self._merged.pop(next(iter(self._merged)))
+        else:
+            return None
+        self._size -= update.size
+        return update

@@ -1,0 +1,144 @@
+"""What has changed in partitions since somebody last asked. Pure.
+
+A reader keeps the stamp of the last change that it has seen of each partition, whoever leads it. Any leader continues from
+there, because stamps grow and each leader begins with all changes that count. Only where a majority of the copies was lost for
+good does another branch begin, in which earlier changes may be missing.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import takewhile
+from typing import Any, NamedTuple
+
+from clusterkit.store.client.pages import KeyUpdate, Position, update_of, updates_in
+from clusterkit.store.protocol.entries import NO_TERM, Term
+from clusterkit.store.protocol.replica import Replica
+
+_FIELDS = 8
+_MAX_PREFIXES = 32  # that are sent with each question
+_NOTHING = Position(NO_TERM, 0)
+
+
+def covering(prefixes: Collection[str]) -> tuple[str, ...]:
+    """Return prefixes for all keys that begin with one of these: the same, or if they are many, what they have in common.
+
+    >>> covering(["cart:ada", "cart:bob"]), covering([f"cart:{number}" for number in range(100)])
+    (('cart:ada', 'cart:bob'), ('cart:',))
+    """
+    if len(prefixes) <= _MAX_PREFIXES:
+        return tuple(prefixes)
+    pairs = zip(min(prefixes), max(prefixes), strict=False)
+    return ("".join(one for one, _ in takewhile(lambda pair: pair[0] == pair[1], pairs)),)
+
+
+class StoreNews(NamedTuple):
+    """The changes of a partition after the stamp ``since``, up to ``position``.
+
+    ``updates`` is flat, and None if the leader does not remember them all.
+    """
+
+    part: int
+    since: int
+    position: Position
+    updates: Sequence[Any] | None
+
+
+class NewsBuilder:
+    """The news for a reader that has seen the changes up to ``stamps``, of the keys that begin with one of ``prefixes``.
+
+    They fit into ``room`` bytes, apart from a single large value; the reader asks again for the rest.
+    """
+
+    def __init__(self, prefixes: tuple[str, ...], stamps: Sequence[int], room: int) -> None:
+        self.news: dict[int, StoreNews] = {}
+        self.is_urgent = False
+        """Whether the reader waits for this, and does not only learn how far it is."""
+        self._prefixes = prefixes
+        self._stamps = dict(zip(stamps[::2], stamps[1::2], strict=True))
+        self._room = room
+        self._size = 0
+
+    def add(self, part: int, replica: Replica, term: Term, settled: int, now: float) -> None:
+        """Add the changes of a partition up to ``settled``, the last one that a majority has."""
+        since = self._stamps.get(part, 0)
+        seen = self.news[part].position.stamp if part in self.news else since
+        if settled <= seen:
+            return
+        if seen < replica.oldest.stamp:
+            self.news[part] = StoreNews(part, since, Position(term, settled), None)
+            self.is_urgent = True
+            return
+        updates: list[Any] = []
+        missing = list(takewhile(lambda change: change.stamp > seen, reversed(replica.log)))
+        for change in reversed(missing):
+            if change.stamp > settled:
+                break
+            if change.key.startswith(self._prefixes):
+                update = update_of(part, change.key, change.entry, now, change.stamp, expired=change.expired)
+                if self.is_urgent and self._size + update.size > self._room:
+                    break
+                self._size += update.size
+                self.is_urgent = True
+                updates += update
+            seen = change.stamp
+        self.news[part] = StoreNews(part, since, Position(term, seen), updates)
+
+
+def pack_news(news: StoreNews) -> list[Any]:
+    """Return news as a flat list."""
+    return [news.part, news.since, *news.position.term, news.position.stamp, news.updates is None, news.updates or []]
+
+
+def news_in(fields: Sequence[Any]) -> Iterator[StoreNews]:
+    """Cut a flat sequence into news.
+
+    >>> news = StoreNews(768, 3, Position(Term(1, "a/1", "b"), 7), None)
+    >>> list(news_in([*pack_news(news), *pack_news(news)])) == [news, news]
+    True
+    """
+    for at in range(0, len(fields), _FIELDS):
+        part, since, *term, stamp, is_forgotten, updates = fields[at : at + _FIELDS]
+        yield StoreNews(part, since, Position(Term(*term), stamp), None if is_forgotten else updates)
+
+
+class Progress:
+    """How far a reader has seen the changes of each partition."""
+
+    def __init__(self, positions: Mapping[int, Position]) -> None:
+        self._positions = dict(positions)
+        self.steps = 0
+        """Counts how often the reader has come further."""
+
+    @property
+    def stamps(self) -> list[int]:
+        """Each partition that the reader knows, with the stamp of the last change that it has seen."""
+        return [field for part, position in self._positions.items() for field in (part, position.stamp)]
+
+    def has_reached(self, positions: Mapping[int, Position]) -> bool:
+        """Return whether the reader has seen all changes up to there."""
+        mine = self._positions
+        return all(part in mine and mine[part].stamp >= position.stamp for part, position in positions.items())
+
+    def enter_branches(self, positions: Mapping[int, Position]) -> bool:
+        """Continue in later branches of partitions. Return whether there were any, so that changes may be missing."""
+        later = {part: position for part, position in positions.items() if self._is_later_branch(part, position)}
+        self._positions |= later
+        self.steps += len(later)
+        return bool(later)
+
+    def _is_later_branch(self, part: int, position: Position) -> bool:
+        known = self._positions.get(part, position).term
+        return position.term.branch != known.branch and position.term.ballot > known.ballot
+
+    def take(self, news: StoreNews) -> list[KeyUpdate] | None:
+        """Return the updates that the reader has not seen; None if changes are missing before the next ones."""
+        part, since, position, updates = news
+        if self.enter_branches({part: position}):
+            return None
+        known = self._positions.get(part, _NOTHING)
+        if position.stamp <= known.stamp or position.term.branch != (known.term.branch or position.term.branch):
+            return []  # from another leader, or before it was outvoted
+        if updates is None and since != known.stamp:
+            return []  # another leader has told them in the meantime
+        self._positions[part] = position
+        self.steps += 1
+        return None if updates is None else [each for each in updates_in(updates) if each.stamp > known.stamp]

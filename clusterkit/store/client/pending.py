@@ -1,0 +1,49 @@
+"""Operations that end in a callback, for callers that would else need a task for each write."""
+
+import asyncio
+from collections.abc import Callable
+
+from clusterkit.errors import UsageError
+from clusterkit.store.protocol.operations import KeyOperation, Outcome
+
+OnOutcome = Callable[[Outcome | BaseException], object]
+
+
+class PendingOperation:
+    """The `clusterkit.store.client.batcher.Recipient` of a first try. ``tried`` decides whether its outcome goes to ``callback``."""
+
+    __slots__ = ("_is_done", "_tried", "callback", "deadline", "operation")
+
+    def __init__(
+        self,
+        operation: KeyOperation,
+        deadline: float,
+        callback: OnOutcome,
+        tried: Callable[["PendingOperation", Outcome], object],
+    ) -> None:
+        self.operation = operation
+        self.deadline = deadline
+        self.callback = callback
+        self._tried = tried
+        self._is_done = False
+
+    def done(self) -> bool:
+        """Return whether the first try has an outcome."""
+        return self._is_done
+
+    def set_result(self, outcome: Outcome) -> None:
+        """Take that outcome."""
+        self._is_done = True
+        self._tried(self, outcome)
+
+
+def report_to(callback: OnOutcome, task: asyncio.Task[Outcome]) -> None:
+    """Give a callback the outcome or the error of a task."""
+
+    def ended(_: object) -> None:
+        if task.cancelled():
+            callback(UsageError("the node was closed"))
+        else:
+            callback(task.exception() or task.result())
+
+    task.add_done_callback(ended)

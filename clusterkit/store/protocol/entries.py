@@ -1,0 +1,110 @@
+"""The values that the copies of a partition consist of: entries, their changes, and their versions. Pure.
+
+`clusterkit.store.protocol.replica` explains terms, stamps and branches.
+"""
+
+from typing import NamedTuple
+
+from clusterkit.clocks.vector import VectorClock
+
+RECORD = 96  # bytes of a change beside its key and value
+
+ReplicaSets = tuple[tuple[str, ...], ...]
+"""Who holds the copies: one set, or while they move the new and the old one. Each needs a majority."""
+
+
+NO_CLOCK = VectorClock()
+
+
+class Term(NamedTuple):
+    """The time of one leader of a partition; the later of two is the greater one."""
+
+    number: int
+    leader: str
+    branch: str
+
+    @property
+    def ballot(self) -> tuple[int, str]:
+        """What copies promise to follow."""
+        return self.number, self.leader
+
+
+class StoreEntry(NamedTuple):
+    """What a copy has for a key. ``expires`` is a time of this member's own clock."""
+
+    packed: bytes
+    term: Term
+    stamp: int
+    expires: float | None = None
+    siblings: tuple["StoreEntry", ...] = ()
+    """Earlier values of other branches, which this one has not replaced."""
+    base: "StoreEntry | None" = None
+    """The value that this branch began with, if this one replaced it."""
+
+
+class Change(NamedTuple):
+    """One change of a partition: a key has an entry, or None after a delete.
+
+    Without a key it changes who holds the copies, and `Replica.clock`. An entry that was merged from another branch keeps its
+    own stamp.
+    """
+
+    key: str
+    entry: StoreEntry | None
+    term: Term
+    stamp: int
+    request: bytes = b""
+    """Identifies a write, so that it happens once however often it is sent."""
+    expired: bool = False
+    sets: ReplicaSets = ()
+    clock: VectorClock = NO_CLOCK
+
+
+class LogPosition(NamedTuple):
+    """The last change of a copy, which identifies its state."""
+
+    term: Term
+    stamp: int
+
+
+NO_TERM = Term(0, "", "")
+from_fields = tuple.__new__  # makes a named tuple without running the Python code of its class
+
+
+def written(
+    key: str, packed: bytes, term: Term, stamp: int, expires: float | None, base: StoreEntry | None, request: bytes
+) -> Change:
+    """Return the change that a put makes.
+
+    >>> written("k", b"x", NO_TERM, 7, None, None, b"") == Change("k", StoreEntry(b"x", NO_TERM, 7), NO_TERM, 7)
+    True
+    """
+    entry = from_fields(StoreEntry, (packed, term, stamp, expires, (), base))
+    return from_fields(Change, (key, entry, term, stamp, request, False, (), NO_CLOCK))
+
+
+def version_of(entry: StoreEntry | None) -> str:
+    """Return the version of what a key has: different for each write, and empty for a missing key.
+
+    >>> version_of(StoreEntry(b"", Term(3, "a/5f", "1.a"), 255)), version_of(None)
+    ('ff.3.a/5f', '')
+    """
+    if entry is None:
+        return ""
+    version = version_at(entry.term, entry.stamp)
+    return version + "".join(f"+{each.stamp:x}" for each in entry.siblings) if entry.siblings else version
+
+
+def version_at(term: Term, stamp: int) -> str:
+    """Return the version of a value that was written then."""
+    return f"{stamp:x}.{term.number:x}.{term.leader}"
+
+
+def size_of(change: Change) -> int:
+    """Return about how many bytes a change has in a message."""
+    entry, size = change.entry, RECORD + len(change.key)
+    if entry is None:
+        return size
+    if entry.siblings or entry.base:
+        size += sum(RECORD + len(each.packed) for each in (*entry.siblings, entry.base) if each)
+    return size + len(entry.packed)

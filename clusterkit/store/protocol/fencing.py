@@ -1,0 +1,78 @@
+"""How a store refuses the writes of a former holder of a lock. Pure.
+
+A store keeps a *mark* for each name of a lock: the highest token that came with a write. In a ring each partition has its own
+marks, so that its leader compares and writes in one step. Rules:
+
+- A mark is an entry under a key that no store has. It is copied, saved and handed over as values are, and never deleted.
+- A mark is raised by the change before the write, so no copy has the write without it.
+- When two branches meet, the higher mark stays.
+"""
+
+from typing import Protocol, TypeAlias
+
+from clusterkit.errors import ConfigError, StaleToken
+from clusterkit.store.protocol.entries import Change, StoreEntry, Term
+from clusterkit.store.protocol.replica import Replica
+
+MARK = "\0"
+"""Begins the keys of marks. All other keys begin with the name of a store, which cannot have this character."""
+_MAX_NAME = 256  # bytes
+_MAX_TOKEN = 2**63 - 1
+
+NamedToken: TypeAlias = tuple[str, int]
+
+
+class HeldLock(Protocol):
+    """What a store needs of a `Lock`."""
+
+    name: str
+
+    @property
+    def token(self) -> int:
+        """The fencing token."""
+
+    def check(self) -> None:
+        """Raise `LockLost` if the lock is known to be lost."""
+
+
+Fencing: TypeAlias = HeldLock | NamedToken
+"""A `Lock`, or the name and the token of one."""
+
+
+def check_fence(fence: Fencing) -> NamedToken:
+    """Return the name and the token of a lock; raises `LockLost` and `ConfigError`."""
+    match fence:
+        case (str(name), int(token)) if _is_name(name) and type(token) is int and 0 < token <= _MAX_TOKEN:
+            return name, token
+        case object(check=check, name=str(name), token=int(token)):
+            check()
+            return name, token
+    raise ConfigError(f"fence is {fence!r:.80}: it must be a Lock, or (lock.name, lock.token)")
+
+
+def _is_name(name: str) -> bool:
+    return name.isprintable() and 0 < len(name.encode()) <= _MAX_NAME
+
+
+def stale_token(name: str, token: int, highest: int) -> StaleToken:
+    """Return the error for a write that is refused."""
+    return StaleToken(
+        f"token {token} of lock {name!r} is old: this store has seen token {highest}; nothing was written"
+    )
+
+
+def token_of(mark: StoreEntry | None) -> int:
+    """Return the token of a mark; 0 for a missing one."""
+    return 0 if mark is None else int(mark.packed)
+
+
+def raise_mark(replica: Replica, key: str, token: int, term: Term, stamp: int) -> Change | None:
+    """Return the change that raises a mark to a token; None if the mark is as high already."""
+    if token <= token_of(replica.entries.get(key)):
+        return None
+    return Change(key, StoreEntry(b"%d" % token, term, stamp), term, stamp)
+
+
+def count_keys(replica: Replica) -> int:
+    """Count the keys of a copy, without its marks. O(log n)."""
+    return len(replica.entries) - replica.entries.bisect_left("\1")

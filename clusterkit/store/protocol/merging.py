@@ -1,0 +1,123 @@
+"""Two branches of a partition meet: what becomes of their values. Pure.
+
+Of two values of a key, the one that its branch wrote with knowledge of the other replaces it. If neither knew the other, the
+later one is served and the earlier one becomes its *sibling*, until the next write. A reader with a rule for merging gets one
+value instead. The built-in rules also use the value from which both sides began, so nothing counts twice and what one side
+removed stays removed.
+"""
+
+from collections.abc import Callable, Mapping
+from functools import reduce
+from typing import Any, Literal, TypeAlias
+
+from clusterkit.clocks.vector import VectorClock
+from clusterkit.errors import ConfigError, UsageError
+from clusterkit.store.protocol.entries import StoreEntry, Term
+from clusterkit.store.protocol.fencing import MARK, token_of
+
+_MAX_TOGETHER = 32 << 10  # bytes of a value and its siblings: half of the smallest `Config.message_limit`
+
+Merge: TypeAlias = Callable[[Any, Any], Any] | Literal["set", "counter", "map"]
+"""A function of two values, the earlier one first, or the name of a rule."""
+
+
+def meet(
+    ours: Mapping[str, StoreEntry],
+    our_history: VectorClock,
+    theirs: Mapping[str, StoreEntry],
+    their_history: VectorClock,
+) -> dict[str, StoreEntry | None]:
+    """Return what changes in our copy of a partition when it takes in a copy of another branch; None for a delete."""
+    changes: dict[str, StoreEntry | None] = {}
+    for key in ours.keys() | theirs.keys():
+        our, their = ours.get(key), theirs.get(key)
+        merged = (
+            max(our, their, key=token_of) if key.startswith(MARK) else _join(our, their, our_history, their_history)
+        )
+        if merged != our:
+            changes[key] = merged
+    return changes
+
+
+def _join(
+    our: StoreEntry | None, their: StoreEntry | None, our_history: VectorClock, their_history: VectorClock
+) -> StoreEntry | None:
+    ours, theirs = _values(our), _values(their)
+    both = ours.keys() & theirs.keys()
+    kept = [each for write, each in ours.items() if write in both or not _covers(their_history, each)]
+    kept += [each for write, each in theirs.items() if write not in both and not _covers(our_history, each)]
+    if not kept:  # each side has replaced what the other has: one of them from before the branches parted
+        return None if our is None or their is None else max(our, their, key=lambda each: each.stamp)
+    first, *rest = sorted(kept, key=lambda each: (each.stamp, each.term), reverse=True)
+    return first._replace(siblings=tuple(rest))
+
+
+def _values(entry: StoreEntry | None) -> dict[tuple[Term, int], StoreEntry]:
+    """Return the values of a key, each by the write that made it."""
+    values = () if entry is None else (entry._replace(siblings=()), *entry.siblings)
+    return {(each.term, each.stamp): each for each in values}
+
+
+def _covers(history: VectorClock, entry: StoreEntry) -> bool:
+    """Return whether a branch has seen this value, so that it kept or replaced it."""
+    return entry.stamp <= history.get(entry.term.branch)
+
+
+def fitting(entry: StoreEntry) -> StoreEntry:
+    """Return an entry without the siblings that are too large to go with it in one message, the earliest first."""
+    siblings, size = list(entry.siblings), len(entry.packed) + sum(len(each.packed) for each in entry.siblings)
+    while siblings and size > _MAX_TOGETHER:
+        size -= len(siblings.pop().packed)
+    return entry._replace(siblings=tuple(siblings))
+
+
+def check_merge(merge: object) -> Merge | None:
+    """Return a rule for merging; raises `ConfigError` for anything else."""
+    if merge is None or callable(merge) or (isinstance(merge, str) and merge in _RULES):
+        return merge  # type: ignore[return-value]
+    raise ConfigError(f"merge is {merge!r:.80}: it must be a function of two values, 'set', 'counter', 'map' or None")
+
+
+def merged(merge: Merge, values: list[Any], base: Any) -> Any:
+    """Merge the values of a key, the earliest first. ``base`` is what all sides began with, None for a missing key.
+
+    >>> merged("counter", [12, 15], base=10), merged("set", [["a", "b"], ["b", "c"]], base=["a", "b"])
+    (17, ['b', 'c'])
+    >>> merged("map", [{"pears": 2}, {"plums": 1}], base=None)
+    {'pears': 2, 'plums': 1}
+    """
+    if callable(merge):
+        return reduce(merge, values)
+    rule = _RULES[merge]
+    try:
+        return reduce(lambda one, other: rule(base, one, other), values)
+    except TypeError as error:
+        raise UsageError(f"merge={merge!r} does not fit these values: {values!r:.200}") from error
+
+
+def _merge_counter(base: Any, one: Any, other: Any) -> Any:
+    return one + other - (base or 0)
+
+
+def _merge_set(base: Any, one: Any, other: Any) -> Any:
+    """Keep what both have, and what one has added."""
+    before = base or ()
+    kept = [each for each in one if each in other or each not in before]
+    kept += [each for each in other if each not in one and each not in before]
+    return type(one)(kept)
+
+
+def _merge_map(base: Any, one: Any, other: Any) -> Any:
+    """Merge each field: one that only one side changed is as there, else the later one wins."""
+    before = base or {}
+    result = {}
+    for field in {**one, **other}:
+        values = [each[field] for each in (one, other) if field in each]
+        if len(values) == 2:
+            result[field] = values[0] if field in before and values[1] == before[field] else values[1]
+        elif field not in before or values[0] != before[field]:
+            result[field] = values[0]
+    return result
+
+
+_RULES: dict[str, Callable[[Any, Any, Any], Any]] = {"set": _merge_set, "counter": _merge_counter, "map": _merge_map}

@@ -1,0 +1,113 @@
+"""What a leader decides: reads and writes of one key. Pure.
+
+Each outcome has five fields: a code, the packed value or None, the version, the seconds until the value expires or None, and
+None or the entry's siblings.
+"""
+
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from clusterkit.store.protocol.entries import Change, StoreEntry, Term, version_at, version_of, written
+from clusterkit.store.protocol.fencing import NamedToken, token_of
+from clusterkit.store.protocol.records import pack_entry
+from clusterkit.store.protocol.replica import Replica
+
+OK: Final = 0
+CONFLICT: Final = 1  # the key has not the version that the write was for; the rest is what it has
+STALE: Final = 2  # a later holder of the lock has written; the version is its token
+MOVED: Final = 3  # this member does not lead the partition; the version is the name of the one that may
+SILENT: Final = 4  # no majority answered; the version has the names of those that did not, and the value is None
+_MAX_BASE = 1_024  # bytes
+
+Outcome: TypeAlias = tuple[int, bytes | None, str, float | None, list[Any] | None]
+
+
+class KeyOperation(NamedTuple):
+    """A read (``kind`` is "get") or a write ("put", "delete") of one key. "fence" only presents a token."""
+
+    kind: str
+    part: int
+    key: str
+    packed: bytes | None = None
+    ttl: float | None = None
+    """Seconds; with -1 a new value expires when the former one would have."""
+    version: str | None = None
+    request: bytes = b""
+    fence: NamedToken | None = None
+    """The key of a mark, and the token of the writer: see `clusterkit.store.protocol.fencing`."""
+
+
+def outcome_of(entry: StoreEntry | None, now: float, code: int = OK) -> Outcome:
+    """Return what a key has, as an outcome."""
+    if entry is None:
+        return code, None, "", None, None
+    left = None if entry.expires is None else max(0.0, entry.expires - now)
+    siblings = None
+    if entry.siblings:
+        siblings = [pack_entry(each, now) for each in (entry, *entry.siblings)]
+    return code, entry.packed, version_of(entry), left, siblings
+
+
+def limited(outcomes: list[Outcome], limit: int) -> list[Outcome]:
+    """Return outcomes whose values have together at most ``limit`` bytes, or one that has more: callers ask again for the others.
+
+    The largest values stay, so that each one is sent in the end.
+
+    >>> limited([(OK, b"a", "1", None, None), (OK, b"bcd", "2", None, None), (OK, None, "3", None, None)], limit=3)
+    [(3, None, '', None, None), (0, b'bcd', '2', None, None), (0, None, '3', None, None)]
+    """
+    sizes = {
+        place: len(packed) + sum(len(each[0]) for each in siblings or ())
+        for place, (_, packed, _, _, siblings) in enumerate(outcomes)
+        if packed
+    }
+    if len(sizes) > 1 and sum(sizes.values()) > limit:
+        left = limit
+        for place in sorted(sizes, key=sizes.__getitem__, reverse=True):
+            left -= sizes[place]
+            if left < 0 and left + sizes[place] < limit:
+                outcomes[place] = MOVED, None, "", None, None
+    return outcomes
+
+
+def decide(
+    replica: Replica, operation: KeyOperation, term: Term, stamp: int, now: float
+) -> tuple[Outcome, Change | None]:
+    """Return the outcome of an operation, and the change that it makes, if any.
+
+    A write that was decided before, with the same request, has the same outcome again.
+    """
+    kind, _, key, packed, ttl, version, request, fence = operation
+    entry: StoreEntry | None = replica.entries.get(key)
+    late = None
+    if entry is not None and entry.expires is not None and entry.expires <= now:
+        entry, late = None, Change(key, None, term, stamp, expired=True)
+    if kind == "get":
+        return outcome_of(entry, now), late
+    if request in replica.requests:
+        return (OK, None, "" if kind == "delete" else replica.version_by(request), None, None), None
+    if fence is not None and (highest := token_of(replica.entries.get(fence[0]))) > fence[1]:
+        return (STALE, None, str(highest), None, None), late
+    if kind == "fence":
+        return (OK, None, "", None, None), late
+    if version is not None and version != version_of(entry):
+        return outcome_of(entry, now, CONFLICT), late
+    if kind == "delete":
+        return (OK, None, "", None, None), Change(key, None, term, stamp, request) if entry else late
+    assert packed is not None
+    expires = None if ttl is None else now + ttl
+    if ttl == -1:
+        expires = entry.expires if entry else None
+    change = written(key, packed, term, stamp, expires, _base_of(entry, term), request)
+    return (OK, None, version_at(term, stamp), None, None), change
+
+
+def _base_of(before: StoreEntry | None, term: Term) -> StoreEntry | None:
+    """Return the value with which the branch of a term began, for merging; None in the first branch and for new keys.
+
+    It goes wherever the new value goes, in one message, so a large one is not kept.
+    """
+    if before is None or len(before.packed) > _MAX_BASE:
+        return None
+    if before.term.branch == term.branch:
+        return before.base
+    return before._replace(siblings=(), base=None)

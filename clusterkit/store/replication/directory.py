@@ -1,0 +1,34 @@
+"""Where a node with a state directory keeps its copies."""
+
+from functools import partial
+
+from clusterkit.errors import StoreError
+from clusterkit.gossip.state_directory import StateDirectory
+from clusterkit.runtime import entropy, in_thread
+from clusterkit.store.replication.journal import Disk
+from clusterkit.store.replication.replica_file import FILE, ReplicaFile
+
+
+def has_file(directory: StateDirectory) -> bool:
+    """Return whether there are copies of an earlier run."""
+    path = directory.path
+    return path is not None and any((path / name).exists() for name in (FILE, f"{FILE}-wal"))
+
+
+async def open_disk(directory: StateDirectory) -> Disk | None:
+    """Open the file of a state directory, or create it; return None without a directory. Raises `StoreError`, `StateError`."""
+    if (path := directory.path) is None:
+        return None
+    file = await in_thread(partial(ReplicaFile.open, path, entropy(4).hex()))
+    try:
+        if await directory.is_latest(f"{FILE} {file.id}", file.opened):
+            return file
+        raise StoreError(
+            f"{path / FILE} is an older copy of the file that this node used last: it lacks promises and writes on which other"
+            f" members rely. Move it and {FILE}-wal, if there is one, away, and start the node again: it gets its copies from"
+            " the other members",
+            reason="damaged",
+        )
+    except BaseException:
+        await in_thread(file.close)
+        raise

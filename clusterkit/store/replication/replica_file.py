@@ -1,0 +1,329 @@
+"""The file of a member's copies: ``store.sqlite`` in the node's state directory, a `clusterkit.store.replication.journal.Disk`.
+
+Rules:
+
+- A write appends one row to a log, which is quicker than to change the tables. Later writes move the changes from there to the
+  tables, a partition at a time, so no write takes long. Reading applies the log to the tables.
+- Changes that have moved stay in the log until the next ones have: they are the last changes, which a copy remembers.
+- The file has an id, made once. It is part of the member's name as a holder: a member with a new file counts as another one.
+- Each row has a checksum. After a failed write, nothing more may be written until the file is opened again.
+- The file has a clock, which runs only while the file is open. Values expire by this clock.
+- The file counts how often it was opened, and the state directory's own file knows the count: an older copy of the file is
+  refused, because it has forgotten promises and writes that others rely on. This does not find a directory that was restored
+  as a whole. Restore the directories of all members, or remove ``store.sqlite`` from a single one that you restore.
+
+Format 1: ``application_id`` is 0x636B7270 ("ckrp"), ``user_version`` the format. Table ``entry`` has the values, with the key
+in UTF-8, the number of a row in ``term``, and in ``more`` the siblings and the base of the few that have them. ``copy`` has a
+row for each partition: what the copy has promised and says of itself. ``store`` has one row with the id, the count and the
+clock. ``log`` has the later changes: see `_pack_log`. All that is packed is msgpack, with lists as in
+`clusterkit.store.protocol.records`; times of expiry are on the file's clock.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Any, Self, TypeAlias
+
+import msgpack
+
+from clusterkit.store.database import Database, DatabaseKind, checksum, open_database
+from clusterkit.store.protocol.entries import Change, LogPosition, StoreEntry, Term
+from clusterkit.store.protocol.records import (
+    change_of,
+    pack_entry,
+    pack_status,
+    record_of,
+    records_in,
+    unpack_entry,
+    unpack_status,
+)
+from clusterkit.store.protocol.replica import Replica, ReplicaStatus
+from clusterkit.store.replication.copying import pack_position
+from clusterkit.store.replication.journal import Header
+from clusterkit.wire.messages import pack
+
+FILE = "store.sqlite"
+_KIND = DatabaseKind(
+    application=0x636B7270,
+    format=1,
+    schema="""
+CREATE TABLE entry (
+    part INTEGER NOT NULL, key BLOB NOT NULL, value BLOB NOT NULL, reign INTEGER NOT NULL, stamp INTEGER NOT NULL,
+    expires REAL, more BLOB, checksum INTEGER NOT NULL, PRIMARY KEY (part, key)
+) WITHOUT ROWID;
+CREATE TABLE reign (
+    reign INTEGER PRIMARY KEY, number INTEGER NOT NULL, leader TEXT NOT NULL, branch TEXT NOT NULL, checksum INTEGER NOT NULL
+);
+CREATE TABLE copy (part INTEGER PRIMARY KEY, standing BLOB NOT NULL, checksum INTEGER NOT NULL);
+CREATE TABLE log (number INTEGER PRIMARY KEY, changes BLOB NOT NULL, checksum INTEGER NOT NULL);
+CREATE TABLE store (
+    one INTEGER PRIMARY KEY, id TEXT NOT NULL, opened INTEGER NOT NULL, clock REAL NOT NULL, checksum INTEGER NOT NULL
+);
+""",
+    when_full="free some space, and start the node again",
+    when_damaged="move it and {wal}, if there is one, away, and start the node again: it gets its copies from the other members",
+)
+_PUT = "INSERT OR REPLACE INTO entry VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
+_DELETE = "DELETE FROM entry WHERE part = ? AND key = ?"
+_PUT_REPLICA = "INSERT OR REPLACE INTO copy VALUES (?, ?, ?)"
+_ADD_TERM = "INSERT INTO reign VALUES (?, ?, ?, ?, ?)"
+_DROP_TERM = "DELETE FROM reign WHERE reign = ?"
+_ADD_LOG = "INSERT INTO log VALUES (?, ?, ?)"
+_CUT_LOG = "DELETE FROM log WHERE number <= ?"
+_MARK = "INSERT OR REPLACE INTO store VALUES (?, ?, ?, ?, ?)"
+_MAX_LOG = 4 << 20  # bytes before its changes move to the tables
+_FIELDS = 7  # of an entry in the log
+
+_Statement: TypeAlias = tuple[str, Sequence[Sequence[Any]]]
+_Entries: TypeAlias = dict[str, StoreEntry | None]
+_Head: TypeAlias = tuple[tuple[int, str], ReplicaStatus]  # what a copy has promised, and says of itself
+
+
+class ReplicaFile:
+    """The open and locked file of one member. Create it with `open`."""
+
+    def __init__(self, database: Database) -> None:
+        self.id = ""
+        self.clock = 0.0
+        self.opened = 0
+        """How often the file was opened, this time included."""
+        self._database = database
+        self._numbers: dict[Term, int] = {}  # of the terms in the file
+        self._next_number = 1
+        self._heads: dict[int, _Head] = {}
+        self._remembered: dict[int, tuple[LogPosition, list[Change]]] = {}  # last changes, while the file is read
+        self._logged: dict[int, _Entries] = {}  # what only the log has
+        self._moving: dict[int, _Entries] = {}  # what moves to the tables now
+        self._begun = self._former = 0  # the last rows of the log when changes began to move, the last time and before
+        self._last = 0  # the last row of the log
+        self._size = 0  # bytes of the log since changes were moved
+        try:
+            self._copies = self._read()
+        except (LookupError, ValueError) as error:
+            raise database.damaged(f"a row is missing: {error!r}") from error
+        database.write((_MARK, [self._mark()]))  # so that a read-only file or a full disk is known now
+
+    @classmethod
+    def open(cls, directory: Path, new_id: str) -> Self:
+        """Open and lock the file of a directory and read all of it; create it with ``new_id`` if it is missing.
+
+        Raises `StoreError`.
+        """
+        return open_database(directory / FILE, _KIND, (_MARK, _checked(1, new_id, 0, 0.0)), cls)
+
+    # -- reading
+
+    def load(self) -> dict[int, Replica]:
+        """Return the copies by partition, and forget them: they are read once."""
+        copies, self._copies = self._copies, {}
+        return copies
+
+    def _read(self) -> dict[int, Replica]:
+        [(_, self.id, opened, self.clock)] = self._rows("store")
+        self.opened = opened + 1
+        terms = {number: Term(*term) for number, *term in self._rows("reign")}
+        used: dict[int, None] = {}
+        entries: defaultdict[int, _Entries] = defaultdict(dict)
+        for part, key, packed, term, stamp, expires, more in self._rows("entry"):
+            used[term] = None
+            entries[part][key.decode()] = StoreEntry(packed, terms[term], stamp, expires, *_unpack_more(more))
+        for part, header in self._rows("copy"):
+            self._heads[part] = _unpack_head(msgpack.unpackb(header))
+        for number, log in self._rows("log"):
+            if self._last and number != self._last + 1:
+                raise LookupError(f"log {self._last + 1}")
+            self._last = number
+            self._read_log(log, terms, used)
+        for part, changed in self._logged.items():
+            entries[part].update(changed)
+        self._moving, self._logged, self._begun = self._logged, {}, self._last
+        self._numbers = {terms[number]: number for number in used}
+        self._next_number = max(terms, default=0) + 1
+        self._database.write((_DROP_TERM, [(number,) for number in terms.keys() - used.keys()]))
+        if strange := entries.keys() - self._heads.keys():
+            raise LookupError(f"copy {min(strange)}")
+        copies = {part: self._replica(part, entries.get(part, {})) for part in self._heads}
+        self._remembered.clear()
+        return copies
+
+    def _replica(self, part: int, entries: _Entries) -> Replica:
+        replica = Replica()
+        replica.promised, status = self._heads[part]
+        before, changes = self._remembered.get(part, (status.last, []))
+        replica.replace(entries, status, before, changes)
+        return replica
+
+    def _rows(self, table: str) -> Iterator[Sequence[Any]]:
+        """Return the rows of a table without their checksums."""
+        for *row, its in self._database.rows(f"SELECT * FROM {table}"):  # noqa: S608 - one of our names
+            if its != checksum(*row):
+                raise self._database.damaged(f"a row of {table} does not match its checksum: {row!r:.80}")
+            yield row
+
+    def _read_log(self, log: bytes, terms: dict[int, Term], used: dict[int, None]) -> None:
+        self.clock, self._former, stamps, headers, records, fields = msgpack.unpackb(log)
+        for part, (*term, stamp), *head in headers:
+            before = LogPosition(Term(*term), stamp)
+            if part not in self._remembered or self._heads[part][1].last != before:
+                self._remembered[part] = before, []
+            self._heads[part] = _unpack_head(head)
+            self._logged.setdefault(part, {})
+        for part, stamp in zip(stamps[::2], stamps[1::2], strict=True):
+            promised, status = self._heads[part]
+            self._heads[part] = promised, status._replace(last=status.last._replace(stamp=stamp))
+        for record in records_in(records):
+            part = record[0]
+            change = change_of(record, self._heads[part][1].term, 0.0)
+            self._remembered[part][1].append(change)
+            if change.key:
+                self._logged[part][change.key] = change.entry
+        rest = iter(fields)
+        while some := tuple(islice(rest, _FIELDS)):
+            part, key, packed, term, stamp, expires, more = some
+            if packed is None:
+                self._logged[part][key] = None
+            else:
+                used[term] = None
+                self._logged[part][key] = StoreEntry(packed, terms[term], stamp, expires, *_unpack_more(more))
+
+    # -- writing
+
+    def write(
+        self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
+    ) -> None:
+        """Write entries by partition and key, None for a missing key, and headers. On disk as a whole when this returns."""
+        self.pack(entries, headers, clock)()
+
+    def pack(
+        self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
+    ) -> Callable[[], None]:
+        """Return the function that does what `write` does, and blocks. Call it before the next write."""
+        self.clock = clock
+        known = len(self._numbers)
+        log = self._pack_log(entries, headers)
+        self._last += 1
+        self._size += len(log)
+        moves = list(self._move(2 * len(entries)))
+        return partial(
+            self._database.write,
+            (_ADD_TERM, [_checked(number, *term) for term, number in islice(self._numbers.items(), known, None)]),
+            (_ADD_LOG, [_checked(self._last, log)]),
+            *moves,
+        )
+
+    def _pack_log(self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header]) -> bytes:
+        """Pack a row of the log.
+
+        It has the clock; the last row of those that can be read without this one; the partitions of which only the last change is new, each with its stamp; the others, each with all
+        that its copy says of itself; the changes; and the entries that came in another way.
+        """
+        stamps: list[int] = []
+        whole, records, changed = [], [], dict[tuple[int, str], StoreEntry | None]()
+        for part, header in headers.items():
+            if part in self._logged and _has_moved_on(self._heads[part], header):
+                stamps += part, header.status.last.stamp
+            else:
+                whole.append([part, pack_position(header.before), *_pack_head(header.promised, header.status)])
+            self._heads[part] = header.promised, header.status
+            self._logged.setdefault(part, {})
+            for change in header.changes:
+                records += record_of(part, 0, change, header.status.term, 0.0)
+                changed[part, change.key] = change.entry
+        fields: list[Any] = []
+        for place, entry in entries.items():
+            part, key = place
+            self._logged[part][key] = entry
+            if place in changed and changed[place] == entry:
+                continue
+            if entry is None:
+                fields += part, key, None, 0, 0, None, None
+            else:
+                fields += (
+                    part,
+                    key,
+                    entry.packed,
+                    self._number(entry.term),
+                    entry.stamp,
+                    entry.expires,
+                    _pack_more(entry),
+                )
+        return pack([self.clock, self._begun, stamps, whole, records, fields])
+
+    def _number(self, term: Term) -> int:
+        if (number := self._numbers.get(term)) is None:
+            number = self._numbers[term] = self._next_number
+            self._next_number += 1
+        return number
+
+    def _move(self, least: int) -> Iterator[_Statement]:
+        """Move changes from the log to the tables once it is long: as many as given, and whole partitions."""
+        if not self._moving:
+            if self._size <= _MAX_LOG:
+                return
+            self._moving, self._logged, self._size = self._logged, {}, 0
+            self._former, self._begun = self._begun, self._last
+        moved = 0
+        while self._moving and moved <= least:
+            part, entries = self._moving.popitem()
+            moved += len(entries)
+            yield _DELETE, [(part, key.encode()) for key, entry in entries.items() if entry is None]
+            yield _PUT, [self._row(part, key, entry) for key, entry in sorted(entries.items()) if entry is not None]
+            yield _PUT_REPLICA, [_checked(part, pack(_pack_head(*self._heads[part])))]
+        if not self._moving:
+            yield _CUT_LOG, [(self._former,)]
+
+    def _row(self, part: int, key: str, entry: StoreEntry) -> tuple[Any, ...]:
+        term = self._number(entry.term)
+        return _checked(part, key.encode(), entry.packed, term, entry.stamp, entry.expires, _pack_more(entry))
+
+    def _mark(self) -> tuple[Any, ...]:
+        return _checked(1, self.id, self.opened, self.clock)
+
+    def close(self) -> None:
+        """Release the file. Writes nothing new. May be called twice."""
+        self._database.close()
+
+
+def _checked(*row: Any) -> tuple[Any, ...]:
+    return (*row, checksum(*row))
+
+
+def _has_moved_on(before: _Head, now: Header) -> bool:
+    """Return whether a copy differs from before only in the stamp of its last change."""
+    promised, its = before
+    own = now.status
+    if promised != now.promised:
+        return False
+    return now.before == its.last and (its.term, its.last.term, its.sets, its.clock) == (
+        own.term,
+        own.last.term,
+        own.sets,
+        own.clock,
+    )
+
+
+def _pack_head(promised: tuple[int, str], status: ReplicaStatus) -> list[Any]:
+    return [*promised, *pack_status(status)]
+
+
+def _unpack_head(fields: Sequence[Any]) -> _Head:
+    number, leader, *status = fields
+    return (number, leader), unpack_status(status)
+
+
+def _pack_more(entry: StoreEntry) -> bytes | None:
+    """Pack the siblings and the base of an entry, if it has any."""
+    if not entry.siblings and entry.base is None:
+        return None
+    siblings, base = pack_entry(entry, 0.0)[-2:]
+    packed: bytes = msgpack.packb([siblings, base])
+    return packed
+
+
+def _unpack_more(more: bytes | None) -> tuple[Any, ...]:
+    if more is None:
+        return ()
+    siblings, base = msgpack.unpackb(more)
+    return tuple(unpack_entry(each, 0.0) for each in siblings), unpack_entry(base, 0.0) if base else None

@@ -1,0 +1,255 @@
+"""`Store`: values by key, shared by the members of a ring."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+from inspect import iscoroutinefunction
+from typing import Any
+from zlib import crc32
+
+from clusterkit.errors import Conflict, NoQuorum, UsageError
+from clusterkit.store.backend import Backend
+from clusterkit.store.changes import KeyDeleted, KeyPut, StoreEvent
+from clusterkit.store.client.pages import KeyUpdate, Scope
+from clusterkit.store.client.status import StoreStatus
+from clusterkit.store.client.watch import RingWatch
+from clusterkit.store.limits import check_key, check_prefix, check_ttl, check_version, pack, unpack
+from clusterkit.store.protocol.entries import from_fields
+from clusterkit.store.protocol.fencing import MARK, Fencing, check_fence, stale_token
+from clusterkit.store.protocol.merging import Merge, merged
+from clusterkit.store.protocol.operations import CONFLICT, OK, STALE, KeyOperation, Outcome
+from clusterkit.store.protocol.records import unpack_entry
+from clusterkit.store.replication.placement import PARTITIONS, partition_of, ring_key_of
+from clusterkit.store.table import Item
+
+_MAX_UPDATES = 100  # tries of one `update`
+
+
+def key_places(name: str, copies: int) -> Callable[[str], tuple[str, int]]:
+    """Return a function that gives a key of this store as the copies have it, and its partition."""
+    prefix, first = f"{name}\0", partition_of(copies, 0)
+
+    def place(key: str) -> tuple[str, int]:
+        whole = prefix + check_key(key)
+        return whole, first + crc32(whole.encode()) % PARTITIONS
+
+    return place
+
+
+class Store:
+    """Values by key, shared by the members of a ring: ``node.store("carts")``.
+
+    Each key has copies on three members, or as many as ``copies`` says. A write returns when a majority of them has it, and a
+    read asks a majority: it sees every write that has returned. So all goes on while one of the three is away. Without a
+    majority the methods raise `NoQuorum`, after `Config.call_timeout` seconds.
+
+    In memory, a write is lost when the majority that has it ends at once. Members with a state directory have it on disk: it
+    also survives that all of them stop, or lose their power, at the same time.
+
+    When two sides of a ring that each had a majority meet again, the later value of a key is served, the others are
+    `Item.siblings` until the next write, and `StoreConflict` is reported. With ``merge``, which is "set", "counter", "map" or a
+    function of the earlier and the later value, readers get one value that is made of them.
+    """
+
+    def __init__(
+        self,
+        backend: Backend,
+        name: str,
+        copies: int,
+        merge: Merge | None = None,
+        *,
+        unpack: Callable[[bytes], Any] = unpack,
+        timeout: float | None = None,
+    ) -> None:
+        self.name = name
+        self._backend = backend
+        self._copies = copies
+        self._place = key_places(name, copies)
+        self._merge = merge
+        self._prefix = f"{name}\0"
+        self._unpack = unpack
+        self._timeout = timeout  # for a majority to answer; None for `Config.call_timeout`
+
+    def __repr__(self) -> str:
+        return f"<Store {self.name!r}>"
+
+    def ring_key(self, key: str) -> str:
+        """Return the place of a key on the hash ring: ``node.ring.range(place)`` are the members that should hold it."""
+        return ring_key_of(self._place(key)[1])
+
+    def _operation(self, kind: str, key: str, *rest: Any) -> KeyOperation:
+        whole, part = self._place(key)
+        return KeyOperation(kind, part, whole, *rest)
+
+    async def get(self, key: str, default: Any = None, *, stale: bool = False) -> Any:
+        """Return the value of a key, or ``default`` for a missing one. Raises `NoQuorum`.
+
+        With ``stale`` any one copy is enough, if possible this node's own, which costs no message. It may miss the last writes, or
+        have one that no majority has yet and that may still be lost.
+        """
+        if stale:
+            whole, part = self._place(key)
+            outcome = await self._backend.stale(part, whole)
+            if outcome[1] is None:
+                return default
+            return self._unpack(outcome[1]) if not outcome[4] else self._item(outcome).value
+        item = await self.item(key)
+        return item.value if item.exists else default
+
+    async def item(self, key: str) -> Item:
+        """Return the value of a key with its version, ttl and siblings. For a missing key ``exists`` is False."""
+        return self._item(await self._backend.do(self._operation("get", key), self._timeout))
+
+    def _item(self, outcome: Outcome) -> Item:
+        _, packed, version, left, siblings = outcome
+        if packed is None:
+            return Item(None, "", exists=False)
+        if not siblings:
+            return Item(self._unpack(packed), version, left)
+        entries = [unpack_entry(each, 0.0) for each in siblings]
+        values = [self._unpack(each.packed) for each in entries]
+        if self._merge is None:
+            return Item(values[0], version, left, siblings=tuple(values[1:]))
+        bases = [each.base for each in entries if each.base is not None]
+        base = min(bases, key=lambda each: each.stamp, default=None)
+        value = merged(self._merge, values[::-1], self._unpack(base.packed) if base else None)
+        return Item(value, version, left)
+
+    def items(self, prefix: str = "", *, after: str = "") -> AsyncIterator[tuple[str, Any]]:
+        """Iterate over the keys that begin with ``prefix`` and their values, in the order of the keys.
+
+        With ``after``, the last key that you have, it goes on behind that one. They are read in pages, each from a majority:
+        it has every write that returned before the page was asked for. Keys that are written or deleted in the meantime may be
+        missing or not; all others come once. Raises `NoQuorum`.
+        """
+        return self._items(self._scope(prefix), check_prefix(after) and self._prefix + after)
+
+    def _scope(self, prefix: str) -> Scope:
+        return Scope(self._copies, self._prefix + check_prefix(prefix))
+
+    async def _items(self, scope: Scope, after: str) -> AsyncIterator[tuple[str, Any]]:
+        page = await self._backend.page(scope, after, self._timeout)
+        while True:
+            for update in page.updates:
+                yield update.key[len(self._prefix) :], self._item_of(update).value
+            if not page.last:
+                return
+            page = await self._backend.page(scope, page.last, self._timeout)
+
+    def _item_of(self, update: KeyUpdate) -> Item:
+        return self._item((OK, update.packed, update.version, None, update.siblings))
+
+    def watch(self, prefix: str = "") -> RingWatch:
+        """Watch the keys that begin with ``prefix``: what is there, `Synced`, then each change.
+
+        Use it in ``async with``; see `RingWatch`. All watchers of a node share one stream of changes.
+        """
+        return RingWatch(partial(self._backend.watch, self._scope(prefix)), self._event_of)
+
+    def _event_of(self, update: KeyUpdate) -> StoreEvent:
+        key = update.key[len(self._prefix) :]
+        if update.packed is None:
+            return KeyDeleted(key, update.expired)
+        return KeyPut(key, self._item_of(update).value, update.version)
+
+    async def status(self) -> StoreStatus:
+        """Return whether all keys have their copies, and whether a member may be stopped.
+
+        In a rolling restart, wait for it before you stop the next member::
+
+            while not (await node.store.status()).can_stop:
+                await asyncio.sleep(1)
+
+        ``node.store.status()`` is about all stores, and this method about those with as many ``copies`` as this one.
+        ``can_stop`` is never True with fewer than three copies or members.
+        """
+        return await self._backend.status(self._scope(""))
+
+    async def put(
+        self,
+        key: str,
+        value: Any,
+        *,
+        version: str | None = None,
+        ttl: float | None = None,
+        retry: NoQuorum | None = None,
+        fence: Fencing | None = None,
+    ) -> str:
+        """Write a value and return its version, when a majority of the key's copies has it.
+
+        With the ``version`` of an `Item`, it writes only if the key still has it, and else raises `Conflict`. The value
+        expires after ``ttl`` seconds; without one it stays until it is deleted, whatever the former value had.
+
+        With a `Lock` as ``fence``, or its name and token, it raises `StaleToken` if a later holder had written to this store
+        before the call, or writes to this key first. That costs a second question to a majority. A lock that is known to be lost
+        raises `LockLost`.
+
+        Raises `NoQuorum`. With that error as ``retry`` the same write is done once, whether or not it had happened. Do it soon:
+        the copies remember the last 1,000 writes of each partition, or fewer large ones.
+        """
+        request = self._request(retry)
+        packed = pack(value, self._backend.max_value)
+        whole, part = self._place(key)
+        operation = from_fields(
+            KeyOperation, ("put", part, whole, packed, check_ttl(ttl), check_version(version), request, None)
+        )
+        return self._written(key, await self._write(operation, fence, retry))
+
+    async def delete(
+        self, key: str, *, version: str | None = None, retry: NoQuorum | None = None, fence: Fencing | None = None
+    ) -> None:
+        """Delete a key; a missing one is no error. ``version``, ``retry`` and ``fence`` are as in `put`."""
+        operation = self._operation("delete", key, None, None, check_version(version), self._request(retry))
+        self._written(key, await self._write(operation, fence, retry))
+
+    async def update(
+        self, key: str, function: Callable[[Any], Any], *, ttl: float | None = None, fence: Fencing | None = None
+    ) -> Any:
+        """Replace a value by what ``function`` returns for it, and return the new value.
+
+        The function gets None for a missing key. It is called again when another write came between, so it should have no
+        other effects. What it raises, this raises, and nothing is written. The value keeps its time of expiry, unless you give a
+        ``ttl``. After `NoQuorum` the write may have happened: read the value before you repeat it. ``fence`` is
+        as in `put`.
+        """
+        if iscoroutinefunction(function):
+            raise UsageError("update needs a plain function, not an async one: await what it needs before")
+        left = -1.0 if (checked := check_ttl(ttl)) is None else checked
+        item = await self.item(key)
+        for _ in range(_MAX_UPDATES):
+            value = function(item.value)
+            packed = pack(value, self._backend.max_value)
+            operation = self._operation("put", key, packed, left, item.version, self._backend.new_request())
+            outcome = await self._write(operation, fence)
+            if outcome[0] != CONFLICT:
+                return value
+            item = self._item(outcome)
+        raise Conflict(f"{key!r:.80} changed {_MAX_UPDATES} times while it was updated: try again later", item)
+
+    def _write(
+        self, operation: KeyOperation, fence: Fencing | None, retry: NoQuorum | None = None
+    ) -> Awaitable[Outcome]:
+        if fence is None:
+            return self._backend.do(operation, self._timeout)
+        return self._write_fenced(operation, *check_fence(fence), is_repeated=retry is not None and bool(retry.request))
+
+    async def _write_fenced(self, operation: KeyOperation, name: str, token: int, *, is_repeated: bool) -> Outcome:
+        """Present a token to the partition of its name, which sees those of all keys, and then with the write.
+
+        A repeated write has passed the first step, and only its own partition knows whether it happened.
+        """
+        first = self._operation("fence", name)
+        for step in (operation,) if is_repeated or first.part == operation.part else (first, operation):
+            outcome = await self._backend.do(step._replace(fence=(MARK + first.key, token)), self._timeout)
+            if outcome[0] == STALE:
+                raise stale_token(name, token, int(outcome[2]))
+        return outcome
+
+    def _request(self, retry: NoQuorum | None) -> bytes:
+        return retry.request if retry is not None and retry.request else self._backend.new_request()
+
+    def _written(self, key: str, outcome: Outcome) -> str:
+        if outcome[0] == CONFLICT:
+            item = self._item(outcome)
+            state = f"has version {item.version}" if item.exists else "does not exist"
+            raise Conflict(f"{key!r:.80} {state}, and the write was for another one: read it again", item)
+        return outcome[2]

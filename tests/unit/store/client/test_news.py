@@ -1,0 +1,119 @@
+"""Changes since a reader last asked, whoever leads the partition."""
+
+from typing import Any
+
+from clusterkit.store.client.news import NewsBuilder, Progress, StoreNews, covering, news_in, pack_news
+from clusterkit.store.client.pages import KeyUpdate, Position
+from clusterkit.store.protocol.entries import Change, Term
+from clusterkit.store.protocol.log import MAX_LOG
+from clusterkit.store.protocol.replica import Replica
+from tests.unit.store.copies import REIGN, copy_of, put
+
+PART = 768
+ROOM = 1 << 20
+
+
+def ask(replica: Replica, since: int = 0, settled: int = 100, prefix: str = "", room: int = ROOM) -> NewsBuilder:
+    answer = NewsBuilder((prefix,), [PART, since], room)
+    answer.add(PART, replica, REIGN, settled, 0.0)
+    return answer
+
+
+def keys(answer: NewsBuilder) -> list[str]:
+    return list((answer.news[PART].updates or [])[1::7])
+
+
+def test_an_answer_has_the_changes_that_a_majority_has() -> None:
+    replica = copy_of(ada=1, bob=2, carl=3)
+    assert keys(ask(replica)) == ["ada", "bob", "carl"]
+    assert keys(ask(replica, since=1)) == ["bob", "carl"]
+    answer = ask(replica, since=1, settled=2)
+    assert (keys(answer), answer.news[PART].position) == (["bob"], Position(REIGN, 2))
+    assert ask(replica, since=3, settled=3).news == {}
+    replica.apply(Change("ada", None, REIGN, 4, expired=True))
+    assert KeyUpdate(*ask(replica, since=3).news[PART].updates or ()) == KeyUpdate(
+        PART, "ada", None, stamp=4, expired=True
+    )
+
+
+def test_other_changes_only_move_the_reader_on() -> None:
+    replica = copy_of(ada=1, bob=2)
+    answer = ask(replica, prefix="x")
+    assert (answer.news, answer.is_urgent) == ({PART: StoreNews(PART, 0, Position(REIGN, 2), [])}, False)
+    put(replica, 3, "xenia", 3)
+    answer.add(PART, replica, REIGN, 3, 0.0)
+    assert (keys(answer), answer.is_urgent, answer.news[PART].since) == (["xenia"], True, 0)
+
+
+def test_what_does_not_fit_comes_next_time() -> None:
+    replica = copy_of(a="x" * 1_000, b=2, c="y" * 400)
+    answer = ask(replica, room=300)
+    assert (keys(answer), answer.news[PART].position.stamp) == (["a"], 1)
+    answer = ask(replica, since=1, room=300)
+    assert (keys(answer), answer.news[PART].position.stamp) == (["b"], 2)
+
+
+def test_a_leader_says_when_it_does_not_remember() -> None:
+    replica = copy_of(ada=1)
+    for stamp in range(2, MAX_LOG + 3):
+        put(replica, stamp, "bob", stamp)
+    settled = MAX_LOG + 2
+    answer = ask(replica, since=1, settled=settled)
+    assert (answer.news[PART], answer.is_urgent) == (StoreNews(PART, 1, Position(REIGN, settled), None), True)
+    assert len(keys(ask(replica, since=2, settled=settled))) == MAX_LOG
+
+
+def test_many_prefixes_become_one() -> None:
+    assert covering(["a", "b"]) == ("a", "b")
+    assert covering([f"cart:{number}:" for number in range(10, 50)]) == ("cart:",)
+
+
+def news(since: int, stamp: int, *stamps: int, term: Term = REIGN, **rest: Any) -> StoreNews:
+    """News with a change of a key for each of some stamps."""
+    updates = [field for each in stamps for field in KeyUpdate(PART, "ada", b"x", stamp=each)]
+    return StoreNews(PART, since, Position(term, stamp), rest.get("updates", updates))
+
+
+def stamps(updates: list[KeyUpdate] | None) -> list[int] | None:
+    return None if updates is None else [update.stamp for update in updates]
+
+
+def test_a_reader_gets_each_change_once_from_several_leaders() -> None:
+    later = Term(2, "b/1", REIGN.branch)
+    progress = Progress({PART: Position(REIGN, 3)})
+    assert stamps(progress.take(news(3, 5, 4, 5))) == [4, 5]
+    assert stamps(progress.take(news(3, 5, 4, 5, term=later))) == []
+    assert stamps(progress.take(news(3, 7, 4, 5, 6, term=later))) == [6]
+    assert stamps(progress.take(news(3, 6, 4, 5, 6))) == []
+    assert progress.stamps == [PART, 7]
+    assert progress.steps == 2
+
+
+def test_a_new_partition_is_read_from_its_beginning() -> None:
+    progress = Progress({})
+    assert not progress.has_reached({PART: Position(REIGN, 2)})
+    assert stamps(progress.take(news(0, 2, 1, 2))) == [1, 2]
+    assert progress.has_reached({PART: Position(REIGN, 2)})
+    assert not progress.has_reached({PART: Position(REIGN, 3)})
+
+
+def test_changes_are_missing_only_if_nobody_has_told_them() -> None:
+    progress = Progress({PART: Position(REIGN, 3)})
+    assert progress.take(news(2, 9, updates=None)) == []  # was asked before the reader came to 3
+    assert progress.take(news(3, 9, updates=None)) is None
+    assert progress.stamps == [PART, 9]
+
+
+def test_another_branch_may_miss_changes() -> None:
+    branch = Term(4, "c/1", "4.c/1")
+    progress = Progress({PART: Position(REIGN, 3)})
+    assert progress.take(news(3, 2, 2, term=branch)) is None
+    assert progress.take(news(3, 5, 4, 5)) == []  # of the earlier branch
+    assert stamps(progress.take(news(2, 5, 5, term=branch))) == [5]
+    assert not progress.enter_branches({PART: Position(REIGN, 9)})
+    assert progress.enter_branches({PART: Position(Term(5, "a/1", "5.a/1"), 9)})
+
+
+def test_news_cross_as_one_list() -> None:
+    each = [news(3, 5, 4, 5), news(3, 9, updates=None)]
+    assert list(news_in([field for one in each for field in pack_news(one)])) == each

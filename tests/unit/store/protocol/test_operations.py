@@ -1,0 +1,104 @@
+from clusterkit.store.protocol.entries import StoreEntry, Term, version_of
+from clusterkit.store.protocol.operations import CONFLICT, MOVED, OK, KeyOperation, Outcome, decide, limited, outcome_of
+from clusterkit.store.protocol.replica import Replica
+
+FIRST = Term(1, "a/1", "x")
+NEXT = Term(2, "b/1", "y")
+"""After a majority was lost: another branch."""
+
+
+class Leader:
+    """Decides operations on one copy."""
+
+    def __init__(self) -> None:
+        self.replica = Replica()
+        self.term = FIRST
+        self.stamp = 0
+
+    def do(self, kind: str, *rest: object, now: float = 0.0) -> Outcome:
+        """Do an operation on one key."""
+        self.stamp += 1
+        outcome, change = decide(self.replica, KeyOperation(kind, 3, "ada", *rest), self.term, self.stamp, now)  # type: ignore[arg-type]
+        if change is not None:
+            self.replica.apply(change)
+        return outcome
+
+    @property
+    def entry(self) -> StoreEntry:
+        """What the key has."""
+        return self.replica.entries["ada"]
+
+
+def test_a_value_is_written_read_and_deleted() -> None:
+    leader = Leader()
+    assert leader.do("get") == (OK, None, "", None, None)
+    written = leader.do("put", b"1")
+    assert written == (OK, None, version_of(leader.entry), None, None)
+    assert leader.do("get") == (OK, b"1", written[2], None, None)
+    assert leader.do("delete") == (OK, None, "", None, None)
+    assert leader.do("delete") == (OK, None, "", None, None)
+    assert len(leader.replica.log) == 2  # nothing was there to delete the second time
+
+
+def test_a_write_for_another_version_gets_what_is_there() -> None:
+    leader = Leader()
+    assert leader.do("put", b"1", None, "")[0] == OK
+    first = leader.entry
+    assert leader.do("put", b"2", None, "") == (CONFLICT, b"1", version_of(first), None, None)
+    assert leader.do("delete", None, None, "other")[0] == CONFLICT
+    assert leader.do("put", b"2", None, version_of(first))[0] == OK
+    assert leader.do("delete", None, None, version_of(leader.entry))[0] == OK
+
+
+def test_a_write_that_is_sent_again_happens_once() -> None:
+    leader = Leader()
+    first = leader.do("put", b"1", None, "", b"r")
+    assert leader.do("put", b"1", None, "", b"r") == first
+    assert len(leader.replica.log) == 1
+
+
+def test_a_value_keeps_its_time_only_when_asked_to() -> None:
+    leader = Leader()
+    leader.do("put", b"1", 10.0, now=5.0)
+    assert leader.do("get", now=7.0)[3] == 8.0
+    leader.do("put", b"2", -1, now=7.0)
+    assert leader.entry.expires == 15.0
+    leader.do("put", b"3")
+    assert leader.entry.expires is None
+    leader.do("delete")
+    leader.do("put", b"4", -1)
+    assert leader.entry.expires is None
+
+
+def test_a_value_is_gone_when_its_time_is_over() -> None:
+    leader = Leader()
+    leader.do("put", b"1", 10.0)
+    assert leader.do("put", b"2", None, "other", now=10.0) == (CONFLICT, None, "", None, None)
+    assert not leader.replica.entries  # whoever finds it deletes it
+    leader.do("put", b"1", 10.0)
+    assert leader.do("get", now=10.0) == (OK, None, "", None, None)
+    assert [*leader.replica.log][-1].expired
+
+
+def test_the_first_write_of_a_branch_keeps_what_the_branch_began_with() -> None:
+    leader = Leader()
+    leader.do("put", b"1")
+    before, leader.term = leader.entry, NEXT
+    leader.do("put", b"2")
+    leader.do("put", b"3")
+    assert leader.entry.base == before
+
+
+def test_siblings_come_with_the_value() -> None:
+    earlier = StoreEntry(b"1", FIRST, 1)
+    outcome = outcome_of(StoreEntry(b"2", NEXT, 2, None, (earlier,)), 0.0)
+    assert outcome[1] == b"2"
+    assert [each[0] for each in outcome[4] or ()] == [b"2", b"1"]
+
+
+def test_values_that_do_not_fit_into_one_answer_are_asked_for_again() -> None:
+    outcomes: list[Outcome] = [(OK, bytes(size), str(size), None, None) for size in (10, 50, 30)]
+    assert limited([*outcomes], 90) == outcomes
+    assert [code for code, *_ in limited([*outcomes], 80)] == [MOVED, OK, OK]
+    assert [code for code, *_ in limited([*outcomes], 20)] == [MOVED, OK, MOVED]
+    assert limited([(OK, bytes(50), "1", None, None)], 20)[0][0] == OK
