@@ -9,6 +9,8 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Literal
 
+from clusterkit.runtime import machine_time
+
 Fault = Literal["in use", "full", "unusable", "damaged"]
 
 _LOCK_TIMEOUT = 0.5  # seconds: long enough for a process that only tries the lock, or is closing
@@ -24,9 +26,18 @@ _FAULTS: dict[int, Fault] = {  # by primary error code; all others are about the
 }
 
 
-def connect(file: Path) -> sqlite3.Connection:
-    """Open a file for any thread, one at a time, with transactions that begin only where the caller begins them."""
-    return sqlite3.connect(file, timeout=_LOCK_TIMEOUT, isolation_level=None, check_same_thread=False)
+def connect(file: Path, *, locks: bool = True) -> sqlite3.Connection:
+    """Open a file for any thread, one at a time, with transactions that begin only where the caller begins them.
+
+    Without ``locks``, the caller must keep all others out of the file: see `clusterkit.storage.exclusive`.
+    """
+    name = file if locks else f"{file.absolute().as_uri()}?vfs=unix-none"
+    return sqlite3.connect(name, timeout=_LOCK_TIMEOUT, isolation_level=None, check_same_thread=False, uri=not locks)
+
+
+def lock_deadline() -> float:
+    """Return until when a lock that is asked for now is waited for, in `machine_time`."""
+    return machine_time() + _LOCK_TIMEOUT
 
 
 def create_file(path: Path, application: int, version: int, schema: str, first: tuple[str, Sequence[Any]]) -> None:
@@ -34,15 +45,17 @@ def create_file(path: Path, application: int, version: int, schema: str, first: 
 
     The file is complete when it appears, so several processes may create it at once.
     """
-    with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
-        db.executescript(f"PRAGMA application_id = {application}; PRAGMA user_version = {version}; {schema}")
-        db.execute(*first)
-        content = bytearray(db.serialize())
-    content[18:20] = 2, 2  # the header's mark for WAL mode, which a database in memory cannot be given
     descriptor, new = tempfile.mkstemp(".new", f"{path.name}.", path.parent)
     try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(content)
+        with os.fdopen(descriptor, "r+b") as file:
+            with closing(sqlite3.connect(new, isolation_level=None)) as db:
+                db.executescript(
+                    "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF;"
+                    f" PRAGMA application_id = {application}; PRAGMA user_version = {version}; {schema}"
+                )
+                db.execute(*first)
+            file.seek(18)
+            file.write(b"\2\2")  # the header's mark for WAL mode; the pragma would create two more files
             file.flush()
             os.fsync(file.fileno())
         with suppress(FileExistsError):  # another process was faster

@@ -12,10 +12,8 @@ Rules:
 - Any file that is not a valid state file of this node raises a `StateError` that says why, and is not changed. A node
   starts without state only if there was no file.
 
-The lock is sqlite's own, held from `StateFile.open` to `StateFile.close`. It ends with its process, and children do not
-inherit it: in a forked child the file counts as closed. ``clusterkit.pid`` names the process that holds it, for people.
-On POSIX a process that opens and closes ``clusterkit.sqlite`` in another way, for example to copy it, loses the lock:
-copy it from another process, with the node stopped.
+The file is locked from `StateFile.open` to `StateFile.close` (`clusterkit.storage.exclusive`). In a forked child it
+counts as closed. ``clusterkit.pid`` names the process that holds it, for people.
 
 All functions block, for a millisecond or as long as the disk takes to sync. Any thread may call them, one at a time.
 """
@@ -36,7 +34,8 @@ from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import check_name, draw_incarnation
 from clusterkit.errors import StateError, UsageError
 from clusterkit.forks import give_up_in_children, no_fork
-from clusterkit.storage.sqlite import connect, find_fault, never_close, sync_directory
+from clusterkit.storage.exclusive import ExclusiveFile
+from clusterkit.storage.sqlite import find_fault, never_close, sync_directory
 
 FORMAT = 1
 _APPLICATION = 0x636B6974  # "ckit", which the file's header names as its application
@@ -64,10 +63,11 @@ class Saved:
 class StateFile:
     """The open and locked state directory of one node. Create it with `open`, and use it in ``with``."""
 
-    def __init__(self, directory: Path, name: str, db: sqlite3.Connection) -> None:
+    def __init__(self, directory: Path, name: str, file: ExclusiveFile) -> None:
         self.directory = directory
         self.name = name
-        self._db = db
+        self._file = file
+        self._db = file.db
         self._busy = threading.Lock()  # a save that was given up may still run when the file is closed
         self._closed = False
         self._boot = 0
@@ -87,7 +87,7 @@ class StateFile:
         where = Path(directory).absolute()
         with _explained(where):
             fresh = _prepare(where)
-            file = cls(where, name, connect(where / _FILE))
+            file = cls(where, name, ExclusiveFile(where / _FILE))
         try:
             with _explained(where):
                 file._lock()
@@ -163,7 +163,7 @@ class StateFile:
     def _release(self) -> None:
         with self._busy:
             self._closed = True
-            self._db.close()
+            self._file.close()
 
     def give_up(self) -> None:
         """Become closed in a forked child, without closing sqlite."""

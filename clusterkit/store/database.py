@@ -5,8 +5,7 @@ Rules:
 - What `Database.write` gets is on disk when it returns (``synchronous=FULL``), as a whole or not at all.
 - A file that is damaged, of a later format or of another kind is refused, and no value in it is changed.
 
-The lock is sqlite's own and ends with its process. On POSIX a process that opens and closes the file in another way loses
-it: copy the file from another process, with the store closed.
+`clusterkit.storage.exclusive` keeps other connections out of the file.
 
 All functions block. Any thread may call them, one at a time.
 """
@@ -22,7 +21,8 @@ from zlib import crc32
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import StoreError, UsageError
 from clusterkit.forks import give_up_in_children, no_fork
-from clusterkit.storage.sqlite import connect, create_file, find_fault, never_close, transaction
+from clusterkit.storage.exclusive import ExclusiveFile
+from clusterkit.storage.sqlite import create_file, find_fault, never_close, transaction
 from clusterkit.wire.messages import pack
 
 T = TypeVar("T")
@@ -44,11 +44,12 @@ class DatabaseKind:
 class Database:
     """An open and locked file. Create it with `open_database`."""
 
-    def __init__(self, path: Path, kind: DatabaseKind, db: sqlite3.Connection) -> None:
+    def __init__(self, path: Path, kind: DatabaseKind, file: ExclusiveFile) -> None:
         self.path = path
         self.closed = False
         self._kind = kind
-        self._db = db
+        self._file = file
+        self._db = file.db
         give_up_in_children(self)
 
     @classmethod
@@ -56,12 +57,12 @@ class Database:
         """Open, lock and check a file; see `open_database`."""
         with _explained(path, kind):
             _prepare(path, kind, first)
-            database = cls(path, kind, connect(path))
+            database = cls(path, kind, ExclusiveFile(path))
             try:
                 database._check()
             except BaseException:
                 database.closed = True
-                database._db.close()
+                database._file.close()
                 raise
         return database
 
@@ -121,7 +122,7 @@ class Database:
         if not self.closed:
             self.closed = True
             with _explained(self.path, self._kind):
-                self._db.close()
+                self._file.close()
 
     def give_up(self) -> None:
         """Become closed in a forked child, without closing sqlite."""
