@@ -4,6 +4,7 @@ Rules:
 
 - What `Database.write` gets is on disk when it returns (``synchronous=FULL``), as a whole or not at all.
 - A file that is damaged, of a later format or of another kind is refused, and no value in it is changed.
+- A write-ahead log that has lost commits counts as damage; see `clusterkit.store.wal`.
 
 `clusterkit.storage.exclusive` keeps other connections out of the file.
 
@@ -13,7 +14,7 @@ All functions block. Any thread may call them, one at a time.
 import os
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Self, TypeVar
 from zlib import crc32
@@ -23,10 +24,12 @@ from clusterkit.errors import StoreError, UsageError
 from clusterkit.forks import give_up_in_children, no_fork
 from clusterkit.storage.exclusive import ExclusiveFile
 from clusterkit.storage.sqlite import create_file, find_fault, never_close, transaction
+from clusterkit.store.wal import Witness, has_lost_commits, witnessed_commits
 from clusterkit.wire.messages import pack
 
 T = TypeVar("T")
 _MANY = 1_000  # rows that are read at once
+_LOCK_TIMEOUT = 0.5  # seconds for a process that is closing the file
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +42,8 @@ class DatabaseKind:
     schema: str
     when_full: str
     when_damaged: str
+    count_commits: str = ""
+    """A query for the file's id and the last ``commit`` given to `Database.write`. With one, the file has a `Witness`."""
 
 
 class Database:
@@ -50,6 +55,7 @@ class Database:
         self._kind = kind
         self._file = file
         self._db = file.db
+        self._witness: Witness | None = None
         give_up_in_children(self)
 
     @classmethod
@@ -57,6 +63,7 @@ class Database:
         """Open, lock and check a file; see `open_database`."""
         with _explained(path, kind):
             _prepare(path, kind, first)
+            _check_wal(path, kind)
             database = cls(path, kind, ExclusiveFile(path))
             try:
                 database._check()
@@ -82,6 +89,10 @@ class Database:
         self._db.execute("PRAGMA fullfsync = ON")
         if (report := self._one("PRAGMA quick_check(1)")) != "ok":
             raise self.damaged(str(report))
+        if kind.count_commits:
+            identity, commits = _check_commits(path, kind, self._db)
+            self._witness = Witness(path, identity)
+            self._witness.record(commits)
 
     def _one(self, question: str) -> Any:
         return self._db.execute(question).fetchall()[0][0]
@@ -96,8 +107,11 @@ class Database:
             with _explained(self.path, self._kind):
                 some = cursor.fetchmany(_MANY)
 
-    def write(self, *statements: tuple[str, Sequence[Sequence[Any]]]) -> None:
-        """Execute statements, each for all of its rows, in one transaction. All of it is on disk when this returns."""
+    def write(self, *statements: tuple[str, Sequence[Sequence[Any]]], commit: int | None = None) -> None:
+        """Execute statements, each for all of its rows, in one transaction. All of it is on disk when this returns.
+
+        ``commit`` is the number that `DatabaseKind.count_commits` finds afterwards.
+        """
         if self.closed:
             raise UsageError(f"the store {self.path} is closed")
         needed = [(statement, rows) for statement, rows in statements if rows]
@@ -105,15 +119,18 @@ class Database:
             if len(needed) == 1 and len(needed[0][1]) == 1:
                 [(statement, [row])] = needed
                 self._db.execute(statement, row)  # a transaction by itself, for which a thread waits less often
-                return
-            with transaction(self._db):
-                for statement, rows in needed:
-                    self._db.executemany(statement, rows)
+            else:
+                with transaction(self._db):
+                    for statement, rows in needed:
+                        self._db.executemany(statement, rows)
+        if commit is not None and self._witness is not None:
+            self._witness.record(commit)
 
-    def upgrade(self, statement: str) -> None:
+    def upgrade(self, *statements: tuple[str, Sequence[Any]]) -> None:
         """Change a file to the next format, as a whole or not at all."""
         with _explained(self.path, self._kind), transaction(self._db):
-            self._db.execute(statement)
+            for statement, parameters in statements:
+                self._db.execute(statement, parameters)
             self._db.execute(f"PRAGMA user_version = {self.format + 1}")
         self.format += 1
 
@@ -121,8 +138,10 @@ class Database:
         """Release the file. Writes nothing new. May be called twice."""
         if not self.closed:
             self.closed = True
-            with _explained(self.path, self._kind):
-                self._file.close()
+            with _explained(self.path, self._kind), closing(self._file):
+                self._db.close()
+                if self._witness is not None:  # while the file is still locked
+                    self._witness.close(keep=Path(f"{self.path}-wal").exists())
 
     def give_up(self) -> None:
         """Become closed in a forked child, without closing sqlite."""
@@ -170,6 +189,47 @@ def _prepare(path: Path, kind: DatabaseKind, first: tuple[str, Sequence[Any]]) -
             reason="damaged",
         )
     create_file(path, kind.application, kind.format, kind.schema, first)
+
+
+def _check_wal(path: Path, kind: DatabaseKind) -> None:
+    """Refuse a file whose write-ahead log has lost commits, and leave both as they are.
+
+    This needs a read-only connection: closing any other one would apply the valid part of the log and delete the rest.
+    """
+    wal, index = Path(f"{path}-wal"), Path(f"{path}-shm")
+    if not wal.exists():
+        return
+    had_index = index.exists()
+    try:
+        with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", timeout=_LOCK_TIMEOUT, uri=True)) as db:
+            [(application, version, page_size)] = db.execute(
+                "SELECT * FROM pragma_application_id, pragma_user_version, pragma_page_size"
+            )
+            if application != kind.application or version > kind.format:
+                return
+            if wal.exists() and has_lost_commits(wal, page_size):  # the connection's shared lock keeps writers out
+                raise _damaged(path, kind, f"{wal.name} has committed writes behind an invalid frame")
+            if kind.count_commits:
+                _check_commits(path, kind, db)
+    except sqlite3.Error as error:
+        if find_fault(error) in {
+            "damaged",
+            "in use",
+        }:  # otherwise it could not create its index; the next connection needs none
+            raise
+    finally:
+        if not had_index:
+            index.unlink(missing_ok=True)
+
+
+def _check_commits(path: Path, kind: DatabaseKind, db: sqlite3.Connection) -> tuple[str, int]:
+    """Return the id of a file and its number of commits; refuse a file that is behind its witness."""
+    if not (rows := db.execute(kind.count_commits).fetchall()):
+        raise _damaged(path, kind, "a row is missing: the one with its id")
+    identity, commits = str(rows[0][0]), rows[0][1]
+    if (lost := witnessed_commits(path, identity) - commits) > 0:
+        raise _damaged(path, kind, f"its last {lost} commits are lost: {path.name}-wal is damaged, missing or outdated")
+    return identity, commits
 
 
 # -- errors

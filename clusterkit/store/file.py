@@ -54,7 +54,7 @@ class StoreFile:
                 raise database.damaged(f"the value of {key!r:.80} does not match its checksum")
             self.records.append((key.decode(), Record(*record)))
         if database.format == 1:
-            database.upgrade(_FENCE)
+            database.upgrade((_FENCE, ()))
         self.marks: list[tuple[str, int]] = []
         """The highest token of each lock when the file was opened."""
         for name, token, its in database.rows("SELECT * FROM fence"):

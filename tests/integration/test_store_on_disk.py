@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from clusterkit import Config, Node, NoQuorum, StateError, StoreError
+from clusterkit.runtime import wall_time
 from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.replication.replica_file import FILE, ReplicaFile
 from tests.conftest import COOKIE, QUICK, eventually
@@ -150,8 +151,9 @@ async def test_files_that_cannot_be_used_are_refused_when_the_node_starts(start:
     c = await start("c", nodes[0])
     await c.aclose(leave=False)
     file.write_bytes(older)
-    with pytest.raises(StoreError, match="is an older copy of the file that this node used last"):
-        await start("c")
+    for _ in range(3):  # a supervisor starts it again and again
+        with pytest.raises(StoreError, match="is an older copy of the file that this node used last"):
+            await start("c")
     file.write_bytes(older[: len(older) // 2])
     with pytest.raises(StoreError, match="is damaged") as caught:
         await start("c")
@@ -211,7 +213,7 @@ async def test_who_leaves_hands_its_copies_over_and_forgets_them(start: Start, t
     a, b, c = await three(start)
     await fill(a, 1)
     await c.aclose()
-    file = ReplicaFile.open(tmp_path / "c", "")
+    file = ReplicaFile.open(tmp_path / "c", "c", "", wall_time)
     assert not [replica for replica in file.load().values() if replica.entries]
     file.close()
     await a.store("carts").delete(KEYS[0])

@@ -44,6 +44,7 @@ class SimDisk:
 
     def __init__(self, name: str) -> None:
         self.id = f"disk-{name}"
+        self.replica = f"{name}/{self.id}"
         self.clock = 0.0
         self.entries: dict[tuple[int, str], StoreEntry] = {}
         self.headers: dict[int, Header] = {}

@@ -79,7 +79,7 @@ class RingBackend:
         self._numbers = count(1)
         node.ring.presence.follow(self._look)
         if has_file(self._directory):
-            self._begin(partial(open_disk, self._directory))
+            self._begin(partial(open_disk, self._directory, self._kernel.id.name))
 
     @property
     def is_used(self) -> bool:
@@ -144,7 +144,7 @@ class RingBackend:
     async def _try_disk(self) -> Disk | StoreError | None:
         """Open the disk of a node that runs already: if it fails, the node goes on without copies."""
         try:
-            return await open_disk(self._directory)
+            return await open_disk(self._directory, self._kernel.id.name)
         except ClusterError as error:
             logger.error("this node holds no copies until it is started again: %s", error)
             return error if isinstance(error, StoreError) else StoreError(str(error))

@@ -4,7 +4,7 @@ from functools import partial
 
 from clusterkit.errors import StoreError
 from clusterkit.gossip.state_directory import StateDirectory
-from clusterkit.runtime import entropy, in_thread
+from clusterkit.runtime import entropy, environment, in_thread
 from clusterkit.store.replication.journal import Disk
 from clusterkit.store.replication.replica_file import FILE, ReplicaFile
 
@@ -15,14 +15,18 @@ def has_file(directory: StateDirectory) -> bool:
     return path is not None and any((path / name).exists() for name in (FILE, f"{FILE}-wal"))
 
 
-async def open_disk(directory: StateDirectory) -> Disk | None:
-    """Open the file of a state directory, or create it; return None without a directory. Raises `StoreError`, `StateError`."""
+async def open_disk(directory: StateDirectory, name: str) -> Disk | None:
+    """Open the file of a state directory, or create it; return None without a directory. Raises `StoreError`, `StateError`.
+
+    ``name`` is the node's name. It becomes part of the replica id of a file that has none yet.
+    """
     if (path := directory.path) is None:
         return None
-    file = await in_thread(partial(ReplicaFile.open, path, entropy(4).hex()))
+    file = await in_thread(partial(ReplicaFile.open, path, name, f"d{entropy(4).hex()}", environment().wall_time))
     try:
         if await directory.is_latest(f"{FILE} {file.id}", file.opened):
             return file
+        await in_thread(file.discount_opening)
         raise StoreError(
             f"{path / FILE} is an older copy of the file that this node used last: it lacks promises and writes on which other"
             f" members rely. Move it and {FILE}-wal, if there is one, away, and start the node again: it gets its copies from"

@@ -35,6 +35,8 @@ class Disk(Protocol):
 
     id: str
     """Identifies what is on this disk: a new one has another id."""
+    replica: str
+    """The full replica id, which ends in "/" and `id`. It stays the same when another member opens the disk."""
     clock: float
     """The store's own time when it was last written."""
 

@@ -5,22 +5,28 @@ Rules:
 - A write appends one row to a log, which is quicker than to change the tables. Later writes move the changes from there to the
   tables, a partition at a time, so no write takes long. Reading applies the log to the tables.
 - Changes that have moved stay in the log until the next ones have: they are the last changes, which a copy remembers.
-- The file has an id, made once. It is part of the member's name as a holder: a member with a new file counts as another one.
+- The replica id is made once and belongs to the file, whichever member opens it. A new file is another replica.
 - Each row has a checksum. After a failed write, nothing more may be written until the file is opened again.
-- The file has a clock, which runs only while the file is open. Values expire by this clock.
+- Values expire by the file's own clock, which is saved together with the wall time. Opening advances it by the wall time that
+  has passed since, so a restart does not extend TTLs. It never goes backwards.
+- The number of the last row of the log is the file's count of commits, which a `clusterkit.store.wal.Witness` records.
 - The file counts how often it was opened, and the state directory's own file knows the count: an older copy of the file is
   refused, because it has forgotten promises and writes that others rely on. This does not find a directory that was restored
   as a whole. Restore the directories of all members, or remove ``store.sqlite`` from a single one that you restore.
 
-Format 1: ``application_id`` is 0x636B7270 ("ckrp"), ``user_version`` the format. Table ``entry`` has the values, with the key
+Format 2: ``application_id`` is 0x636B7270 ("ckrp"), ``user_version`` the format. Table ``entry`` has the values, with the key
 in UTF-8, the number of a row in ``term``, and in ``more`` the siblings and the base of the few that have them. ``copy`` has a
-row for each partition: what the copy has promised and says of itself. ``store`` has one row with the id, the count and the
-clock. ``log`` has the later changes: see `_pack_log`. All that is packed is msgpack, with lists as in
-`clusterkit.store.protocol.records`; times of expiry are on the file's clock.
+row for each partition: what the copy has promised and says of itself. ``store`` has one row with the id, the count, the
+clock, the wall time and the replica id. ``log`` has the later changes: see `_pack_log`. All that is packed is msgpack, with lists
+as in `clusterkit.store.protocol.records`; times of expiry are on the file's clock.
+
+Format 1 has no wall times and no replica id. It is migrated when it is opened: its modification time stands for the wall time,
+and the replica id is made of the node's name and the file's id. Its rows in ``log`` stay as they are.
 """
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -45,10 +51,14 @@ from clusterkit.store.replication.journal import Header
 from clusterkit.wire.messages import pack
 
 FILE = "store.sqlite"
+_STORE = """CREATE TABLE store (
+    one INTEGER PRIMARY KEY, id TEXT NOT NULL, opened INTEGER NOT NULL, clock REAL NOT NULL, wall_time REAL NOT NULL,
+    replica TEXT NOT NULL, checksum INTEGER NOT NULL
+)"""
 _KIND = DatabaseKind(
     application=0x636B7270,
-    format=1,
-    schema="""
+    format=2,
+    schema=f"""
 CREATE TABLE entry (
     part INTEGER NOT NULL, key BLOB NOT NULL, value BLOB NOT NULL, reign INTEGER NOT NULL, stamp INTEGER NOT NULL,
     expires REAL, more BLOB, checksum INTEGER NOT NULL, PRIMARY KEY (part, key)
@@ -58,12 +68,11 @@ CREATE TABLE reign (
 );
 CREATE TABLE copy (part INTEGER PRIMARY KEY, standing BLOB NOT NULL, checksum INTEGER NOT NULL);
 CREATE TABLE log (number INTEGER PRIMARY KEY, changes BLOB NOT NULL, checksum INTEGER NOT NULL);
-CREATE TABLE store (
-    one INTEGER PRIMARY KEY, id TEXT NOT NULL, opened INTEGER NOT NULL, clock REAL NOT NULL, checksum INTEGER NOT NULL
-);
+{_STORE};
 """,
     when_full="free some space, and start the node again",
     when_damaged="move it and {wal}, if there is one, away, and start the node again: it gets its copies from the other members",
+    count_commits="SELECT id, (SELECT coalesce(max(number), 0) FROM log) FROM store",
 )
 _PUT = "INSERT OR REPLACE INTO entry VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
 _DELETE = "DELETE FROM entry WHERE part = ? AND key = ?"
@@ -72,7 +81,7 @@ _ADD_TERM = "INSERT INTO reign VALUES (?, ?, ?, ?, ?)"
 _DROP_TERM = "DELETE FROM reign WHERE reign = ?"
 _ADD_LOG = "INSERT INTO log VALUES (?, ?, ?)"
 _CUT_LOG = "DELETE FROM log WHERE number <= ?"
-_MARK = "INSERT OR REPLACE INTO store VALUES (?, ?, ?, ?, ?)"
+_MARK = "INSERT OR REPLACE INTO store VALUES (?, ?, ?, ?, ?, ?, ?)"
 _MAX_LOG = 4 << 20  # bytes before its changes move to the tables
 _FIELDS = 7  # of an entry in the log
 
@@ -84,12 +93,15 @@ _Head: TypeAlias = tuple[tuple[int, str], ReplicaStatus]  # what a copy has prom
 class ReplicaFile:
     """The open and locked file of one member. Create it with `open`."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, name: str, wall_time: Callable[[], float], modified: float) -> None:
         self.id = ""
+        self.replica = ""
         self.clock = 0.0
         self.opened = 0
         """How often the file was opened, this time included."""
         self._database = database
+        self._wall_time = wall_time
+        self._saved_at = modified  # the wall time that belongs to `clock`
         self._numbers: dict[Term, int] = {}  # of the terms in the file
         self._next_number = 1
         self._heads: dict[int, _Head] = {}
@@ -103,15 +115,29 @@ class ReplicaFile:
             self._copies = self._read()
         except (LookupError, ValueError) as error:
             raise database.damaged(f"a row is missing: {error!r}") from error
-        database.write((_MARK, [self._mark()]))  # so that a read-only file or a full disk is known now
+        if (elapsed := wall_time() - self._saved_at) > 0:
+            self.clock += elapsed
+            self._saved_at += elapsed
+        if database.format == 1:
+            self.replica = f"{name}/{self.id}"
+            database.upgrade(("DROP TABLE store", ()), (_STORE, ()), (_MARK, self._mark()))
+        else:
+            database.write((_MARK, [self._mark()]))  # so that a read-only file or a full disk is known now
 
     @classmethod
-    def open(cls, directory: Path, new_id: str) -> Self:
-        """Open and lock the file of a directory and read all of it; create it with ``new_id`` if it is missing.
+    def open(cls, directory: Path, name: str, new_id: str, wall_time: Callable[[], float]) -> Self:
+        """Open and lock the file of a directory and read all of it. Raises `StoreError`.
 
-        Raises `StoreError`.
+        A missing file is created as the replica ``name/new_id``. Any thread may call ``wall_time``.
         """
-        return open_database(directory / FILE, _KIND, (_MARK, _checked(1, new_id, 0, 0.0)), cls)
+        first = _checked(1, new_id, 0, 0.0, float(wall_time()), f"{name}/{new_id}")
+        load = partial(cls, name=name, wall_time=wall_time, modified=_modified(directory))
+        return open_database(directory / FILE, _KIND, (_MARK, first), load)
+
+    def discount_opening(self) -> None:
+        """Take this opening out of the count, so that a file which was refused as outdated is refused again."""
+        self.opened -= 1
+        self._database.write((_MARK, [self._mark()]))
 
     # -- reading
 
@@ -121,7 +147,9 @@ class ReplicaFile:
         return copies
 
     def _read(self) -> dict[int, Replica]:
-        [(_, self.id, opened, self.clock)] = self._rows("store")
+        [(_, self.id, opened, self.clock, *since_format_2)] = self._rows("store")
+        if since_format_2:
+            self._saved_at, self.replica = since_format_2
         self.opened = opened + 1
         terms = {number: Term(*term) for number, *term in self._rows("reign")}
         used: dict[int, None] = {}
@@ -163,7 +191,10 @@ class ReplicaFile:
             yield row
 
     def _read_log(self, log: bytes, terms: dict[int, Term], used: dict[int, None]) -> None:
-        self.clock, self._former, stamps, headers, records, fields = msgpack.unpackb(log)
+        clock, self._former, stamps, headers, records, fields, *since_format_2 = msgpack.unpackb(log)
+        if clock > self.clock:  # otherwise the file was opened after this row was written
+            self.clock = clock
+            [self._saved_at] = since_format_2 or [self._saved_at]
         for part, (*term, stamp), *head in headers:
             before = LogPosition(Term(*term), stamp)
             if part not in self._remembered or self._heads[part][1].last != before:
@@ -200,7 +231,7 @@ class ReplicaFile:
         self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header], clock: float
     ) -> Callable[[], None]:
         """Return the function that does what `write` does, and blocks. Call it before the next write."""
-        self.clock = clock
+        self.clock, self._saved_at = clock, self._wall_time()
         known = len(self._numbers)
         log = self._pack_log(entries, headers)
         self._last += 1
@@ -211,13 +242,15 @@ class ReplicaFile:
             (_ADD_TERM, [_checked(number, *term) for term, number in islice(self._numbers.items(), known, None)]),
             (_ADD_LOG, [_checked(self._last, log)]),
             *moves,
+            commit=self._last,
         )
 
     def _pack_log(self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header]) -> bytes:
         """Pack a row of the log.
 
-        It has the clock; the last row of those that can be read without this one; the partitions of which only the last change is new, each with its stamp; the others, each with all
-        that its copy says of itself; the changes; and the entries that came in another way.
+        It has the clock; the last row of those that can be read without this one; the partitions of which only the last change
+        is new, each with its stamp; the others, each with its whole header; the changes; the entries that came in another way;
+        and the wall time.
         """
         stamps: list[int] = []
         whole, records, changed = [], [], dict[tuple[int, str], StoreEntry | None]()
@@ -249,7 +282,7 @@ class ReplicaFile:
                     entry.expires,
                     _pack_more(entry),
                 )
-        return pack([self.clock, self._begun, stamps, whole, records, fields])
+        return pack([self.clock, self._begun, stamps, whole, records, fields, self._saved_at])
 
     def _number(self, term: Term) -> int:
         if (number := self._numbers.get(term)) is None:
@@ -279,11 +312,20 @@ class ReplicaFile:
         return _checked(part, key.encode(), entry.packed, term, entry.stamp, entry.expires, _pack_more(entry))
 
     def _mark(self) -> tuple[Any, ...]:
-        return _checked(1, self.id, self.opened, self.clock)
+        return _checked(1, self.id, self.opened, float(self.clock), float(self._saved_at), self.replica)
 
     def close(self) -> None:
         """Release the file. Writes nothing new. May be called twice."""
         self._database.close()
+
+
+def _modified(directory: Path) -> float:
+    """Return when the file or its write-ahead log was last written. Opening the file changes this."""
+    times = [0.0]
+    for name in (FILE, f"{FILE}-wal"):
+        with suppress(OSError):  # opening reports what matters
+            times.append((directory / name).stat().st_mtime)
+    return max(times)
 
 
 def _checked(*row: Any) -> tuple[Any, ...]:

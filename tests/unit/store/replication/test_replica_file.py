@@ -1,7 +1,9 @@
 """The file of a member's copies: what was written is there, whatever was moved from the log, and damage has a name."""
 
+import os
 import shutil
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -42,9 +44,13 @@ START, X = LogPosition(FIRST, 0), change("x", StoreEntry(b"", FIRST, 1), 1)
 PROMISED = Header((7, "c/01"), Replica().status, Replica().last, ())
 
 
+def opened(directory: Path, new_id: str = "0badcafe", *, name: str = "a", at: float = 1_000.0) -> ReplicaFile:
+    return ReplicaFile.open(directory, name, new_id, lambda: at)
+
+
 def filled(directory: Path) -> Path:
     """Write what the sample has."""
-    file = ReplicaFile.open(directory, "0badcafe")
+    file = opened(directory)
     file.write({(768, ADA.key): ADA.entry, (768, BOB.key): OLD}, {768: header(START, FIRST, ADA, BOB)}, 5.0)
     third = header(LogPosition(FIRST, 3), LATER, MOVED, RICH, clock=CLOCK)
     file.write({(768, RICH.key): RICH.entry}, {768: third}, 6.0)
@@ -57,7 +63,7 @@ def filled(directory: Path) -> Path:
 
 
 def read(directory: Path) -> tuple[str, float, dict[int, tuple[Any, ...]]]:
-    file = ReplicaFile.open(directory, "another1")
+    file = opened(directory, "another1", name="b")
     copies = {
         part: (replica.promised, replica.status, dict(replica.entries), list(replica.log), replica.oldest)
         for part, replica in sorted(file.load().items())
@@ -91,7 +97,49 @@ def test_what_is_written_is_there_when_it_is_opened_again(tmp_path: Path) -> Non
 def test_files_of_format_1_stay_readable(tmp_path: Path) -> None:
     """The sample has rows in all tables: `filled` wrote it twice, and changes began to move at the second time."""
     shutil.copy(SAMPLE, tmp_path / FILE)
+    os.utime(tmp_path / FILE, (900.0, 900.0))
+    assert read(tmp_path) == read(tmp_path) == ("0badcafe", 108.0, WRITTEN)  # 100 s after it was modified
+    with closing(opened(tmp_path, name="c")) as file:
+        assert file.replica == "b/0badcafe"  # the node that migrated it
+        file.write({}, {770: PROMISED}, 110.0)
+    assert read(tmp_path) == ("0badcafe", 110.0, WRITTEN)
+
+
+def test_files_of_format_2_stay_readable(tmp_path: Path) -> None:
+    """The sample was made like that of format 1, at the wall time 1000."""
+    shutil.copy(SAMPLE.with_name("replicas_2.sqlite"), tmp_path / FILE)
     assert read(tmp_path) == ("0badcafe", 8.0, WRITTEN)
+    with closing(opened(tmp_path, name="c", at=1_030.0)) as file:
+        assert (file.replica, file.clock) == ("a/0badcafe", 38.0)
+
+
+def test_the_clock_advances_while_the_file_is_closed_and_never_goes_back(tmp_path: Path) -> None:
+    filled(tmp_path)
+    for at, clock in [(1_050.0, 58.0), (1_060.0, 68.0), (5.0, 68.0), (1_070.0, 78.0)]:
+        with closing(opened(tmp_path, at=at)) as file:
+            assert file.clock == clock
+    with closing(opened(tmp_path, at=500.0)) as file:  # the wall clock was set back for good
+        file.write({}, {770: PROMISED}, 80.0)
+    with closing(opened(tmp_path, at=510.0)) as file:
+        assert file.clock == 90.0
+
+
+@pytest.mark.parametrize("max_log", [0, 1 << 20])
+def test_partition_0_and_replicas_without_entries_or_term_are_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, max_log: int
+) -> None:
+    monkeypatch.setattr(replica_file, "_MAX_LOG", max_log)
+    blank = Replica()
+    placed = blank.status._replace(sets=SETS)
+    with closing(opened(tmp_path)) as file:
+        file.write({(0, "x"): X.entry}, {0: header(START, FIRST, X)}, 1.0)
+        for _ in range(4):
+            file.write({}, {1: Header(blank.promised, blank.status, blank.last, ())}, 1.0)
+            file.write({}, {2: Header(blank.promised, placed, blank.last, ())}, 1.0)
+    replicas = read(tmp_path)[2]
+    assert replicas[0][:3] == WRITTEN[769][:3]
+    assert replicas[1] == (blank.promised, blank.status, {}, [], blank.last)
+    assert replicas[2] == (blank.promised, placed, {}, [], blank.last)
 
 
 def test_changes_move_from_the_log_to_the_tables_and_none_is_lost(
@@ -100,7 +148,7 @@ def test_changes_move_from_the_log_to_the_tables_and_none_is_lost(
     monkeypatch.setattr(replica_file, "_MAX_LOG", 2_000)
     chance, copies, stamp, remembered = Random(7), [Replica() for _ in range(20)], 0, 0
     for run in range(8):
-        file = ReplicaFile.open(tmp_path, "0badcafe")
+        file = opened(tmp_path)
         assert file.opened == run + 1
         for part, replica in file.load().items():
             assert (replica.status, replica.promised, replica.entries) == (
@@ -157,7 +205,7 @@ def test_a_damaged_file_is_refused(tmp_path: Path, statement: str, reported: str
     db.executescript(statement)
     db.close()
     with pytest.raises(StoreError, match=reported) as caught:
-        ReplicaFile.open(tmp_path, "0badcafe")
+        opened(tmp_path)
     assert caught.value.reason == "damaged"
     assert "move it and store.sqlite-wal, if there is one, away, and start the node again" in str(caught.value)
 
@@ -165,17 +213,17 @@ def test_a_damaged_file_is_refused(tmp_path: Path, statement: str, reported: str
 def test_other_files_and_later_formats_are_refused(tmp_path: Path) -> None:
     StoreFile.open(tmp_path / FILE).close()
     with pytest.raises(StoreError, match="is not a store"):
-        ReplicaFile.open(tmp_path, "0badcafe")
+        opened(tmp_path)
     shutil.copy(SAMPLE, tmp_path / FILE)
     with sqlite3.connect(tmp_path / FILE) as db:
-        db.execute("PRAGMA user_version = 2")
+        db.execute("PRAGMA user_version = 3")
     db.close()
-    with pytest.raises(StoreError, match="has format 2, and this clusterkit reads format 1"):
-        ReplicaFile.open(tmp_path, "0badcafe")
+    with pytest.raises(StoreError, match="has format 3, and this clusterkit reads format 2"):
+        opened(tmp_path)
 
 
 def test_a_full_disk_is_reported(tmp_path: Path) -> None:
-    file = ReplicaFile.open(tmp_path, "0badcafe")
+    file = opened(tmp_path)
     file._database._db.execute("PRAGMA max_page_count = 1")
     with pytest.raises(StoreError, match="free some space, and start the node again") as caught:
         file.write({(1, "large"): StoreEntry(bytes(1 << 16), FIRST, 1)}, {1: PROMISED}, 1.0)
