@@ -118,7 +118,7 @@ def test_a_bad_setting_names_its_origin(read, text, variables, says):
 
 def test_the_config_command_shows_variables_without_passwords(tmp_path):
     environ = {"XDG_CONFIG_HOME": str(tmp_path), "CLUSTERKIT_ETCD": "http://ada:se,cr@et@10.0.0.9:2379"}
-    assert settings_in_effect(Settings(), environ)["etcd"] == {
+    assert settings_in_effect(Settings(), environ)["config.etcd"] == {
         "value": "http://***@10.0.0.9:2379",
         "origin": "CLUSTERKIT_ETCD",
     }

@@ -14,7 +14,6 @@ from typing import Any
 from clusterkit.cli.ask.context import Contexts, Setting, effective, path_of
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import table
-from clusterkit.cli.run.node_config import FIELDS, variables_of
 from clusterkit.core.identity import format_host_port
 from clusterkit.core.text import one_line
 from clusterkit.wire.proof import VERSION
@@ -34,7 +33,7 @@ def settings_in_effect(settings: Settings, environ: Mapping[str, str]) -> dict[s
         **of_options,
         "no_color": _no_color(settings, environ),
         **{name: _of_variable(environ, name) for name in _OF_START},
-        **{name: Setting(_without_secrets(name, environ[each]), each) for name, each in variables_of(environ).items()},
+        **_of_config(environ),
         "contexts": Setting(str(path_of(environ)), _origin_of_path(environ)),
     }
     return {name: {"value": row.value, "origin": row.origin} for name, row in rows.items()}
@@ -68,6 +67,18 @@ def _of_variable(environ: Mapping[str, str], name: str) -> Setting:
     return Setting(environ[variable], variable) if environ.get(variable) else Setting(None, "default")
 
 
+def _of_config(environ: Mapping[str, str]) -> dict[str, Setting]:
+    """List the fields of `Config` that variables set, as ``config.NAME``."""
+    if not any(name.startswith("CLUSTERKIT_") for name in environ):
+        return {}
+    from clusterkit.cli.run.node_config import variables_of  # noqa: PLC0415 - so that a command costs only what it needs
+
+    return {
+        f"config.{name}": Setting(_without_secrets(name, environ[variable]), variable)
+        for name, variable in variables_of(environ).items()
+    }
+
+
 def _without_secrets(name: str, value: str) -> str:
     return "in the environment" if "password" in name else re.sub(r"(?<=://).*@", "***@", value)
 
@@ -80,7 +91,7 @@ def _origin_of_path(environ: Mapping[str, str]) -> str:
 def show_settings(data: Mapping[str, Mapping[str, Any]]) -> str:
     """Format settings; those of `clusterkit start` in a second table."""
     rows = [(name.replace("_", "-"), _shown(each["value"]), each["origin"]) for name, each in data.items()]
-    of_start = {name.replace("_", "-") for name in data if name in _OF_START or name.partition(".")[0] in FIELDS}
+    of_start = {name.replace("_", "-") for name in data if name in _OF_START or name.startswith("config.")}
     general = [row for row in rows if row[0] not in of_start]
     started = [row for row in rows if row[0] in of_start]
     return "\n\n".join([table(("SETTING", "VALUE", "FROM"), general), table(("FOR START", "VALUE", "FROM"), started)])
