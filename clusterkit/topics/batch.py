@@ -3,7 +3,11 @@
 They go to the name ``clusterkit.topics``, as to an actor::
 
     take     a batch         ->  places of messages that no subscriber got; nil: the receiver does not know the sender yet
+    page     topic, count, message limit, after, end
+                             ->  last number, after, end, complete, [[node, incarnation, number, stamp, value, age, previous], ...]
     history  topic, count    ->  last number, and for each message: node, incarnation, number, stamp, value
+
+``history`` is for releases that do not have ``page``.
 
 A node that uses no topics does not have that name. A batch is one flat MessagePack array::
 

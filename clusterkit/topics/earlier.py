@@ -1,14 +1,34 @@
-"""Earlier messages of a topic for a new subscriber, collected from all members."""
+"""Earlier messages of a topic for a new subscriber, collected from all members.
+
+A history may be larger than a message, so it comes in pages, oldest first. Members of earlier releases have no pages:
+they answer ``history`` with as many of their last messages as fit into one answer.
+"""
 
 import asyncio
-from typing import Any
+from collections.abc import Collection
+from typing import Any, NamedTuple
 
+from clusterkit.core.event_queue import Lagged
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import ClusterError, NoSuchMethod, NoSuchServer
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.kernel import Kernel
+from clusterkit.runtime import wall_time
 from clusterkit.topics.batch import HEAD, SERVER
-from clusterkit.topics.history import KeptMessage, TopicHistories, merge
+from clusterkit.topics.history import KeptMessage, NodeRun, TopicHistories, merge, with_gaps
 from clusterkit.topics.peers import Peers
-from clusterkit.topics.subscription import NodeRun
+
+_FIELDS_SIZE = 128  # bytes of a message in an answer beside its value, at most
+_PAGE_SIZE = 512 << 10  # bytes; a long answer delays the messages behind it
+
+
+class MemberHistory(NamedTuple):
+    """The answer of one member."""
+
+    messages: list[KeptMessage]
+    published: int | None
+    """The number of the last message that it had published; None if it has not said."""
+    is_complete: bool
 
 
 class EarlierMessages:
@@ -19,40 +39,107 @@ class EarlierMessages:
         self._peers = peers
         self._history = history
 
-    def answer(self, topic: str, count: int) -> list[Any]:
-        """Return the last messages that this node keeps, after the number of the last that it has published.
+    # -- answering
 
-        They have at most half of the size of a message.
+    def page(self, topic: str, count: int, limit: int, after: int, end: int) -> list[Any]:
+        """Return a page of the last ``count`` messages, for a node that accepts messages of ``limit`` bytes.
+
+        ``after`` and ``end`` are 0 for the first page, and then those of the previous answer.
         """
+        limit, now = min(limit, self._kernel.config.message_limit), self._kernel.loop.time()
+        is_complete = not self._history.has_forgotten(topic)
+        if end:
+            kept = self._history.topics.get(topic, ())
+            is_complete &= bool(kept) and kept[0].position <= after  # else new messages may have displaced some
+            messages = [message for message in kept if after < message.position <= end]
+        else:
+            messages = self._history.last(topic, count)
+        end = messages[-1].position if messages else after
+        rows: list[list[Any]] = []
+        room = min(limit // 2, _PAGE_SIZE)
+        for message in messages:
+            if len(message.value) > limit - HEAD:
+                is_complete = False
+            else:
+                room -= len(message.value) + _FIELDS_SIZE
+                if rows and room < 0:
+                    break
+                rows.append([*message[:5], now - (message.arrived or 0.0), message.previous])
+            after = message.position
+        return [self._history.published, after, end, is_complete, rows]
+
+    def answer(self, topic: str, count: int) -> list[Any]:
+        """Answer a member of an earlier release: the last messages, in at most half of the size of a message."""
         messages = self._history.last(topic, count)
-        size, most = sum(len(message.value) + HEAD for message in messages), self._kernel.config.message_limit // 2
+        size = sum(len(message.value) + _FIELDS_SIZE for message in messages)
         first = 0
-        while size > most:
-            size -= len(messages[first].value) + HEAD
+        while size > min(self._kernel.config.message_limit // 2, _PAGE_SIZE):
+            size -= len(messages[first].value) + _FIELDS_SIZE
             first += 1
-        return [self._history.published, *(field for message in messages[first:] for field in message)]
+        return [self._history.published, *(field for message in messages[first:] for field in message[:5])]
+
+    # -- asking
 
     async def collect(
-        self, topic: str, count: int, published: int, deadline: float
-    ) -> tuple[list[KeptMessage], dict[NodeRun, int]]:
+        self, topic: str, count: int, published: int, silent: Collection[str]
+    ) -> tuple[list[KeptMessage | Lagged], dict[NodeRun, int]]:
         """Ask all members for the last messages of a topic; return them, and up to which number they are complete.
 
-        ``published`` is the number of the last message of this node when the subscription began.
+        ``published`` is the number of the last message of this node when the subscription began. The ``silent`` members
+        are not asked. If a part of the history is out of reach, the messages begin with a `Lagged`.
         """
         kernel = self._kernel
-        asked = [peer.node for peer in self._peers.by_name.values() if not peer.is_down and peer.has_topics]
-        left = max(0.001, deadline - kernel.loop.time())
-        calls = [kernel.call(Address(node, SERVER), "history", (topic, count), {}, left) for node in asked]
-        replies = await asyncio.gather(*calls, return_exceptions=True)
-        until: dict[NodeRun, int] = {(kernel.id.name, kernel.id.incarnation): published}
-        histories = [self._history.last(topic, count)]
-        for node, reply in zip(asked, replies, strict=True):
-            if isinstance(reply, BaseException):
-                continue  # its messages come from the others that keep them
-            last, *fields = reply
-            until[node.name, node.incarnation] = last
-            histories.append([KeptMessage(*fields[at : at + 5]) for at in range(0, len(fields), 5)])
-        messages = merge(histories, count, until)
+        peers = [peer for peer in self._peers.by_name.values() if peer.has_topics]
+        asked = [peer.node for peer in peers if not peer.is_down and peer.name not in silent]
+        own = MemberHistory(self._history.last(topic, count), published, not self._history.has_forgotten(topic))
+        answers = [own, *await asyncio.gather(*(self._ask(node, topic, count) for node in asked))]
+        until = {
+            (node.name, node.incarnation): answer.published
+            for node, answer in zip([kernel.id, *asked], answers, strict=True)
+            if answer.published is not None
+        }
+        messages = merge([answer.messages for answer in answers], count, until, wall_time() - kernel.loop.time())
         for message in messages:
             until[message.publisher] = max(until.get(message.publisher, 0), message.number)
-        return messages, until
+        is_complete = len(asked) == len(peers) and all(answer.is_complete for answer in answers)
+        return [*([] if is_complete else [Lagged(0)]), *with_gaps(messages)], until
+
+    async def _ask(self, node: NodeId, topic: str, count: int) -> MemberHistory:
+        try:
+            try:
+                return await self._ask_for_pages(node, topic, count)
+            except NoSuchMethod:
+                return await self._ask_earlier_release(node, topic, count)
+        except NoSuchServer:  # it uses no topics
+            return MemberHistory([], None, is_complete=True)
+        except ClusterError:
+            return MemberHistory([], None, is_complete=False)
+
+    async def _ask_for_pages(self, node: NodeId, topic: str, count: int) -> MemberHistory:
+        messages: list[KeptMessage] = []
+        published, after, end, is_complete = None, 0, 0, True
+        while published is None or after < end:
+            answer = await self._call(node, "page", topic, count, self._kernel.config.message_limit, after, end)
+            last, after, end, is_page_complete, rows = answer
+            now = self._kernel.loop.time()
+            messages += [KeptMessage._make((*fields, now - age, previous, 0)) for *fields, age, previous in rows]
+            published = last if published is None else published
+            is_complete &= is_page_complete
+        return MemberHistory(messages, published, is_complete)
+
+    async def _ask_earlier_release(self, node: NodeId, topic: str, count: int) -> MemberHistory:
+        """Ask a member that reports neither holes nor a shortened answer. An answer that is nearly full may be one."""
+        published, *fields = await self._call(node, "history", topic, count)
+        messages: list[KeptMessage] = []
+        latest: dict[NodeRun, int] = {}
+        for at in range(0, len(fields), 5):
+            message = KeptMessage(*fields[at : at + 5])
+            messages.append(message._replace(previous=latest.get(message.publisher, 0)))
+            latest[message.publisher] = message.number
+        size = sum(len(message.value) + HEAD for message in messages)
+        return MemberHistory(
+            messages, published, len(messages) == count or size < self._kernel.config.message_limit // 4
+        )
+
+    async def _call(self, node: NodeId, name: str, *args: Any) -> Any:
+        return await self._kernel.call(Address(node, SERVER), name, args, {}, self._kernel.config.call_timeout)

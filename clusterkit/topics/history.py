@@ -2,16 +2,28 @@
 
 Each node keeps the messages that it publishes or receives, of topics with a history. All histories of a node
 share a bound in bytes: past it, the topic that was quiet for the longest time is forgotten.
+
+A node receives a topic only while it has a subscriber, so its history may have holes. Each message therefore names the
+one of its publisher that came directly before it, if the node knows that. `merge` joins the histories of all nodes, and
+`with_gaps` marks the places that no node can vouch for.
 """
 
 from collections import OrderedDict, deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from math import inf
 from typing import NamedTuple
 
+from clusterkit.clocks.hybrid import stamp_at, time_of
+from clusterkit.core.event_queue import Lagged
 from clusterkit.errors import ConfigError
 
 MAX_KEPT = 10_000  # messages of a topic
 _MESSAGE_COST = 200  # bytes of a message beside its value, about
+_MAX_FORGOTTEN = 65_536  # topics of which a node remembers that it has dropped their history
+_CLOCK_TOLERANCE = 1.0  # seconds by which a stamp may differ from the age of its message
+
+NodeRun = tuple[str, int]
+"""A run of a node: its name and incarnation."""
 
 
 class KeptMessage(NamedTuple):
@@ -22,9 +34,15 @@ class KeptMessage(NamedTuple):
     number: int
     stamp: int
     value: bytes
+    arrived: float | None = None
+    """When a node first had it, on this node's monotonic clock; None if that is not known."""
+    previous: int = 0
+    """The number of the publisher's previous message in this topic; 0 if that is not known."""
+    position: int = 0
+    """Its place among all messages that the node has kept."""
 
     @property
-    def publisher(self) -> tuple[str, int]:
+    def publisher(self) -> NodeRun:
         """The run of the node that published it."""
         return self.node, self.incarnation
 
@@ -54,6 +72,9 @@ class TopicHistories:
         """The messages by topic. Those of other topics are not kept."""
         self.published = 0
         """The number of the last message that this node has published."""
+        self._added = 0
+        self._latest: dict[str, dict[NodeRun, int]] = {}  # by topic: the last numbers, with nothing missed since
+        self._forgotten: dict[int, None] = {}  # hashes of topics, because their names may be long
 
     def keep(self, topic: str, count: int) -> None:
         """Keep at least the last ``count`` messages of a topic from now on."""
@@ -66,9 +87,17 @@ class TopicHistories:
     def add(self, topic: str, message: KeptMessage) -> None:
         """Add a message of a topic that is kept."""
         messages = self.topics[topic]
+        latest = self._latest.setdefault(topic, {})
+        publisher = message.publisher
+        previous, latest[publisher] = latest.get(publisher, 0), message.number
         if len(messages) == messages.maxlen:
-            self._size -= _cost(messages.popleft())
-        messages.append(message)
+            oldest = messages.popleft()
+            self._size -= _cost(oldest)
+            if latest.get(oldest.publisher) == oldest.number:
+                del latest[oldest.publisher]
+            self._forgotten.pop(hash(topic), None)  # what was forgotten would be too old by now
+        self._added += 1
+        messages.append(KeptMessage(*message[:6], previous, self._added))
         self._size += _cost(message)
         self.topics.move_to_end(topic)
         if self._size > self._max_size:
@@ -76,8 +105,23 @@ class TopicHistories:
 
     def _forget_quiet(self) -> None:
         while self._size > self._max_size and len(self.topics) > 1:
-            _, messages = self.topics.popitem(last=False)
+            topic, messages = self.topics.popitem(last=False)
             self._size -= _MESSAGE_COST + sum(map(_cost, messages))
+            self._latest.pop(topic, None)
+            if messages:
+                self._forgotten[hash(topic)] = None
+            if len(self._forgotten) > _MAX_FORGOTTEN:
+                del self._forgotten[next(iter(self._forgotten))]
+
+    def has_forgotten(self, topic: str) -> bool:
+        """Return whether messages of a topic are missing because its history was dropped to make room."""
+        return hash(topic) in self._forgotten
+
+    def interrupt(self, topics: Iterable[str], own: NodeRun) -> None:
+        """Note that this node may miss the next messages of some topics, except its ``own``."""
+        for topic in topics:
+            if latest := self._latest.get(topic):
+                self._latest[topic] = {own: latest[own]} if own in latest else {}
 
     def last(self, topic: str, count: int) -> list[KeptMessage]:
         """Return the last ``count`` messages of a topic, oldest first."""
@@ -90,20 +134,58 @@ def _cost(message: KeptMessage) -> int:
 
 
 def merge(
-    histories: Iterable[Iterable[KeptMessage]], count: int, until: dict[tuple[str, int], int]
+    histories: Iterable[Iterable[KeptMessage]], count: int, until: dict[NodeRun, int], epoch: float = 0.0
 ) -> list[KeptMessage]:
-    """Put the histories of several nodes together: the last ``count`` messages, each once, in the order of their stamps.
+    """Put the histories of several nodes together: the last ``count`` messages, each once, oldest first.
 
     ``until`` has, by publisher, the number of the last message that belongs to history: later ones come by themselves.
+    ``epoch`` is this node's wall-clock time minus its monotonic time.
 
     >>> old, new = KeptMessage("a", 1, 1, 10, b""), KeptMessage("a", 1, 2, 20, b"")
     >>> merge([[old], [old, new]], 5, {("a", 1): 1}) == [old]
     True
     """
-    found = {
-        (message.publisher, message.number): message
-        for messages in histories
-        for message in messages
-        if message.number <= until.get(message.publisher, message.number)
-    }
-    return sorted(found.values(), key=lambda message: (message.stamp, message.publisher, message.number))[-count:]
+    runs: dict[NodeRun, dict[int, KeptMessage]] = {}
+    for messages in histories:
+        for message in messages:
+            if message.number <= until.get(message.publisher, message.number):
+                found = runs.setdefault(message.publisher, {})
+                found[message.number] = _combined(found.get(message.number, message), message)
+    ordered = [[found[number] for number in sorted(found)] for found in runs.values()]
+    ordered.sort(key=lambda run: (-inf if run[0].arrived is None else run[0].arrived, run[0].stamp))
+    placed = []
+    latest: dict[str, int] = {}  # by name: the order of one publisher holds, also over its restarts
+    for run in ordered:
+        for message in run:
+            place = latest[message.node] = max(_corrected_stamp(message, epoch), latest.get(message.node, -1) + 1)
+            placed.append((place, message))
+    return [message for _, message in sorted(placed, key=lambda pair: (pair[0], pair[1].node))[-count:]]
+
+
+def _combined(one: KeptMessage, other: KeptMessage) -> KeptMessage:
+    """Combine what two nodes know of the same message."""
+    if one is other:
+        return one
+    arrived = min((time for time in (one.arrived, other.arrived) if time is not None), default=None)
+    return one._replace(arrived=arrived, previous=max(one.previous, other.previous))
+
+
+def _corrected_stamp(message: KeptMessage, epoch: float) -> int:
+    """Return the stamp of a message, or one made from its age if its publisher's clock disagrees with this node's.
+
+    Stamps give the better order, because a reply always follows its question. But after a clock was set back, the
+    newest messages would count as the oldest, and be cut off.
+    """
+    if message.arrived is None or abs(time_of(message.stamp) - (epoch + message.arrived)) <= _CLOCK_TOLERANCE:
+        return message.stamp
+    return stamp_at(epoch + message.arrived)
+
+
+def with_gaps(messages: Iterable[KeptMessage]) -> Iterator[KeptMessage | Lagged]:
+    """Yield merged messages, and a `Lagged` before each that may not follow directly on the last one of its publisher."""
+    latest: dict[NodeRun, int] = {}
+    for message in messages:
+        if latest.get(message.publisher, message.previous) not in (message.previous, message.number - 1):
+            yield Lagged(0)
+        latest[message.publisher] = message.number
+        yield message

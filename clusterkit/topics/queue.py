@@ -4,6 +4,7 @@ Each gap has one `Lagged`, however many messages are missing, so a queue has at 
 """
 
 from collections import Counter, deque
+from collections.abc import Iterable
 from typing import Generic, Literal, TypeVar, get_args
 
 from clusterkit.core.event_queue import Lagged
@@ -39,10 +40,29 @@ class MessageQueue(Generic[T]):
         self._on_full = on_full
         self._items: deque[T | Lagged] = deque()
         self._gaps = 0
+        self._history: deque[T | Lagged] | None = None
 
     def __len__(self) -> int:
         """Count the messages that wait."""
-        return len(self._items) - self._gaps
+        history = sum(not isinstance(item, Lagged) for item in self._history) if self._history else 0
+        return len(self._items) - self._gaps + history
+
+    def begin_with(self, history: Iterable[T | Lagged]) -> None:
+        """Put earlier messages before all others. They do not count against the limit, and are never dropped."""
+        items: deque[T | Lagged] = deque()
+        for item in history:
+            if isinstance(item, Lagged):
+                self.missed += item.missed
+                if items and isinstance(last := items[-1], Lagged):
+                    items[-1] = Lagged(last.missed + item.missed)
+                    continue
+            items.append(item)
+        self._history = items or None
+
+    @property
+    def has_history(self) -> bool:
+        """Whether the next item is one of those that the queue began with."""
+        return bool(self._history)
 
     def put(self, message: T) -> None:
         """Add a message, or drop one."""
@@ -90,6 +110,8 @@ class MessageQueue(Generic[T]):
 
     def take(self) -> T | Lagged | None:
         """Take the next message or gap; None when nothing waits."""
+        if self._history:
+            return self._history.popleft()
         if not self._items:
             return None
         item = self._items.popleft()

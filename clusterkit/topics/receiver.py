@@ -52,6 +52,8 @@ class BatchReceiver:
         try:
             if request.handler == "take":
                 answer = self.take(request.peer, unpack_batch(request.args), woken)
+            elif request.handler == "page":
+                answer = self._earlier.page(*decode(request.args))
             elif request.handler == "history":
                 answer = self._earlier.answer(*decode(request.args))
             else:

@@ -11,10 +11,8 @@ from clusterkit.errors import SubscriberTooSlow, UsageError
 from clusterkit.kernel.listeners import EventStream
 from clusterkit.kernel.mailbox import Arrival
 from clusterkit.kernel.waiter import Waiter
+from clusterkit.topics.history import NodeRun
 from clusterkit.topics.queue import MessageQueue
-
-NodeRun = tuple[str, int]
-"""A run of a node: its name and incarnation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +26,9 @@ class TopicMessage:
 
     stamp: int
     """Its place in time, comparable over all nodes: greater than the stamp of each message that its publisher had seen."""
+
+    incarnation: int = 0
+    """The run of the node that published it. The stamps of one run only grow; after a restart they follow the clock."""
 
     @property
     def sent_at(self) -> float:
@@ -90,15 +91,19 @@ class Subscription(EventStream[TopicMessage]):
         """How many messages are known to be missing, in all its `Lagged`."""
         return self._messages.missed
 
+    @property
+    def has_history(self) -> bool:
+        """Whether the next item comes from the history of the topic."""
+        return self._messages.has_history
+
     def hold(self) -> None:
         """Keep new messages aside until `release`, because older ones come first."""
         self._early = MessageQueue(self._messages.limit, "oldest")
 
-    def release(self, older: list[TopicMessage], until: dict[NodeRun, int]) -> None:
+    def release(self, older: list[TopicMessage | Lagged], until: dict[NodeRun, int]) -> None:
         """Begin with older messages. New ones up to the numbers in ``until`` are among them, and are dropped."""
         early, self._early, self._until = self._early, None, until
-        for message in older:
-            self.put(message)
+        self._messages.begin_with(older)
         while early is not None and (item := early.take()) is not None:
             if isinstance(item, Lagged):
                 self.put_gap(item.missed)

@@ -2,10 +2,11 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 
+from clusterkit.core.event_queue import Lagged
 from clusterkit.kernel.events import DeadLetter
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.listeners import EventStream
@@ -13,12 +14,12 @@ from clusterkit.kernel.turns import inherited
 from clusterkit.kernel.waiter import Waiter
 from clusterkit.runtime import until
 from clusterkit.topics.earlier import EarlierMessages
-from clusterkit.topics.history import KeptMessage, TopicHistories
+from clusterkit.topics.history import KeptMessage, NodeRun, TopicHistories
 from clusterkit.topics.interest import Interest
 from clusterkit.topics.names import is_pattern, matches
 from clusterkit.topics.peers import Peers
 from clusterkit.topics.queue import MessageQueue
-from clusterkit.topics.subscription import NodeRun, Subscription, TopicMessage
+from clusterkit.topics.subscription import Subscription, TopicMessage
 from clusterkit.wire.payload import PayloadError, decode
 from clusterkit.wire.signatures import UNTYPED
 
@@ -57,12 +58,14 @@ class Subscriptions:
         woken: list[Waiter] | None = None,
     ) -> bool:
         """Give a message to all subscribers of its topic. Return whether one of them has it in its queue."""
-        if topic in self._history.topics:
-            self._history.add(topic, KeptMessage(*publisher, number, stamp, value))
         subscriptions = self._matching.get(topic) or self._find(topic)
+        if topic in self._history.topics:
+            self._history.add(topic, KeptMessage(*publisher, number, stamp, value, self._kernel.loop.time()))
+            if not subscriptions:
+                self._interrupt([topic])
         if not subscriptions:
             return False
-        message = self.unpack(topic, publisher[0], stamp, value)
+        message = self.unpack(topic, publisher, stamp, value)
         if message is None:
             for each in subscriptions:
                 each.put_gap(1)
@@ -85,22 +88,27 @@ class Subscriptions:
             self._matching[topic] = tuple(found)
         return tuple(found)
 
-    def unpack(self, topic: str, sender: str, stamp: int, value: bytes) -> TopicMessage | None:
+    def unpack(self, topic: str, publisher: NodeRun, stamp: int, value: bytes) -> TopicMessage | None:
         """Return a message as subscribers get it; None if this node cannot read its value."""
         try:
-            return TopicMessage(topic, decode(value, "value", UNTYPED.result), sender, stamp)
+            return TopicMessage(topic, decode(value, "value", UNTYPED.result), publisher[0], stamp, publisher[1])
         except PayloadError as error:
             reason = f"it cannot be read here: {error}"
             self._kernel.events.notify(DeadLetter(self._kernel.id, f"topic {topic}", reason, "no"))
             return None
 
+    def _interrupt(self, topics: Iterable[str]) -> None:
+        self._history.interrupt(topics, (self._kernel.id.name, self._kernel.id.incarnation))
+
     def put_gap(self, topic: str, missed: int) -> None:
         """Give a `Lagged` to all subscribers of a topic."""
+        self._interrupt([topic])
         for subscription in self._matching.get(topic) or self._find(topic):
             subscription.put_gap(missed)
 
     def put_gap_everywhere(self) -> None:
         """Give a `Lagged` to all subscribers: a member may have published something while it was out of the ring."""
+        self._interrupt(self._history.topics)
         for subscription in self._numbers:
             subscription.put_gap(0)
 
@@ -138,17 +146,21 @@ class Subscriptions:
                 peer.outbox.change(topic, number, subscription.name, subscribes=True)
         try:
             deadline = inherited(self._kernel.loop.time() + self._kernel.config.call_timeout)[0]
-            await self._inform(subscription, deadline)
+            silent = await self._inform(subscription, deadline)
             if history:
-                kept, until = await self._earlier.collect(topic, history, published, deadline)
-                messages = [self.unpack(topic, each.node, each.stamp, each.value) for each in kept]
-                subscription.release([message for message in messages if message is not None], until)
+                kept, until = await self._earlier.collect(topic, history, published, silent)
+                subscription.release([self._unpack_kept(topic, item) for item in kept], until)
             if self._is_closed:
                 subscription.close()
                 self._end(subscription)
         except BaseException:
             await subscription.aclose()
             raise
+
+    def _unpack_kept(self, topic: str, item: KeptMessage | Lagged) -> TopicMessage | Lagged:
+        if isinstance(item, Lagged):
+            return item
+        return self.unpack(topic, item.publisher, item.stamp, item.value) or Lagged(1)
 
     def _end(self, subscription: EventStream[TopicMessage]) -> None:
         if not isinstance(subscription, Subscription) or (number := self._numbers.pop(subscription, None)) is None:
@@ -158,6 +170,9 @@ class Subscriptions:
         if not self._by_topic[topic]:
             del self._by_topic[topic]
             self._patterns.pop(topic, None)
+            self._interrupt(
+                [name for name in self._history.topics if matches(topic, name)] if is_pattern(topic) else [topic]
+            )
         self._forget_matching(topic)
         self._interest.remove(self._kernel.id.name, topic, number)
         for peer in self._peers.by_name.values():
@@ -173,10 +188,11 @@ class Subscriptions:
         else:
             self._matching.pop(topic, None)
 
-    async def _inform(self, subscription: Subscription, deadline: float) -> None:
+    async def _inform(self, subscription: Subscription, deadline: float) -> set[str]:
         """Wait until all other members know the subscribers of this node, and this node theirs.
 
-        Members that are down or do not answer in time learn of them later: see `TopicPeer.report_late`.
+        Returns the members that did not answer in time. They, and those that are down, learn of the subscribers later:
+        see `TopicPeer.report_late`.
         """
         done: asyncio.Future[None] = self._kernel.loop.create_future()
         waiting: set[str] = set()
@@ -199,6 +215,7 @@ class Subscriptions:
                 await until(deadline, done)
         for name in waiting & peers.keys():
             peers[name].late[subscription] = peers[name].outbox.changed
+        return waiting
 
     def close(self) -> None:
         """End all subscriptions after the messages in their queues, also those that begin later."""

@@ -100,7 +100,7 @@ class Topic:
 
         ``limit`` messages wait for a slow reader. Then the oldest or newest is dropped, and a `Lagged` stands in its place;
         with ``on_full="disconnect"`` the reader gets `SubscriberTooSlow`. The first messages are up to ``history``
-        earlier ones, by default as many as this topic keeps. `subscribers` shows the ``name``.
+        earlier ones, by default as many as this topic keeps; they do not count against ``limit``. `subscribers` shows the ``name``.
         """
         check_subscriber(name)
         earlier = self._history if history is None else check_history(history)

@@ -1,27 +1,32 @@
 """Server-sent events: a topic as the ``text/event-stream`` that a browser's ``EventSource`` reads.
 
 An ``EventSource`` reconnects by itself, also to another worker, and sends the id of the last event that it got. So each id
-says all that this browser has seen: the stamp of the last message of each publisher. What it missed comes from the history
-of the topic.
+says all that this browser has seen: the stamp of the last message of each run of each publisher, as ``name:stamp/run``. What it
+missed comes from the history of the topic. Runs are kept apart because a node may restart with a clock that was set back.
 
 Format: https://html.spec.whatwg.org/multipage/server-sent-events.html
 """
 
 import asyncio
-import json
+import logging
 import re
 from collections.abc import AsyncGenerator, Callable
 
 from clusterkit.core.event_queue import Lagged
+from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import SubscriberTooSlow
 from clusterkit.topics.subscription import Subscription, TopicMessage
+from clusterkit.web.json_values import to_json
+
+logger = logging.getLogger("clusterkit.web")
 
 SSE_HEADERS = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
 """Headers of such a response: browsers must not cache it, and proxies must not buffer it."""
 
 _RETRY = 1_000  # milliseconds until the browser connects again
-_MAX_PUBLISHERS = 100  # in an id; servers accept headers of at least 8 KiB
-_SEEN = re.compile(r"([A-Za-z0-9._-]{1,64}):([0-9a-f]{1,16})")
+_MAX_PUBLISHERS = 100  # in an id; with usual names that is 3 KiB, and servers accept headers of 8 KiB
+_SEEN = re.compile(r"([A-Za-z0-9._-]{1,64}):([0-9a-f]{1,16})(/[0-9a-f]{1,6})?")
+_RUNS = 0xFFFFFD  # a prime that shortens an incarnation to six digits
 _LINE_END = re.compile(r"\r\n|\r|\n")
 
 
@@ -37,23 +42,36 @@ class Seen:
 
     def __init__(self, last_event_id: str | None = None) -> None:
         """Read the id of an event. Anything else that a client may send is ignored."""
-        self._stamps = {name: int(stamp, 16) for name, stamp in _SEEN.findall(last_event_id or "")[-_MAX_PUBLISHERS:]}
+        found = _SEEN.findall(last_event_id or "")[-_MAX_PUBLISHERS:]
+        self._stamps = {(name, run): int(stamp, 16) for name, stamp, run in found}
+        self._unconfirmed = set(self._stamps)
 
     def __bool__(self) -> bool:
         return bool(self._stamps)
 
     def __str__(self) -> str:
-        return ",".join(f"{name}:{stamp:x}" for name, stamp in self._stamps.items())
+        return ",".join(f"{name}:{stamp:x}{run}" for (name, run), stamp in self._stamps.items())
 
-    def add(self, publisher: str, stamp: int) -> bool:
-        """Add a message; False if the browser had seen it. The publisher that was quiet for the longest time is dropped."""
-        if stamp <= self._stamps.get(publisher, -1):
+    def add(self, publisher: str, stamp: int, incarnation: int = 0) -> bool:
+        """Add a message; False if the browser had seen it. The run that was quiet for the longest time is dropped."""
+        key = publisher, f"/{incarnation % _RUNS:x}" if incarnation else ""
+        self._unconfirmed.discard(key)
+        if stamp <= self._stamps.get(key, -1):
             return False
-        self._stamps.pop(publisher, None)
-        self._stamps[publisher] = stamp
+        is_new = stamp > self._stamps.get((publisher, ""), -1)  # the ids of earlier releases name no run
+        self._stamps.pop(key, None)
+        self._stamps[key] = stamp
         if len(self._stamps) > _MAX_PUBLISHERS:
             del self._stamps[next(iter(self._stamps))]
-        return True
+        return is_new
+
+    def forget_old_runs(self) -> None:
+        """Forget the runs that have been replaced or are not named, unless `add` has had a message of theirs."""
+        latest = dict(self._stamps.keys())
+        for name, run in self._unconfirmed:
+            if not run or latest.get(name) != run:
+                self._stamps.pop((name, run), None)
+        self._unconfirmed.clear()
 
 
 def format_event(data: str, *, event: str = "", event_id: str = "") -> str:
@@ -67,7 +85,23 @@ def format_event(data: str, *, event: str = "", event_id: str = "") -> str:
 
 
 def _to_json(message: TopicMessage) -> str:
-    return json.dumps(message.value)
+    return to_json(message.value)
+
+
+def _format_message(message: TopicMessage, encode: Callable[[TopicMessage], str], event_id: str) -> str:
+    """Format a message. If that fails, format a gap of one message: an error would end the stream at every reconnect."""
+    try:
+        event = format_event(encode(message), event_id=event_id)
+        event.encode()  # a lone surrogate would fail in the server
+    except Exception as error:
+        logger.error(
+            "an event stream skips a message of topic %r from %s, because it cannot be encoded",
+            message.topic,
+            message.sender,
+            exc_info=printable(error),
+        )
+        return format_event("1", event="lagged", event_id=event_id)
+    return event
 
 
 async def event_stream(
@@ -81,7 +115,7 @@ async def event_stream(
 
     ``last_event_id`` is the request's header ``Last-Event-ID``: messages that the browser has seen are left out. The data of
     an event is the value as JSON, or what ``encode`` returns. An event named "lagged" stands where messages may be missing;
-    its data is their number, or 0 if it is unknown. After ``heartbeat`` seconds without a message a comment keeps the
+    its data is their number, or 0 if it is unknown. A message that cannot be encoded is logged, and counts as missing. After ``heartbeat`` seconds without a message a comment keeps the
     connection open.
     """
     seen = Seen(last_event_id)
@@ -89,20 +123,26 @@ async def event_stream(
     yield f"retry: {_RETRY}\n\n"
     async with subscription as messages:
         while True:
+            if not messages.has_history:
+                seen.forget_old_runs()
+                if is_returning:  # there is no history that could tell what the browser has missed
+                    is_returning = False
+                    yield format_event("0", event="lagged")
             try:
                 async with asyncio.timeout(heartbeat):
                     message = await anext(messages)
             except TimeoutError:
                 yield ":\n\n"
                 continue
-            except (StopAsyncIteration, SubscriberTooSlow):  # a browser connects again, and goes on where it was
+            except (StopAsyncIteration, SubscriberTooSlow):  # a browser connects again, and continues where it was
                 return
             if isinstance(message, Lagged):
+                is_returning = is_returning and message.missed > 0  # an unknown number says it already
                 yield format_event(str(message.missed), event="lagged")
                 continue
-            is_new = seen.add(message.sender, message.stamp)
+            is_new = seen.add(message.sender, message.stamp, message.incarnation)
             if is_returning and is_new:  # the history does not go back to what the browser has seen
                 yield format_event("0", event="lagged")
             is_returning = False
             if is_new:
-                yield format_event(encode(message), event_id=str(seen))
+                yield _format_message(message, encode, str(seen))

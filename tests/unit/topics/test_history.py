@@ -6,8 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from clusterkit.clocks.hybrid import stamp_at
+from clusterkit.core.event_queue import Lagged
 from clusterkit.errors import ConfigError
-from clusterkit.topics.history import KeptMessage, TopicHistories, check_history, merge
+from clusterkit.topics.history import KeptMessage, TopicHistories, check_history, merge, with_gaps
 
 
 def post(number: int, node: str = "a", size: int = 0) -> KeptMessage:
@@ -71,3 +73,40 @@ def test_how_much_is_kept_is_checked(count: int) -> None:
     with pytest.raises(ConfigError, match="0 to 10,000"):
         check_history(count)
     assert check_history(100) == 100
+
+
+def test_a_hole_is_marked_unless_another_node_can_vouch_for_it():
+    interrupted, publisher = TopicHistories(), TopicHistories()
+    for history in (interrupted, publisher):
+        history.keep("x", 10)
+        for number in (2, 4, 5, 8):
+            history.add("x", post(number))
+            if number > 2:
+                history.interrupt(["x", "y"], ("a" if history is publisher else "b", 1))
+    alone = list(with_gaps(merge([interrupted.last("x", 10)], 10, {})))
+    assert [getattr(item, "number", item) for item in alone] == [2, 4, 5, Lagged(0), 8]
+    assert Lagged(0) not in with_gaps(merge([interrupted.last("x", 10), publisher.last("x", 10)], 10, {}))
+
+
+def test_a_forgotten_topic_is_known_until_its_history_is_full_again(monkeypatch):
+    monkeypatch.setattr("clusterkit.topics.history._MAX_FORGOTTEN", 1)
+    history = TopicHistories(max_size=1_000)
+    for topic in "xyz":
+        history.keep(topic, 1)
+        history.add(topic, post(1, size=500))
+    assert [history.has_forgotten(topic) for topic in "xyz"] == [False, True, False]
+    history = TopicHistories(max_size=1_000)
+    for topic, node, size in (("x", "a", 500), ("y", "a", 500), ("x", "a", 0), ("x", "b", 0)):
+        history.keep(topic, 1)
+        history.add(topic, post(1, node, size))
+    assert not history.has_forgotten("x")
+
+
+def test_the_age_of_a_message_decides_when_its_stamp_is_wrong():
+    def at(node, run, clock, arrived):
+        return KeptMessage(node, run, 1, stamp_at(clock), b"", arrived)
+
+    before, other, after = at("a", 1, 5_000, 0.0), at("b", 1, 5_010, 10.0), at("a", 2, 3_220, 20.0)
+    assert merge([[after, other], [before, other]], 2, {}, epoch=5_000) == [other, after]
+    slightly = at("a", 2, 4_999.9, 0.5)
+    assert merge([[slightly, before]], 1, {}, epoch=5_000) == [slightly]

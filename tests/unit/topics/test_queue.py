@@ -76,3 +76,12 @@ def test_a_limit_is_a_positive_int(limit: int) -> None:
 def test_on_full_is_one_of_three() -> None:
     with pytest.raises(ConfigError, match="oldest, newest, disconnect"):
         MessageQueue(1, "block")  # type: ignore[arg-type]
+
+
+def test_a_history_comes_first_and_does_not_count_against_the_limit():
+    queue = MessageQueue(1, "disconnect")
+    queue.begin_with([Lagged(0), Lagged(1), "a", "b"])
+    assert queue.offer("c")
+    assert (len(queue), queue.missed, queue.has_history) == (3, 1, True)
+    assert [queue.take() for _ in range(5)] == [Lagged(1), "a", "b", "c", None]
+    assert not queue.has_history

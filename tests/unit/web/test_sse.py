@@ -1,11 +1,18 @@
 """Server-sent events from a subscription, without a server."""
 
 import asyncio
+import json
 from collections.abc import AsyncGenerator
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from math import inf, nan
 
+import numpy as np
 import pytest
+from pydantic import BaseModel, SecretStr
 
-from clusterkit import Lagged, Node
+from clusterkit import Lagged, Node, message
 from clusterkit.web import event_stream
 from clusterkit.web.sse import Seen, format_event
 from tests.conftest import NodeFactory
@@ -100,3 +107,91 @@ def test_an_id_stays_short() -> None:
 def test_an_empty_event_has_data() -> None:
     assert format_event("") == "data: \n\n"
     assert Lagged(0).missed == 0
+
+
+class Customer(BaseModel):
+    name: str
+    score: float
+    password: SecretStr
+
+
+@message
+@dataclass
+class Order:
+    day: date
+    tags: set[str]
+    prices: dict[int, Decimal]
+    wait: timedelta
+    customer: Customer
+    sizes: np.ndarray
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        ({"at": datetime(2026, 1, 2, 3, 4, tzinfo=UTC)}, {"at": "2026-01-02T03:04:00+00:00"}),
+        ([b"\xff\x00", nan, inf, -inf, 1.5], ["/wA=", None, None, None, 1.5]),
+        (
+            Order(
+                date(2026, 1, 2),
+                {"new"},
+                {7: Decimal("1.10")},
+                timedelta(minutes=1),
+                Customer(name="Ada", score=nan, password="secret"),
+                np.array([[1.5, nan]]),
+            ),
+            {
+                "day": "2026-01-02",
+                "tags": ["new"],
+                "prices": {"7": "1.10"},
+                "wait": 60,
+                "customer": {"name": "Ada", "score": None, "password": "**********"},
+                "sizes": [[1.5, None]],
+            },
+        ),
+    ],
+)
+async def test_every_value_is_sent_as_valid_json(node, value, expected):
+    room = node.topic("room", history=1)
+    await room.publish(value)
+    [event] = await take(event_stream(room.subscribe()), 1)
+    assert json.loads(data(event), parse_constant=pytest.fail) == expected
+
+
+@pytest.mark.parametrize("fail", [lambda: 1 / 0, lambda: None, lambda: "\ud800", lambda: next(iter(()))])
+async def test_a_message_that_cannot_be_encoded_is_skipped_once(node, caplog, fail):
+    def encode(message):
+        return fail() if message.value == "bad" else message.value
+
+    room = node.topic("room", history=5)
+    for value in ("before", "bad", "after"):
+        await room.publish(value)
+    events = await take(event_stream(room.subscribe(), encode=encode), 3)
+    assert [data(event) for event in events] == ["before", "1", "after"]
+    assert events[1].startswith("event: lagged\nid: ")
+    assert "'room'" in caplog.text
+    again = await take(event_stream(room.subscribe(), last_id(events[1].partition("\n")[2]), encode=encode), 1)
+    assert data(again[0]) == "after"
+
+
+async def test_a_browser_that_returns_to_an_empty_history_is_told_at_once(node):
+    assert await take(event_stream(node.topic("room", history=5).subscribe(), "b:1f/7"), 1) == [
+        "event: lagged\ndata: 0\n\n"
+    ]
+
+
+async def test_an_id_of_an_earlier_release_is_understood(node):
+    room = node.topic("room", history=5)
+    await room.publish(1)
+    [event] = await take(event_stream(room.subscribe()), 1)
+    await room.publish(2)
+    [missed] = await take(event_stream(room.subscribe(), last_id(event).partition("/")[0]), 1)
+    assert data(missed) == "2"
+
+
+def test_runs_are_kept_apart_and_forgotten_when_no_history_has_them():
+    seen = Seen("a:50/1,a:60/2,a:70/3,b:9")
+    assert not seen.add("a", 0x60, 2)
+    seen.forget_old_runs()
+    assert seen.add("a", 0x10, 4)
+    assert str(seen) == "a:60/2,a:70/3,a:10/4"
