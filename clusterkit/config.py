@@ -9,6 +9,7 @@ from math import inf
 from typing import Any, Self
 
 from clusterkit.core.dataclass import dataclass
+from clusterkit.core.etcd_urls import parse_etcd_urls
 from clusterkit.errors import ConfigError
 
 _ORDERED = (
@@ -17,6 +18,7 @@ _ORDERED = (
     ("redial_first", "redial_most"),
     ("proof_timeout", "handshake_timeout"),
 )
+_ETCD_FILES = ("etcd_ca", "etcd_cert", "etcd_key")
 _VALUE_LIMIT, _MAX_VALUE_LIMIT = 256 << 20, 1 << 30
 
 
@@ -187,7 +189,22 @@ class Config:
     ``state_dir``. Without them, and without ``etcd``, locks need all members on one machine."""
 
     etcd: str = ""
-    """The address of an etcd that keeps the locks, as "http://10.0.0.9:2379"."""
+    """The address of an etcd that keeps the locks, as "http://10.0.0.9:2379"; several endpoints are separated by commas."""
+
+    etcd_user: str = ""
+    """The user for an etcd with authentication. A user and password in the address take precedence."""
+
+    etcd_password: str = field(default="", repr=False)
+    """The password of ``etcd_user``."""
+
+    etcd_ca: str = ""
+    """A PEM file with the CA that signed the certificates of the etcd. Without it, the CAs of the system are trusted."""
+
+    etcd_cert: str = ""
+    """A PEM file with the client certificate for the etcd."""
+
+    etcd_key: str = ""
+    """A PEM file with the private key of ``etcd_cert``, unless that file contains it."""
 
     drain_timeout: float = 10.0
     """Seconds that a graceful stop waits for running handlers, mailboxes and unacknowledged messages."""
@@ -218,7 +235,7 @@ class Config:
                 if not isinstance(value, bool):
                     raise ConfigError(f"tracebacks is {value!r}: it must be True or False")
                 continue
-            if each.name in ("voters", "etcd"):
+            if each.name == "voters" or each.name.startswith("etcd"):
                 continue
             if each.name == "timers":
                 if not isinstance(value, Timers):
@@ -264,7 +281,7 @@ class Config:
             )
 
     def _check_locks(self) -> None:
-        voters, etcd = self.voters, self.etcd
+        voters = self.voters
         if (
             isinstance(voters, str)
             or not isinstance(voters, Sequence)
@@ -277,10 +294,28 @@ class Config:
             raise ConfigError(
                 f"voters is {voters!r}: it must have 3, 5 or 7 different names, so that a majority decides"
             )
-        if not isinstance(etcd, str) or (etcd and not etcd.startswith(("http://", "https://"))):
-            raise ConfigError(f"etcd is {etcd!r}: it must be an address, for example 'http://10.0.0.9:2379'")
-        if voters and etcd:
+        self._read_etcd()
+        if voters and self.etcd:
             raise ConfigError("voters and etcd exclude each other: locks have one place")
+
+    def _read_etcd(self) -> None:
+        """Check the settings of the etcd, and move credentials out of its address, which messages show."""
+        urls = parse_etcd_urls(self.etcd)
+        values = {name: getattr(self, name) for name in ("etcd_user", "etcd_password", *_ETCD_FILES)}
+        values |= {name: values[name].__fspath__() for name in _ETCD_FILES if hasattr(values[name], "__fspath__")}
+        values |= {"etcd": ",".join(urls.endpoints), "etcd_user": urls.user or self.etcd_user}
+        values["etcd_password"] = urls.password or self.etcd_password
+        for name, value in values.items():
+            if not isinstance(value, str):
+                raise ConfigError(f"{name} is of type {type(value).__name__}: it must be a str")
+            object.__setattr__(self, name, value)
+        for name, needed in (("etcd_password", "etcd_user"), ("etcd_key", "etcd_cert")):
+            if values[name] and not values[needed]:
+                raise ConfigError(f"{name} is set without {needed}: set both")
+        if (self.etcd_ca or self.etcd_cert) and "http://" in self.etcd:
+            raise ConfigError(
+                f"etcd is {self.etcd!r}: with etcd_ca or etcd_cert, its addresses must begin with https://"
+            )
 
     @classmethod
     def default(cls) -> Self:

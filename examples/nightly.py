@@ -6,6 +6,7 @@ $ curl -X POST http://127.0.0.1:8000      # do not wait for the night
 """
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
@@ -19,6 +20,7 @@ from starlette.routing import Route
 from clusterkit import Fence, Lock, LockLost, Node, web
 
 FOLDER = Path("reports")
+logger = logging.getLogger(__name__)
 
 
 async def collect() -> str:
@@ -50,7 +52,10 @@ async def each_night(node: Node) -> None:
         now = datetime.now(UTC)
         night = (now + timedelta(hours=21)).replace(hour=3, minute=0, second=0)  # the next 03:00
         await asyncio.sleep((night - now).total_seconds())
-        print(await report_of(node, f"{night:%Y-%m-%d}"), end="")
+        try:
+            print(await report_of(node, f"{night:%Y-%m-%d}"), end="")
+        except Exception:  # an error that left this task would end the lifespan, and close the node
+            logger.exception("the report of %s failed; the next worker that waits tries it", night.date())
 
 
 @asynccontextmanager

@@ -26,7 +26,7 @@ from itertools import count
 from math import inf
 from typing import TypeVar
 
-from clusterkit.errors import LockTimeout, NoQuorum, StateError
+from clusterkit.errors import LockTimeout, NoQuorum, StateError, UsageError
 from clusterkit.locks.lease import Observer
 from clusterkit.locks.record import LockRecord, LockRequest, node_of
 from clusterkit.locks.registers import Registers, Versioned
@@ -53,7 +53,8 @@ class _Outcome(Enum):
 class LockClient:
     """The locks of one node. ``notify(node, key, seen)`` sends another node what a register has, for its `look`.
 
-    ``lease`` is in seconds. No operation on a register takes longer than ``timeout`` seconds.
+    ``lease`` is in seconds. No operation on a register takes longer than ``timeout`` seconds. ``prepare()`` is awaited before each
+    session, and may refuse it. Background tasks run in the context of ``parent``.
     """
 
     def __init__(
@@ -64,13 +65,16 @@ class LockClient:
         *,
         lease: float,
         timeout: float = 5.0,
+        prepare: Callable[[], Awaitable[None]] | None = None,
+        parent: Tasks | None = None,
     ) -> None:
         self.registers = registers
         self._node = node
         self._notify = notify
         self._lease = lease
         self._timeout = timeout
-        self._tasks = Tasks(f"locks/{node}")
+        self._prepare = prepare
+        self._tasks = Tasks(f"locks/{node}", parent)
         self._numbers = count(1)
         self._tickets: dict[str, dict[int, Ticket]] = {}  # by key and number
         self._watched: dict[str, asyncio.Task[None]] = {}
@@ -79,6 +83,7 @@ class LockClient:
         self._session: LockSession | None = None
         self._beginning = asyncio.Lock()
         self._warn_at: float | None = None  # None while the place of the locks answers
+        self._entering: dict[asyncio.Timeout, None] = {}  # one for each `enter`; they expire when the node closes
         self._is_closed = False
 
     # -- one lock
@@ -87,8 +92,28 @@ class LockClient:
         """Wait until a new request holds a lock, with up to ``size`` others at once; ``leave`` it later.
 
         With ``once``, return None if the job of this name is done. Raises `LockTimeout` at the deadline, or `NoQuorum` if
-        the place of the locks does not answer then.
+        the place of the locks does not answer then. When the node closes, raises `UsageError`, or again `NoQuorum`.
         """
+        self._check_open()
+        try:
+            async with asyncio.timeout(None) as closing:
+                self._entering[closing] = None
+                try:
+                    return await self._enter(key, size, deadline, once=once)
+                finally:
+                    del self._entering[closing]
+        except TimeoutError:
+            self._check_open()
+            raise
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            closed = f"node {self._node} was closed while this task waited for the lock"
+            if self._warn_at is not None:
+                raise NoQuorum(f"{closed}, and the voters or the etcd did not answer") from None
+            raise UsageError(closed) from None
+
+    async def _enter(self, key: str, size: int, deadline: float, *, once: bool) -> Ticket | None:
         while True:
             ticket = self._new_ticket(key, await self._repeat(self._begin_session, deadline))
             try:
@@ -120,7 +145,14 @@ class LockClient:
     async def leave(self, ticket: Ticket) -> None:
         """Give a lock back. If the caller is cancelled, this goes on."""
         ticket.is_leaving = True
-        await asyncio.wait({self._tasks.spawn(self._remove(ticket), "leave")})
+        timeout = self._lease + self._timeout if ticket.session.is_valid else 0.0  # a simulated node may have crashed
+        await asyncio.wait({self._tasks.spawn(self._remove(ticket), "leave")}, timeout=timeout)
+
+    def leave_later(self, ticket: Ticket) -> None:
+        """Give a lock back without waiting for it."""
+        if not self._is_closed:
+            ticket.is_leaving = True
+            self._give_up(ticket)
 
     async def finish(self, ticket: Ticket) -> bool:
         """Remember that the job of this name is done. Return False if the lock was lost before."""
@@ -155,8 +187,6 @@ class LockClient:
                     self._warn_at = inf
                     logger.warning("node %s waits until it can take locks again: %s", self._node, error)
                 await asyncio.sleep(min(self._lease * _LOOK, _LOOK_MOST, deadline - now()))
-                if self._is_closed:
-                    raise
 
     async def _join(self, ticket: Ticket, size: int, deadline: float, *, once: bool) -> bool:
         """Add a request to its record, unless its session ends first. Return False if its job is done."""
@@ -183,9 +213,10 @@ class LockClient:
         return True
 
     async def _wait(self, ticket: Ticket, size: int, deadline: float, *, once: bool) -> _Outcome:
-        async with self._turn(ticket):
+        async with self._holding(ticket.turn, self._timeout):
             if not await self._join(ticket, size, deadline, once=once):
                 return _Outcome.DONE
+        self._warn_at = None
         while ticket.is_held:
             record = LockRecord.unpack(ticket.seen.value)
             place = record.place(ticket.session.id, ticket.number)
@@ -257,7 +288,7 @@ class LockClient:
         try:
             while ticket.is_recorded and ticket.session.is_valid:
                 try:
-                    async with self._turn(ticket):
+                    async with self._holding(ticket.turn, self._timeout):
                         await self._erase(ticket)
                 except FAILURES:
                     await asyncio.sleep(min(self._lease * _RETRY, _LOOK_MOST))
@@ -267,7 +298,7 @@ class LockClient:
             if not same:
                 del self._tickets[ticket.key]
             ticket.session.unuse()
-        if ticket.session.lost and not ticket.session.uses:
+        if ticket.session.lost and not ticket.session.uses and not self._is_closed:
             self._tasks.spawn(self._release(ticket.session), "release")
 
     async def _erase(self, ticket: Ticket) -> None:
@@ -329,25 +360,29 @@ class LockClient:
         return changed, seen
 
     @asynccontextmanager
-    async def _turn(self, ticket: Ticket) -> AsyncIterator[None]:
-        acquired = ticket.turn.acquire()
-        await (self._within(acquired) if ticket.turn.locked() else acquired)
+    async def _holding(self, turn: asyncio.Lock, timeout: float) -> AsyncIterator[None]:
+        acquired = turn.acquire()
+        await (self._within(acquired, timeout) if turn.locked() else acquired)
         try:
             yield
         finally:
-            ticket.turn.release()
+            turn.release()
 
-    async def _within(self, operation: Awaitable[T]) -> T:
+    async def _within(self, operation: Awaitable[T], timeout: float | None = None) -> T:
+        timeout = timeout or self._timeout
         try:
-            return await until(now() + self._timeout, operation)
+            return await until(now() + timeout, operation)
         except NoQuorum:
             raise
         except TimeoutError:
-            raise NoQuorum(f"where the locks are kept, nothing answered within {self._timeout:g} s") from None
+            raise NoQuorum(f"where the locks are kept, nothing answered within {timeout:g} s") from None
 
     async def _begin_session(self) -> LockSession:
-        async with self._beginning:
+        async with self._holding(self._beginning, self._lease + self._timeout):
+            self._check_open()
             if self._session is None or not self._session.is_valid:
+                if self._prepare is not None:
+                    await self._prepare()
                 former = self._session.id if self._session is not None and self._session.is_reusable else ""
                 session = LockSession(self._node, self.registers, self._lease, self._session_ended, former)
                 try:
@@ -357,6 +392,8 @@ class LockClient:
                 except TimeoutError:
                     raise NoQuorum(f"where the locks are kept, nothing answered within {self._lease:g} s") from None
                 self._session = session
+                if self._is_closed:
+                    session.end("its node is closing")
             return self._session
 
     def _session_ended(self, session: LockSession) -> None:
@@ -388,11 +425,17 @@ class LockClient:
 
     async def aclose(self) -> None:
         """Lose all locks, and end the session: at once if the programs that held them end within a second."""
-        self._is_closed = True
+        if not self._is_closed:
+            self._is_closed = True
+            for closing in self._entering:
+                closing.reschedule(now())
         if (session := self._session) is not None:
             session.end("its node is closing")
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_END):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_END):
+                while self._entering:  # noqa: ASYNC110 - a few turns of the loop, in which they may start tasks
+                    await asyncio.sleep(_END / 1_000)
+                if session is not None:
                     await session.unused.wait()
                     await session.release()
         await self._tasks.aclose()

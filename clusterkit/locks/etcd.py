@@ -3,23 +3,25 @@
 A register is a key below ``/clusterkit/``, and its version is the revision of etcd. What nobody uses is kept for an hour, so that
 a late change of it fails; then etcd deletes it. Revisions grow for ever, so tokens do.
 
-Reference: https://etcd.io/docs/v3.5/dev-guide/api_grpc_gateway/
+The key ``/clusterkit/id`` has a random identity, which the first node writes. Every operation is a transaction that compares
+it, so a node never uses two etcds, whatever is behind its endpoints. etcd's own cluster ID would not do: it is derived from the
+peer addresses, so every etcd that runs with the default settings has the same one.
 """
 
 import asyncio
-import json
 from base64 import b64decode, b64encode
 from collections import OrderedDict
-from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
-import httpx
-
-from clusterkit.errors import ClusterError, NoQuorum
+from clusterkit.config import Config
+from clusterkit.errors import ClusterError, ConfigError
+from clusterkit.locks.etcd_gateway import Gateway
 from clusterkit.locks.registers import Versioned
-from clusterkit.runtime import now
+from clusterkit.runtime import entropy, now
 
 _PREFIX = "/clusterkit/"
+_ID = "id"  # no register has this key
 _KEPT = 3_600  # seconds
 _MOST_MISSING = 1_000  # keys that are known to be missing
 _PAGE = 500  # keys
@@ -28,27 +30,65 @@ _PAGE = 500  # keys
 class EtcdRegisters:
     """Registers in an etcd."""
 
-    def __init__(self, address: str) -> None:
-        self._address = address
-        self._http = httpx.AsyncClient(base_url=address, timeout=httpx.Timeout(None), trust_env=False)
+    def __init__(self, config: Config | str) -> None:
+        self._gateway = Gateway(Config(etcd=config) if isinstance(config, str) else config)
+        self._id = ""  # in base64, as etcd sends it
         self._missing: OrderedDict[str, Versioned] = OrderedDict()  # what was returned for them
         self._lease = ""
         self._lease_until = 0.0
         self._granting = asyncio.Lock()
 
-    async def _post(self, method: str, body: Mapping[str, Any]) -> Any:
-        try:
-            answer = await self._http.post(f"/v3/{method}", content=json.dumps(body))
-        except httpx.HTTPError as error:
-            raise NoQuorum(f"etcd at {self._address} does not answer: {error!r}", executed="maybe") from None
-        if answer.status_code != httpx.codes.OK:
-            self._lease_until = 0.0  # etcd may have forgotten the lease, or this machine was suspended: grant a new one
-            raise ClusterError(f"etcd at {self._address} refuses {method}: {answer.status_code} {answer.text:.200}")
-        return answer.json()
+    async def identify(self) -> str:
+        """Return the identity of the etcd. Raises `ConfigError` if another endpoint answers with a different one."""
+        if not self._id:
+            key = {"key": _pack(_ID)}
+            new = b64encode(entropy(8).hex().encode()).decode()
+            create = {
+                "compare": [key | {"result": "EQUAL", "target": "MOD", "mod_revision": "0"}],
+                "success": [{"request_put": key | {"value": new}}],
+                "failure": [{"request_range": key}],
+            }
+            answer = await self._gateway.post("kv/txn", create)
+            found = new if answer.get("succeeded") else _value_in(answer["responses"][0]["response_range"])
+            first = self._gateway.endpoint
+            others = [endpoint for endpoint in self._gateway.endpoints if endpoint != first]
+            for other, its in zip(others, await asyncio.gather(*map(self._id_at, others)), strict=True):
+                if its not in {None, found}:
+                    raise ConfigError(f"{first} and {other} are different etcd clusters: list the endpoints of one")
+            self._id = self._id or found
+        return self._id
+
+    async def _id_at(self, endpoint: str) -> str | None:
+        """Return the identity at an endpoint; None if it does not answer, which failover deals with."""
+        with suppress(ClusterError):
+            return _value_in(await self._gateway.post_to(endpoint, "kv/range", {"key": _pack(_ID)}))
+        return None
+
+    async def _transact(self, key: str, version: int | None, success: dict[str, Any]) -> Any:
+        """Run an operation if a key has a version (None: any), else read the key. The answer includes what was read.
+
+        Raises `ConfigError`, and writes nothing, if the endpoint belongs to another etcd than this node has used so far.
+        """
+        compare = [{"key": _pack(_ID), "result": "EQUAL", "target": "VALUE", "value": await self.identify()}]
+        if version is not None:
+            compare.append({"key": _pack(key), "result": "EQUAL", "target": "MOD", "mod_revision": str(version)})
+        otherwise = [{"request_range": {"key": _pack(each)}} for each in (_ID, key)]
+        answer = await self._gateway.post("kv/txn", {"compare": compare, "success": [success], "failure": otherwise})
+        if not answer.get("succeeded") and _value_in(answer["responses"][0]["response_range"]) != self._id:
+            endpoint = self._gateway.endpoint
+            self._gateway.skip(endpoint)
+            raise ConfigError(
+                f"etcd at {endpoint} is not the one in which this node took its locks: it is a different etcd cluster, or it"
+                " has lost its data. List the endpoints of one cluster, and restart all members"
+            )
+        return answer | answer["responses"][-1].get("response_range", {}) | {"header": answer["header"]}
+
+    async def _range(self, **bounds: str) -> Any:
+        return await self._transact(_ID, None, {"request_range": bounds})
 
     async def read(self, key: str) -> Versioned:
         """Return what a register has."""
-        return self._seen(key, await self._post("kv/range", {"key": _pack(key)}))
+        return self._seen(key, await self._range(key=_pack(key)))
 
     def _seen(self, key: str, answer: Any) -> Versioned:
         """Read an answer to a range. A missing key has the revision of etcd, which is above all that it ever had."""
@@ -66,25 +106,21 @@ class EtcdRegisters:
         put = {"key": _pack(key), "value": b64encode(value or b"").decode()}
         if value is None:
             put["lease"] = await self._lease_of_free()
-        answer = await self._post(
-            "kv/txn",
-            {
-                "compare": [{"key": _pack(key), "result": "EQUAL", "target": "MOD", "mod_revision": str(version)}],
-                "success": [{"request_put": put}],
-                "failure": [{"request_range": {"key": _pack(key)}}],
-            },
-        )
+        try:
+            answer = await self._transact(key, version, {"request_put": put})
+        except ClusterError:
+            self._lease_until = 0.0  # etcd may have forgotten the lease, or this machine was suspended: grant a new one
+            raise
         if answer.get("succeeded"):
             return True, Versioned(int(answer["header"]["revision"]), value)
-        found = answer["responses"][0]["response_range"]
-        return False, self._seen(key, {"header": answer["header"], **found, "kvs": found.get("kvs")})
+        return False, self._seen(key, answer)
 
     async def _lease_of_free(self) -> str:
         """Return the lease with which etcd deletes free registers, half an hour later at the earliest."""
         async with self._granting:
             if now() >= self._lease_until:
                 asked = now()
-                answer = await self._post("lease/grant", {"TTL": _KEPT})
+                answer = await self._gateway.post("lease/grant", {"TTL": _KEPT})
                 self._lease, self._lease_until = answer["ID"], asked + _KEPT / 2
             return self._lease
 
@@ -93,7 +129,7 @@ class EtcdRegisters:
         found: list[str] = []
         start, end = _pack(prefix), _pack(f"{prefix}\U0010ffff")
         while len(found) < most:
-            answer = await self._post("kv/range", {"key": start, "range_end": end, "limit": str(_PAGE)})
+            answer = await self._range(key=start, range_end=end, limit=str(_PAGE))
             rows = answer.get("kvs", [])
             found += [b64decode(row["key"]).decode().removeprefix(_PREFIX) for row in rows if row.get("value")]
             if not answer.get("more"):
@@ -113,7 +149,12 @@ class EtcdRegisters:
 
     async def aclose(self) -> None:
         """Close the connections."""
-        await self._http.aclose()
+        await self._gateway.aclose()
+
+
+def _value_in(answer: Any) -> str:
+    """Return the value in the answer to a range, in base64; empty if the key is missing."""
+    return str(answer["kvs"][0].get("value", "")) if answer.get("kvs") else ""
 
 
 def _pack(key: str) -> str:

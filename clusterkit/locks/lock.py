@@ -51,6 +51,7 @@ class Lock:
         self._place: tuple[asyncio.Task[Any] | None, str] = None, name
         self._cancelling = 0
         self._is_cancelled = False
+        self._keeper: asyncio.Task[None] | None = None
 
     def __repr__(self) -> str:
         state = "not held" if self._ticket is None else f"token {self.token}"
@@ -98,8 +99,8 @@ class Lock:
             ticket = await self._client.enter(self._locks.key(self.name), self._size, deadline, once=once)
         except LockTimeout as error:
             raise LockTimeout(f"lock {self.name!r}: {error}") from None
-        except ConfigError as error:
-            raise ConfigError(f"lock {self.name!r}: {error}") from None
+        except (ConfigError, UsageError) as error:
+            raise type(error)(f"lock {self.name!r}: {error}") from None
         finally:
             if ticket is None:
                 del self._locks.entered[self._place]
@@ -117,6 +118,10 @@ class Lock:
         assert self._client is not None
         if not await self._client.finish(ticket):
             raise self._loss(ticket)
+
+    def keep_until(self, task: asyncio.Task[None]) -> None:
+        """Keep the lock after the block has ended, until a task has ended too."""
+        self._keeper = task
 
     def _lost(self) -> None:
         """Cancel the block."""
@@ -137,9 +142,12 @@ class Lock:
                 loss = self._loss(ticket)
         ticket.on_loss = None
         try:
-            await client.leave(ticket)
+            if self._keeper is None:
+                await client.leave(ticket)
+            else:
+                self._keeper.add_done_callback(lambda _: client.leave_later(ticket))
         finally:
-            self._ticket = None
+            self._ticket = None if self._keeper is None else ticket
             del self._locks.entered[self._place]
         if loss is not None:
             raise loss from error

@@ -8,11 +8,9 @@
 """
 
 import asyncio
-import inspect
 from collections import Counter
-from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import call, cast
@@ -21,16 +19,13 @@ from clusterkit.actors.process import Process
 from clusterkit.errors import ClusterError, ConfigError, UsageError
 from clusterkit.kernel.address import Address
 from clusterkit.locks.client import LockClient
+from clusterkit.locks.jobs import Job, bind_job, run_job
 from clusterkit.locks.lock import Lock
-from clusterkit.locks.places import LockPlace
+from clusterkit.locks.places import SERVER, LockPlace
 from clusterkit.locks.record import LockRecord
 from clusterkit.locks.registers import Versioned
 from clusterkit.runtime import Tasks
 
-Job: TypeAlias = Callable[[], Awaitable[object]] | Callable[[Lock], Awaitable[object]]
-"""An async function without arguments, or one that takes the lock."""
-
-SERVER = "clusterkit.locks"
 MAX_NAME = 256  # bytes
 MAX_SIZE = 1_000
 MOST_LISTED = 1_000
@@ -53,6 +48,11 @@ class LockServer(GenServer):
         """Take a lock away from the programs of this node; return from how many."""
         return self._locks.free_here(key)
 
+    @call
+    async def place(self) -> dict[str, str]:
+        """Return the identity of the place where this node keeps its locks."""
+        return self._locks.place.describe()
+
     async def terminate(self, reason: object) -> None:  # noqa: ARG002 - one end is as the other
         """Give all locks back."""
         await self._locks.end()
@@ -64,7 +64,7 @@ class Locks:
     def __init__(self, node: Host) -> None:
         self._node = node
         self._kernel = node.kernel
-        self._place = LockPlace(node)
+        self.place = LockPlace(node)
         self._tasks = Tasks(f"locks/{self._kernel.id.name}")
         self._client: LockClient | None = None
         self._server: Process | None = None
@@ -85,7 +85,7 @@ class Locks:
         waits until it is free.
 
         If the lock is lost, the block is cancelled, and `LockLost` is raised after it. Raises `ConfigError` if this cluster
-        has no place where locks are safe, and `UsageError` if the same task holds the name already.
+        has no place where locks are safe, and `UsageError` if the same task holds the name already or the node closes first.
         """
         return Lock(self, _check_name(name), 1, _check_wait(wait))
 
@@ -106,18 +106,21 @@ class Locks:
         """Do a job once in the whole cluster: ``await node.once("nightly:2026-12-19", make_report)``.
 
         Return True if this call did it, and False if it was done before, by any member, in this run or an earlier one. While
-        another member is at it, wait. If that one fails or crashes, do it here. ``job`` is an async function; if it takes an
-        argument, it gets the `Lock`, whose token protects what it writes.
+        another member is at it, wait. If that one fails or crashes, do it here. If ``job`` takes an argument, it gets the `Lock`,
+        whose token protects what it writes.
+
+        An async function runs on the event loop, and a plain function in a thread. A thread cannot be cancelled: if this call
+        is, the thread keeps the lock until it ends, and its job counts as done if it returns.
 
         Raises what the job raised, `LockLost` if another member may do it again, and `LockTimeout` after ``wait`` seconds.
         """
         lock = self.lock(name, wait=wait)
-        arguments = _arguments(job, lock)
+        bound = bind_job(job, lock)
         if not await lock.enter(once=True):
             return False
         async with AsyncExitStack() as stack:
             stack.push_async_exit(lock)
-            await job(*arguments)
+            await run_job(bound, lock, self._tasks)
             await lock.finish()
         return True
 
@@ -126,9 +129,8 @@ class Locks:
     async def client(self) -> LockClient:
         """Return what takes locks; raises `ConfigError` if this cluster cannot have any."""
         self._kernel.check_loop()
-        if self._is_closed:
-            raise UsageError(f"node {self._kernel.id.name} is closing or closed: it takes no locks")
-        self._place.check()
+        self._check_open()
+        self.place.check()
         if self._client is None:
             async with self._opening:
                 if self._client is None:
@@ -136,11 +138,25 @@ class Locks:
         assert self._client is not None
         return self._client
 
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise UsageError(f"node {self._kernel.id.name} is closing or closed: it takes no locks")
+
     async def _open(self) -> None:
+        self._check_open()
         config = self._kernel.config
-        registers = await self._place.open()
+        registers = await self.place.open()
+        if self._is_closed:
+            await registers.aclose()
+            self._check_open()
         self._client = LockClient(
-            self._kernel.id.name, registers, self._notify, lease=config.lock_lease, timeout=config.call_timeout
+            self._kernel.id.name,
+            registers,
+            self._notify,
+            lease=config.lock_lease,
+            timeout=config.call_timeout,
+            prepare=self.place.agree,
+            parent=self._tasks,
         )
         self._server = self._node.spawn(LockServer(self), SERVER)
         await self._server.started
@@ -208,7 +224,7 @@ class Locks:
 
         Safe at any time: see `clusterkit.locks.voter`. Raises `NoQuorum` if too few of the others run.
         """
-        return await self._place.admit(voter)
+        return await self.place.admit(voter)
 
     def free_here(self, key: str) -> int:
         """Take a lock away from the programs of this node."""
@@ -249,16 +265,3 @@ def _check_wait(wait: float | None) -> float | None:
     if wait is not None and (isinstance(wait, bool) or not isinstance(wait, int | float) or not wait >= 0):
         raise ConfigError(f"wait is {wait!r:.80}: it must be a number of seconds, 0 to try once, or None")
     return wait
-
-
-def _arguments(job: Job, lock: Lock) -> tuple[Any, ...]:
-    """Return what a job is called with: the lock, if it takes an argument."""
-    if not callable(job):
-        raise UsageError(f"{job!r} is not a function: give the async function itself, not the result of a call")
-    try:
-        inspect.signature(job).bind()
-    except TypeError:
-        return (lock,)
-    except ValueError:  # a function without a signature
-        return ()
-    return ()

@@ -20,7 +20,7 @@ A process that is stopped within a write, which takes less than a millisecond, b
 
 import os
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -224,9 +224,9 @@ class OneMachine:
             return work()
 
 
-def find_folder() -> Path:
+def find_folder(environ: Mapping[str, str] = os.environ) -> Path:
     """Return the folder of the file: ``CLUSTERKIT_LOCAL_DIR``, or one in the home directory of this user."""
-    if given := os.environ.get("CLUSTERKIT_LOCAL_DIR"):
+    if given := environ.get("CLUSTERKIT_LOCAL_DIR"):
         return Path(given) / "@locks"  # not the name of a group
     import pwd  # noqa: PLC0415 - POSIX only
 

@@ -1,11 +1,17 @@
 """Chooses where the registers of a node's locks are, and refuses a cluster in which no place keeps the promise."""
 
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import lru_cache, partial
 from ipaddress import ip_address
-from typing import Any
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 from clusterkit.actors.host import Host
-from clusterkit.errors import ConfigError, NodeDown
+from clusterkit.config import Config
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import ClusterError, ConfigError, NodeDown
 from clusterkit.kernel.address import Address
 from clusterkit.locks.one_machine import OneMachine
 from clusterkit.locks.registers import Registers, Versioned
@@ -15,7 +21,15 @@ from clusterkit.locks.voters import Vote, VoterRegisters
 from clusterkit.locks.voting import Ballot
 from clusterkit.runtime import Threads, in_thread
 
+if TYPE_CHECKING:
+    from clusterkit.locks.etcd import EtcdRegisters
+
+SERVER = "clusterkit.locks"
 META_KEY = "clusterkit.locks"
+ETCD_KEY = (
+    "clusterkit.locks.etcd"  # a key of its own, because members of earlier releases expect "an etcd" in the other
+)
+_ASK = 1.0  # seconds for another member to name its place
 _MEND = """. On several machines, name three or five members, each with a state_dir, or an etcd, in the Config of all members:
     Config(voters=["a", "b", "c"])
     Config(etcd="http://10.0.0.9:2379")"""
@@ -33,6 +47,11 @@ class LockPlace:
         config, me = node.kernel.config, node.kernel.id.name
         named = f"voters {', '.join(sorted(config.voters))}" if config.voters else "an etcd" if config.etcd else None
         self._id = named  # of the place: that of a file is known when it is open
+        self._etcd: EtcdRegisters | None = None
+        self._etcd_id: str | None = None
+        self._is_agreed = False
+        self.default: Callable[[], Awaitable[tuple[Registers, str]]] | None = None
+        """Opens the registers if `Config` names no place, instead of the user's file; returns them and their identity."""
         if named is not None:
             node.ring.presence.put(META_KEY, named)
         if me in config.voters:
@@ -50,29 +69,71 @@ class LockPlace:
                 f"node {me.name} is not in a ring, so it shares no locks: open Node('chat'), or await node.ring.join('chat')"
             )
         for member in sorted(ring.members, key=lambda member: member.name != me.name):
-            if not (config.voters or config.etcd or is_on_this_machine(member.node.host)):
+            if not (config.voters or config.etcd or self.default or is_on_this_machine(member.node.host)):
                 raise ConfigError(
                     f"without a Config for them, locks need all members on one machine, at 127.0.0.1, and {member.node} can be"
                     f" reached from others{_MEND}"
                 )
-            if self._id is not None and member.meta.get(META_KEY, self._id) != self._id:
-                raise ConfigError(
-                    f"{member.name} keeps its locks in another file, or has other voters or an etcd in its Config: give all"
-                    " members the same Config, and run them as the same user, with the same CLUSTERKIT_LOCAL_DIR"
-                )
+            self._compare(member.name, member.meta)
+
+    def describe(self) -> dict[str, str]:
+        """Return what is known so far of the identity of this place, by its keys in a member's metadata."""
+        return {key: value for key, value in ((META_KEY, self._id), (ETCD_KEY, self._etcd_id)) if value is not None}
+
+    def _compare(self, name: str, theirs: Mapping[str, object]) -> None:
+        if self._id is not None and theirs.get(META_KEY, self._id) != self._id:
+            raise ConfigError(
+                f"{name} keeps its locks in another file, or has other voters or an etcd in its Config: give all"
+                " members the same Config, and run them as the same user, with the same CLUSTERKIT_LOCAL_DIR"
+            )
+        if self._etcd_id is not None and theirs.get(ETCD_KEY, self._etcd_id) != self._etcd_id:
+            raise ConfigError(
+                f"{name} keeps its locks in a different etcd cluster than {self._node.kernel.config.etcd}: give all members"
+                f" the endpoints of the same one, or remove {name} from the ring if it has ended"
+            )
 
     async def open(self) -> Registers:
         """Open the registers. Raises `StateError`."""
         config, me = self._node.kernel.config, self._node.kernel.id.name
         if config.etcd:
-            return await in_thread(partial(_open_etcd, config.etcd))
+            self._etcd = await in_thread(partial(_open_etcd, config))
+            return self._etcd
         if config.voters:
             return VoterRegisters(me, config.voters, self._vote, self._keys)
-        registers = await OneMachine.open(Threads(1, f"clusterkit/locks/{me}", idle=1.0))
-        self._id = registers.id
-        self._node.ring.presence.put(META_KEY, registers.id)
-        self.check()
+        registers, self._id = await (self.default or self.open_file)()
+        self._node.ring.presence.put(META_KEY, self._id)
         return registers
+
+    async def open_file(self, folder: Path | None = None) -> tuple[Registers, str]:
+        """Open the file of registers in a folder, by default the user's; return it and its identity."""
+        threads = Threads(1, f"clusterkit/locks/{self._node.kernel.id.name}", idle=1.0)
+        registers = await OneMachine.open(threads, folder)
+        return registers, registers.id
+
+    async def agree(self) -> None:
+        """Before the first lock, compare the open place with those of the other members. Raises `ConfigError` and `NoQuorum`.
+
+        Gossip is too slow for two members that take their first locks at the same moment. Each knows its own place before
+        it asks the other, so at least one of them sees the difference.
+        """
+        if self._is_agreed:
+            return
+        ring, me = self._node.ring, self._node.kernel.id.name
+        if self._etcd is not None:
+            self._etcd_id = await self._etcd.identify()
+            ring.presence.put(ETCD_KEY, self._etcd_id)
+        self.check()
+        if not self._node.kernel.config.voters:  # these are in a member's metadata before it joins
+            others = [node for node in ring.alive if node.name != me]
+            for node, theirs in zip(others, await asyncio.gather(*map(self._place_of, others)), strict=True):
+                self._compare(node.name, theirs)
+        self._is_agreed = True
+
+    async def _place_of(self, node: NodeId) -> Mapping[str, object]:
+        with suppress(ClusterError):  # it has taken no lock yet, is silent, or is of an earlier release
+            theirs: Mapping[str, object] = await self._node.kernel.call(Address(node, SERVER), "place", (), {}, _ASK)
+            return theirs
+        return {}
 
     # -- voters
 
@@ -100,13 +161,13 @@ class LockPlace:
         return admitted
 
 
-def _open_etcd(address: str) -> Registers:
+def _open_etcd(config: Config) -> "EtcdRegisters":
     """Import httpx and load its certificates, which would block the loop for too long."""
     try:
         from clusterkit.locks.etcd import EtcdRegisters  # noqa: PLC0415 - needs the extra [etcd]
     except ModuleNotFoundError as error:
         raise ConfigError(f"Config(etcd=...) needs {error.name}: pip install {error.name}") from error
-    return EtcdRegisters(address)
+    return EtcdRegisters(config)
 
 
 @lru_cache(1_024)

@@ -7,10 +7,14 @@
 
 Use it for what a simulation cannot test: real sockets, real time, uvloop. The system chooses the ports. Nodes can be
 stopped, but not killed; `ProcessCluster` does that.
+
+Each cluster has its own locks, in memory. Voters get state directories in a temporary folder that ends with the cluster.
 """
 
 import asyncio
+import tempfile
 from collections.abc import Iterable
+from pathlib import Path
 from types import TracebackType
 from typing import Self
 
@@ -18,6 +22,7 @@ from clusterkit.config import Config
 from clusterkit.errors import UsageError
 from clusterkit.node import Node
 from clusterkit.runtime import now, uninterrupted
+from clusterkit.testing.lock_service import LockService
 from clusterkit.testing.sim_cluster import App, NotSettled, names
 from clusterkit.testing.views import disagreement
 
@@ -42,6 +47,8 @@ class LocalCluster:
         self._config = config
         self._nodes: dict[str, Node] = {}
         self._ports: dict[str, int] = {}
+        self._locks = LockService()
+        self._folder: tempfile.TemporaryDirectory[str] | None = None
 
     def __getitem__(self, name: str) -> Node:
         """Return a running node by name; raises `UsageError` if it is not running."""
@@ -60,7 +67,8 @@ class LocalCluster:
             raise UsageError(f"node {name} is running already")
         seeds = [node.id.address for node in self.running]
         address = f"{name}@127.0.0.1:{self._ports.get(name, 0)}"
-        node = await Node(address, cookie=COOKIE, config=self._config).__aenter__()
+        node = await Node(address, cookie=COOKIE, config=self._config, state_dir=self._state_dir(name)).__aenter__()
+        self._locks.attach(node)
         self._ports[name] = node.id.port
         try:
             if self._app is not None:
@@ -71,6 +79,12 @@ class LocalCluster:
             raise
         self._nodes[name] = node
         return node
+
+    def _state_dir(self, name: str) -> Path | None:
+        if self._config is None or name not in self._config.voters:
+            return None
+        self._folder = self._folder or tempfile.TemporaryDirectory(prefix="clusterkit-")
+        return Path(self._folder.name, name)
 
     async def stop(self, name: str, *, drain: bool = True) -> None:
         """Stop a node: it leaves the ring."""
@@ -108,6 +122,11 @@ class LocalCluster:
 
     @uninterrupted
     async def _end(self, *, drain: bool) -> None:
-        async with asyncio.TaskGroup() as group:
-            for name in list(self._nodes):
-                group.create_task(self.stop(name, drain=drain))
+        try:
+            async with asyncio.TaskGroup() as group:
+                for name in list(self._nodes):
+                    group.create_task(self.stop(name, drain=drain))
+        finally:
+            if self._folder is not None:
+                self._folder.cleanup()
+                self._folder = None

@@ -9,19 +9,25 @@
 
 ``app`` names an ``async def app(node: Node)`` in an importable module. Each process awaits it before its node joins. The
 output of the processes is kept, and added to an error that leaves the block. See `clusterkit.testing.processes`.
+
+The processes get a temporary ``CLUSTERKIT_LOCAL_DIR``, so their locks and groups belong to this cluster alone.
 """
 
 import asyncio
 import contextlib
 import os
+import shutil
 import socket
+import tempfile
 from collections.abc import AsyncIterator, Iterable
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
+from clusterkit.locks.one_machine import find_folder
 from clusterkit.node import Node
 from clusterkit.testing import ports
 from clusterkit.testing.processes import ChildProcess, Processes
@@ -30,6 +36,7 @@ from clusterkit.testing.sim_cluster import names
 _COOKIE_SIZE = 32
 _MEETING = 30.0  # seconds in which an observer must know every node
 _POLL = 0.01
+_NOT_INHERITED = {"CLUSTERKIT_STATE_DIR": "", "CLUSTERKIT_SEEDS": ""}  # they lead to the user's real cluster
 
 
 class ProcessCluster:
@@ -50,7 +57,12 @@ class ProcessCluster:
         self.names = names(nodes)
         self.cookie = os.urandom(_COOKIE_SIZE).hex()
         """A new random cookie, so clusters of two test runs never connect."""
-        self.processes = Processes(logs=logs, environment={"CLUSTERKIT_COOKIE": self.cookie}, fork=fork)
+        self._folder = Path(tempfile.gettempdir(), f"clusterkit-{os.urandom(8).hex()}")
+        self._environment = _NOT_INHERITED | {
+            "CLUSTERKIT_COOKIE": self.cookie,
+            "CLUSTERKIT_LOCAL_DIR": str(self._folder),
+        }
+        self.processes = Processes(logs=logs, environment=self._environment, fork=fork)
         self._app = app
         self._ring = ring
         self._addresses: dict[str, str] = {}
@@ -92,6 +104,7 @@ class ProcessCluster:
     async def observer(self, name: str = "observer", config: Config | None = None) -> AsyncIterator[Node]:
         """Start a member of the ring in this process, to call the other nodes from. It knows all of them."""
         async with Node(f"{name}@127.0.0.1:0", cookie=self.cookie, config=config) as node:
+            node.locks.place.default = partial(node.locks.place.open_file, find_folder(self._environment))
             await node.ring.join(self._ring, list(self._addresses.values()))
             async with asyncio.timeout(_MEETING):
                 while not all(each in node.ring for each in self._addresses):  # noqa: ASYNC110 - there is no event for it
@@ -99,6 +112,7 @@ class ProcessCluster:
             yield node
 
     async def __aenter__(self) -> Self:
+        self._folder.mkdir(mode=0o700)
         await self.processes.__aenter__()
         try:
             for name in self.names:
@@ -116,3 +130,4 @@ class ProcessCluster:
         finally:
             for held in self._held.values():
                 held.close()
+            shutil.rmtree(self._folder, ignore_errors=True)

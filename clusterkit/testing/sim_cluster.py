@@ -18,10 +18,13 @@ Rules:
   runs a coroutine as code of the node.
 - A crashed node does nothing until the cluster is left. Then its remains are cleaned up, unnoticed by the other nodes.
 - A node also packs messages to its own actors, so the place of an actor changes no payload.
+- Locks are kept in memory, whatever place ``config`` names. The nodes on the larger side of a network split can reach them.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from dataclasses import replace
+from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
@@ -29,6 +32,7 @@ from clusterkit.config import Config
 from clusterkit.errors import ClusterError, JoinTimeout, UsageError
 from clusterkit.node import Node
 from clusterkit.runtime import now, uninterrupted
+from clusterkit.testing.lock_service import LockService
 from clusterkit.testing.loop import running_simulation
 from clusterkit.testing.machine import Machine
 from clusterkit.testing.network import HostNetwork, World
@@ -109,7 +113,8 @@ class SimCluster:
         self.names = names(nodes)
         self._app = app
         self._ring = ring
-        self._config = config
+        self._config = config and replace(config, voters=(), etcd="")
+        self._locks = LockService()
         self._lives: dict[str, _Life] = {}
         self._dead: list[_Life] = []
 
@@ -204,6 +209,7 @@ class SimCluster:
         address = f"{life.name}@{life.network.host}:{PORT}"
         async with Node(address, cookie=COOKIE, config=self._config, network=life.network) as node:
             look_remote(node)
+            self._locks.attach(node, partial(self._is_with_majority, life))
             if self._app is not None:
                 await self._app(node)
             try:
@@ -275,6 +281,14 @@ class SimCluster:
                 left = [node for node in left if node not in near]
             islands.append(island)
         return islands
+
+    def _is_with_majority(self, life: _Life) -> bool:
+        """Return whether a node runs and can talk to most running nodes. Of two equal sides, that of the first name wins."""
+        if life.crashed.done():
+            return False
+        running = sorted({life.name, *self._lives})
+        near = [name for name in running if name == life.name or self._connected(life.name, name)]
+        return 2 * len(near) + (near[0] == running[0]) > len(running)
 
     def _can_hear(self, name: str, peer: str) -> bool:
         both = [self._lives.get(each) for each in (name, peer)]

@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-import shutil
 from collections import Counter
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -90,8 +89,6 @@ class Members:
 @pytest.mark.timeout(1_800)
 @pytest.mark.parametrize("place", ["file", "voters", "etcd"])
 async def test_no_two_processes_hold_a_lock(place: str, tmp_path: Path) -> None:
-    if place == "etcd" and shutil.which("etcd") is None:
-        pytest.skip("needs etcd")
     chance = random.Random(place)
     async with AsyncExitStack() as stack, Processes(logs=tmp_path) as processes:
         members = Members(processes)

@@ -1,6 +1,5 @@
 """Locks in an etcd, which the test starts."""
 
-import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -14,7 +13,6 @@ from clusterkit.testing.ports import hold_port
 from tests.conftest import COOKIE
 from tests.support.etcd import run_etcd
 
-pytestmark = pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd")
 PATIENCE = 60.0  # seconds
 
 

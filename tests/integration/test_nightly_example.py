@@ -4,10 +4,12 @@ import asyncio
 import os
 import signal
 from pathlib import Path
+from types import SimpleNamespace
 
 import httpx
 import pytest
 
+from examples import nightly
 from tests.integration.web_servers import PATIENCE, own_group, serve
 
 own_group = pytest.fixture(autouse=True)(own_group)
@@ -39,3 +41,18 @@ async def test_the_report_is_written_once(tmp_path: Path, monkeypatch: pytest.Mo
     [report] = folder.glob("report-*.txt")
     assert report.read_text() == "all is well\n"
     assert stopped not in (folder / "written").read_text().split()
+
+
+@pytest.mark.simulation(limit=10 * 86_400)
+async def test_a_report_that_fails_is_logged_and_the_next_night_comes(caplog):
+    nights = asyncio.Queue()
+
+    async def once(name, job):
+        nights.put_nowait(name)
+        raise OSError("the disk is full")
+
+    app = SimpleNamespace(state=SimpleNamespace(node=SimpleNamespace(once=once)))
+    async with nightly.scheduler(app):
+        await nights.get()
+        await nights.get()
+    assert "the disk is full" in caplog.text

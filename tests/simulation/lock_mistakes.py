@@ -76,7 +76,7 @@ MISTAKES = {
         OneMachine._skip_lost_versions, "_SKIPPED", "0", "went back", OneFile, seed=1
     ),
     "do not sync that a job is done": Mistake(LockClient.finish, "durable=True", "durable=False", "again", OneFile),
-    "change any version in etcd": Mistake(EtcdRegisters.change, '"compare"', '"ignored"', UNEXPLAINED, Etcd),
+    "change any version in etcd": Mistake(EtcdRegisters.change, "key, version,", "key, None,", UNEXPLAINED, Etcd),
     # voters
     "take one voter for a majority": Mistake(VoterRegisters.__init__, "// 2 + 1", "// 2", UNEXPLAINED, Voters),
     "promise any ballot": Mistake(voting.promise, "ballot > slot.promised", "True", UNEXPLAINED, Voters),

@@ -9,11 +9,12 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
+from clusterkit.config import Config
 from clusterkit.locks.etcd import EtcdRegisters
 from clusterkit.locks.one_machine import KIND, OneMachine
 from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.runtime import Threads
-from tests.simulation.lock_histories import LEASE, SECONDS, Channel, DriftingLoop, World
+from tests.simulation.lock_histories import LEASE, SECONDS, TIMEOUT, Channel, DriftingLoop, World
 from tests.support.lock_checker import Access
 from tests.support.registers import MemoryRegisters
 
@@ -103,17 +104,21 @@ class Etcd:
         self._keys: dict[str, dict[str, str]] = {}
 
     def registers(self, node: str, channel: Channel, dead: set[str]) -> Registers:
-        async def post(path: str, content: str) -> Any:
-            return await channel.send(lambda: self._serve(path, json.loads(content)))
+        config = Config(etcd="http://simulated", lock_lease=LEASE, call_timeout=TIMEOUT)
+
+        async def post(url: str, content: str, headers: Any) -> Any:
+            return await channel.send(lambda: self._serve(url.removeprefix(config.etcd), json.loads(content)))
 
         with patch("httpx.AsyncClient", lambda **_: SimpleNamespace(post=post, aclose=self.aclose)):
-            return EtcdRegisters("simulated")
+            return EtcdRegisters(config)
 
     async def _serve(self, path: str, body: Any) -> Any:
         method = {"/v3/kv/range": self._range, "/v3/kv/txn": self._txn, "/v3/lease/grant": self._grant}[path]
         answer = method(body) if self._has_leader or self.chance.random() < 0.3 else {}
         answer["header"] = {"revision": str(self._revision)}
-        return SimpleNamespace(status_code=200 if self._has_leader else 503, text="no leader", json=lambda: answer)
+        if not self._has_leader:
+            return SimpleNamespace(status_code=503, is_success=False, text='{"message": "etcdserver: no leader"}')
+        return SimpleNamespace(status_code=200, is_success=True, text=json.dumps(answer))
 
     def _grant(self, body: Any) -> dict[str, Any]:
         return {"ID": "1"}
@@ -122,13 +127,20 @@ class Etcd:
         return {"kvs": [self._keys[body["key"]]]} if body["key"] in self._keys else {}
 
     def _txn(self, body: Any) -> dict[str, Any]:
-        for each in body.get("compare", ()):
-            if self._keys.get(each["key"], {}).get("mod_revision", "0") != each["mod_revision"]:
-                return {"responses": [{"response_range": self._range(body["failure"][0]["request_range"])}]}
-        put = body["success"][0]["request_put"]
+        succeeded = all(map(self._holds, body["compare"]))
+        operations = body["success" if succeeded else "failure"]
+        return {"succeeded": succeeded, "responses": list(map(self._run, operations))}
+
+    def _holds(self, compare: Any) -> bool:
+        field = {"MOD": "mod_revision", "VALUE": "value"}[compare["target"]]
+        return bool(self._keys.get(compare["key"], {"mod_revision": "0"}).get(field) == compare[field])
+
+    def _run(self, operation: Any) -> dict[str, Any]:
+        if (put := operation.get("request_put")) is None:
+            return {"response_range": self._range(operation["request_range"])}
         self._revision += 1
         self._keys[put["key"]] = {"mod_revision": str(self._revision), "value": put["value"]}
-        return {"succeeded": True}
+        return {"response_put": {}}
 
     async def trouble(self, world: World) -> None:
         world.faults["election"] += 1

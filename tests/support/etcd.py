@@ -1,44 +1,97 @@
 """An etcd for one test."""
 
 import asyncio
+import os
+import shutil
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 import httpx
+import pytest
 
 from clusterkit.testing.ports import hold_port
 
 PATIENCE = 60.0  # seconds
 
 
+class Member:
+    """One process of an etcd on loopback."""
+
+    def __init__(self, address, options, verify):
+        self.address = address
+        self.options = options
+        self.verify = verify
+        self.process = None
+
+    async def start(self):
+        self.process = await asyncio.create_subprocess_exec(
+            "etcd", *(f"--{name}={value}" for name, value in self.options.items())
+        )
+
+    async def kill(self):
+        if self.process is not None and self.process.returncode is None:
+            self.process.kill()
+            await self.process.wait()
+
+    async def post(self, method, **body):
+        async with httpx.AsyncClient(trust_env=False, verify=self.verify, timeout=PATIENCE) as client:
+            return (await client.post(f"{self.address}/v3/{method}", json=body)).raise_for_status().json()
+
+    async def ready(self):
+        async with (
+            httpx.AsyncClient(trust_env=False, verify=self.verify) as client,
+            asyncio.timeout(PATIENCE),
+        ):
+            while True:
+                with suppress(httpx.HTTPError):
+                    if (await client.get(f"{self.address}/health")).json()["health"] == "true":
+                        return
+                await asyncio.sleep(0.05)
+
+    async def is_leader(self):
+        status = await self.post("maintenance/status")
+        return status["leader"] == status["header"]["member_id"]
+
+
+@asynccontextmanager
+async def run_members(folder, count=1, *, options=None, tls=None):
+    """Run the members of one etcd. ``tls`` is the SSL context of a client, if the options switch TLS on."""
+    if shutil.which("etcd") is None:
+        if os.environ.get("CLUSTERKIT_TEST_REQUIRE_SERVERS") == "1":
+            pytest.fail("etcd is not on the PATH, and CLUSTERKIT_TEST_REQUIRE_SERVERS is set")
+        pytest.skip("needs etcd")
+    with ExitStack() as ports:
+        places = [f"127.0.0.1:{ports.enter_context(hold_port()).getsockname()[1]}" for _ in range(2 * count)]
+        peers = [f"http://{place}" for place in places[count:]]
+        members = []
+        for number, peer in enumerate(peers):
+            address = f"{'https' if tls else 'http'}://{places[number]}"
+            own = {
+                "name": f"m{number}",
+                "data-dir": folder / f"etcd-{number}",
+                "listen-client-urls": address,
+                "advertise-client-urls": address,
+                "listen-peer-urls": peer,
+                "initial-advertise-peer-urls": peer,
+                "initial-cluster": ",".join(f"m{other}={url}" for other, url in enumerate(peers)),
+                "logger": "zap",
+                "log-level": "error",
+            }
+            members.append(Member(address, own | (options or {}), tls or False))
+        try:
+            for member in members:
+                await member.start()
+            for member in members:
+                await member.ready()
+            yield members
+        finally:
+            for member in members:
+                await member.kill()
+
+
 @asynccontextmanager
 async def run_etcd(folder: Path) -> AsyncIterator[str]:
-    """Run an etcd on loopback, and return its address."""
-    ports = [hold_port() for _ in range(2)]
-    address, peer = (f"http://127.0.0.1:{port.getsockname()[1]}" for port in ports)
-    options = {
-        "data-dir": folder / "etcd",
-        "listen-client-urls": address,
-        "advertise-client-urls": address,
-        "listen-peer-urls": peer,
-        "initial-advertise-peer-urls": peer,
-        "initial-cluster": f"default={peer}",
-        "log-level": "error",
-    }
-    command = [part for name, value in options.items() for part in (f"--{name}", str(value))]
-    process = await asyncio.create_subprocess_exec("etcd", *command)
-    try:
-        async with httpx.AsyncClient(trust_env=False) as client, asyncio.timeout(PATIENCE):
-            while True:
-                try:
-                    if (await client.get(f"{address}/health")).json()["health"] == "true":
-                        break
-                except httpx.HTTPError:
-                    await asyncio.sleep(0.05)
-        yield address
-    finally:
-        process.kill()
-        await process.wait()
-        for port in ports:
-            port.close()
+    """Run an etcd of one member, and return its address."""
+    async with run_members(folder) as [member]:
+        yield member.address

@@ -11,6 +11,7 @@ from clusterkit.wire.channel import Health
 from clusterkit.wire.session import Outbox
 
 NAMES = [field.name for field in fields(Config) if field.name not in ("timers", "tracebacks", "voters", "etcd")]
+NAMES = [name for name in NAMES if not name.startswith("etcd_")]
 MAY_BE_NONE = {"auto_remove_after", "watchdog", "value_limit"}
 
 

@@ -47,7 +47,7 @@ def _decoded(stdin: TextIO) -> TextIO:
     if not hasattr(buffer, "peek"):
         buffer = io.BufferedReader(buffer)
     start = buffer.peek(4)
-    encoding = json.detect_encoding(start)
+    encoding: str = json.detect_encoding(start)
     if encoding == "utf-8" and not _is_utf8(start):
         encoding = stdin.encoding  # that of the locale
     return io.TextIOWrapper(buffer, encoding)

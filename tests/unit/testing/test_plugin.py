@@ -1,5 +1,9 @@
 """The pytest plugin, as a user meets it: in a project of their own, strict and auto."""
 
+import subprocess
+import sys
+from pathlib import Path
+
 import pytest
 
 # Plain assertions and no other plugins: a tenth of the time that pytester takes otherwise.
@@ -271,3 +275,15 @@ def pytest_asyncio_loop_factories(config, item):
             assert type(asyncio.get_running_loop()).__name__ == "SimulationLoop"
     """
     run(project, source).assert_outcomes(passed=2)
+
+
+def test_the_configuration_in_the_manual_is_complete(tmp_path):
+    root = Path(__file__).parents[3]
+    page = (root / "docs/testing.md").read_text()
+    for name, language in (("pyproject.toml", "toml"), ("conftest.py", "python")):
+        (tmp_path / name).write_text(page.partition(f"```{language}\n")[2].partition("```")[0])
+    (tmp_path / "test_my_actor.py").write_text((root / "examples/test_my_actor.py").read_text())
+    command = [sys.executable, "-m", "pytest", "-q", "-W", "error"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "skipped" not in done.stdout

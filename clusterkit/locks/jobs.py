@@ -1,0 +1,105 @@
+"""How `Locks.once` runs its job: an async function on the event loop, a plain function in a thread."""
+
+import asyncio
+import contextvars
+import inspect
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TypeAlias, cast
+
+from clusterkit.core.foreign_errors import printable
+from clusterkit.errors import LockLost, UsageError
+from clusterkit.locks.lock import Lock
+from clusterkit.runtime import Tasks, Threads
+
+Job: TypeAlias = Callable[[], object] | Callable[[Lock], object]
+"""An async or plain function without arguments, or one that takes the lock."""
+
+_Outcome: TypeAlias = tuple[object, BaseException | None]
+_NEEDS_LOOP = ("no running event loop", "There is no current event loop")
+logger = logging.getLogger("clusterkit.locks")
+
+
+def bind_job(job: Job, lock: Lock) -> Callable[[], object]:
+    """Return a job with its argument: the lock, if it takes one. Raises `UsageError` if it cannot be called."""
+    if not callable(job):
+        raise UsageError(
+            f"{job!r} is not a function: give the async function itself, or a plain one, not the result of a call"
+        )
+    if not _needs_argument(job):
+        return partial(job)
+    try:
+        inspect.signature(job, follow_wrapped=False).bind(lock)
+    except TypeError as error:
+        raise UsageError(
+            f"a job gets at most the lock, and {job!r} needs more ({error}): use functools.partial"
+        ) from None
+    return partial(cast("Callable[[Lock], object]", job), lock)
+
+
+def _needs_argument(job: Job) -> bool:
+    try:
+        inspect.signature(job).bind()
+    except TypeError:
+        return True
+    except ValueError:  # a built-in function without a signature
+        return False
+    return False
+
+
+async def run_job(job: Callable[[], object], lock: Lock, tasks: Tasks) -> None:
+    """Run a job to its end, under a lock that is held."""
+    result = job() if _is_async(job) else await _call_in_thread(job, lock, tasks)
+    if inspect.isawaitable(result):
+        await result
+    elif inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise UsageError(
+            f"job {lock.name!r} is a generator, and calling it runs nothing: give a function without `yield`"
+        )
+
+
+def _is_async(job: Callable[[], object]) -> bool:
+    """Return whether a job belongs on the loop. So does ``lambda: asyncio.gather(...)``, but not ``asyncio.run``."""
+    while isinstance(job, partial):
+        job = job.func
+    if inspect.isfunction(job) and job.__name__ == "<lambda>":
+        return "asyncio" in job.__code__.co_names and "run" not in job.__code__.co_names
+    return any(map(inspect.iscoroutinefunction, (job, type(job).__call__, inspect.unwrap(job))))
+
+
+async def _call_in_thread(job: Callable[[], object], lock: Lock, tasks: Tasks) -> object:
+    """Call a job in a thread of its own. A thread cannot be cancelled, so it keeps the lock if the caller is."""
+    work = partial(contextvars.copy_context().run, _outcome_of, job)
+    running = tasks.spawn(Threads(1, "clusterkit/once").run(work), "job")
+    try:
+        result, error = await asyncio.shield(running)
+    except asyncio.CancelledError:
+        if not running.cancelled():
+            lock.keep_until(tasks.spawn(_finish_alone(running, lock), "cancelled job"))
+        raise
+    if isinstance(error, RuntimeError) and str(error).startswith(_NEEDS_LOOP):
+        return job()  # a plain function that makes a task or a future
+    if error is not None:
+        raise error
+    return result
+
+
+def _outcome_of(job: Callable[[], object]) -> _Outcome:
+    try:
+        return job(), None
+    except BaseException as error:  # noqa: BLE001 - the caller of `once` raises it; in a task, SystemExit would end the loop
+        return None, error
+
+
+async def _finish_alone(running: asyncio.Task[_Outcome], lock: Lock) -> None:
+    """Wait for a thread whose caller is gone, and record its job as done if it succeeds."""
+    result, error = await running
+    if error is not None:
+        logger.warning("job %r failed after its caller was cancelled", lock.name, exc_info=printable(error))
+    elif inspect.iscoroutine(result):
+        result.close()
+    elif not inspect.isawaitable(result):
+        with suppress(LockLost):
+            await lock.finish()

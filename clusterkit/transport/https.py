@@ -1,0 +1,30 @@
+"""TLS for connections to servers that are not nodes, whose certificates name a host."""
+
+import ssl
+
+from clusterkit.errors import ConfigError
+
+
+def client_context(setting: str, ca: str, cert: str, key: str, public: ssl.SSLContext | None = None) -> ssl.SSLContext:
+    """Read the files of the settings ``<setting>_ca``, ``_cert`` and ``_key``, each of which may be empty.
+
+    ``public`` is a context with public CAs; those of the system, including SSL_CERT_FILE, are added to it. Without it
+    only ``ca`` is trusted. Raises `ConfigError`.
+    """
+    context = public or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    if public is not None:
+        context.load_default_certs()
+    try:
+        if ca:
+            context.load_verify_locations(ca)
+    except OSError as error:
+        raise ConfigError(f"cannot read {setting}_ca {ca!r}: {error.strerror or error}") from None
+    try:
+        if cert:
+            context.load_cert_chain(cert, key or None, password="")  # never ask on a terminal
+    except OSError as error:
+        raise ConfigError(
+            f"cannot read {setting}_cert {cert!r} with {setting}_key {key!r}: {error.strerror or error};"
+            " they must be a PEM certificate and its unencrypted key"
+        ) from None
+    return context

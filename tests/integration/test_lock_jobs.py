@@ -1,0 +1,138 @@
+"""The kinds of functions that `once` runs, and what waiters see when their node closes."""
+
+import asyncio
+import contextvars
+import threading
+from functools import partial
+
+import pytest
+
+from clusterkit import Config, Fence, LockLost, LockTimeout, UsageError
+from clusterkit.testing import LocalCluster
+from tests.conftest import eventually
+
+HUNG = 60.0  # seconds
+REQUEST = contextvars.ContextVar("request")
+
+
+@pytest.fixture
+async def cluster():
+    async with LocalCluster(2, config=Config(lock_lease=600.0, call_timeout=HUNG, watchdog=None)) as cluster:
+        yield cluster
+
+
+async def test_a_plain_function_runs_once_in_a_thread_with_the_context_of_its_caller(cluster, tmp_path):
+    runs, fence = [], Fence(tmp_path / "fence")
+
+    def job(lock):
+        with fence(lock):
+            runs.append((threading.current_thread() is threading.main_thread(), REQUEST.get()))
+
+    REQUEST.set(7)
+    assert sorted(await asyncio.gather(*(node.once("job", job) for node in cluster.running))) == [False, True]
+    assert await cluster["a"].once("lambda", lambda lock: job(lock))  # noqa: PLW0108
+    assert runs == [(False, 7)] * 2
+    fence.close()
+
+
+async def test_a_function_that_returns_an_awaitable_is_awaited(cluster):
+    runs = []
+
+    async def work(number):
+        await asyncio.sleep(0)
+        runs.append(number)
+
+    class Callable:
+        async def __call__(self):
+            await work(3)
+
+    def with_a_task():
+        return asyncio.get_running_loop().create_task(work(4))
+
+    jobs = [partial(work, 0), lambda: work(1), lambda: asyncio.gather(work(2)), Callable(), with_a_task]
+    for number, job in enumerate(jobs):
+        assert await cluster["a"].once(f"job-{number}", job)
+    assert runs == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("error", [ValueError("no"), SystemExit(3)])
+async def test_a_plain_function_that_raises_is_not_done(cluster, error):
+    def job():
+        raise error
+
+    with pytest.raises(type(error)):
+        await cluster["a"].once("job", job)
+    assert await cluster["b"].locks.state("job") == "free"
+
+
+async def test_what_a_call_would_not_run_is_refused(cluster):
+    def generator():
+        yield
+
+    async def async_generator():
+        yield
+
+    for job in (generator, async_generator, lambda one, two: None):
+        with pytest.raises(UsageError):
+            await cluster["a"].once("job", job)
+    assert await cluster["a"].locks.state("job") == "free"
+
+
+async def test_a_thread_keeps_the_lock_when_its_caller_is_cancelled(cluster):
+    began, go_on = threading.Event(), threading.Event()
+
+    def job(lock):
+        began.set()
+        go_on.wait(HUNG)
+        lock.check()
+
+    caller = asyncio.create_task(cluster["a"].once("job", job))
+    await eventually(began.is_set)
+    caller.cancel()
+    await asyncio.wait([caller])
+    with pytest.raises(LockTimeout):
+        await cluster["b"].once("job", job, wait=0)
+    go_on.set()
+    assert not await cluster["b"].once("job", job)
+    await eventually(lambda: not cluster["a"].locks.held)
+
+
+async def test_a_thread_that_lost_the_lock_can_tell_and_its_job_is_not_done(cluster):
+    began, go_on, seen = threading.Event(), threading.Event(), []
+
+    def job(lock):
+        began.set()
+        go_on.wait(HUNG)
+        try:
+            lock.check()
+        except LockLost:
+            seen.append("lost")
+
+    caller = asyncio.create_task(cluster["a"].once("job", job))
+    await eventually(began.is_set)
+    await cluster["b"].locks.free("job")
+    with pytest.raises(LockLost):
+        await caller
+    go_on.set()
+    assert await cluster["b"].once("job", lambda: seen.append("again"))
+    assert seen == ["lost", "again"]
+
+
+@pytest.mark.parametrize("drain", [True, False])
+async def test_waiters_are_told_that_their_node_has_closed(cluster, drain, caplog):
+    a, b = cluster.running
+
+    async def enter(lock):
+        async with lock:
+            pytest.fail("it is held by another node")
+
+    async with a.lock("job"):
+        works = [enter(b.lock("job")), enter(b.lock("job", wait=HUNG)), enter(b.elected("job")), b.once("job", print)]
+        waiters = [asyncio.create_task(work) for work in works]
+        await eventually(lambda: b.locks.waiting == len(works))
+        await cluster.stop("b", drain=drain)
+        for waiter in waiters:
+            with pytest.raises(UsageError, match="'job': node b was closed"):
+                await waiter
+    async with a.lock("job", wait=HUNG):
+        assert not caplog.records
