@@ -11,6 +11,7 @@ from clusterkit.store.client.pages import Page, Scope
 from clusterkit.store.client.pending import OnOutcome
 from clusterkit.store.client.status import Holding, StoreStatus
 from clusterkit.store.client.watch import Source
+from clusterkit.store.protocol.fencing import NamedToken
 from clusterkit.store.protocol.operations import KeyOperation, Outcome
 
 
@@ -39,7 +40,16 @@ class Backend(Protocol):
         """Read a key in the quickest way, which may miss the latest writes."""
 
     async def page(self, scope: Scope, after: str, timeout: float | None = None) -> Page:
-        """Return the first keys after one, in order."""
+        r"""Return the first keys after one, in order.
+
+        The prefix of the scope may be empty. Then ``after`` is at least ``"\1"``, and the page has the keys of all stores.
+        """
+
+    async def fences(self, copies: int, after: str, timeout: float | None = None) -> list[NamedToken]:
+        r"""Return the first fences after one, in order: ``"<store>\0<lock>"`` and its highest token. Empty at the end.
+
+        A "fence" operation raises a fence.
+        """
 
     async def watch(self, scope: Scope) -> Source:
         """Begin to watch the keys of a scope."""

@@ -19,6 +19,7 @@ from clusterkit.errors import ClusterError, NoQuorum, StoreError, UsageError
 from clusterkit.kernel.events import StoreConflict
 from clusterkit.runtime import Tasks, clock, entropy, now, task_of
 from clusterkit.store.client.batcher import Work
+from clusterkit.store.client.fences import read_fences
 from clusterkit.store.client.pages import Page, Scope
 from clusterkit.store.client.pending import OnOutcome, PendingOperation, report_to
 from clusterkit.store.client.readers import Readers
@@ -27,6 +28,7 @@ from clusterkit.store.client.status import Holding, StoreStatus
 from clusterkit.store.client.watch import Source
 from clusterkit.store.limits import MAX_VALUE, unpack
 from clusterkit.store.protocol.entries import StoreEntry
+from clusterkit.store.protocol.fencing import NamedToken
 from clusterkit.store.protocol.operations import MOVED, SILENT, KeyOperation, Outcome, outcome_of
 from clusterkit.store.protocol.records import pack_rows, unpack_rows
 from clusterkit.store.protocol.replica import Replica
@@ -93,6 +95,10 @@ class RingBackend:
     async def page(self, scope: Scope, after: str, timeout: float | None = None) -> Page:
         """Return the first keys after one."""
         return await (await self.readers()).page(scope, after, timeout)
+
+    async def fences(self, copies: int, after: str, timeout: float | None = None) -> list[NamedToken]:
+        """Return the first fences after one."""
+        return await read_fences(self, copies, after, timeout)
 
     async def watch(self, scope: Scope) -> Source:
         """Begin to watch the keys of a scope."""
