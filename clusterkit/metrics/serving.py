@@ -5,10 +5,10 @@ import socket
 import sys
 from collections.abc import Callable, Mapping, MutableMapping
 from contextlib import suppress
-from errno import EADDRINUSE
+from errno import EADDRINUSE, EMFILE, ENFILE
 from functools import partial
 from socketserver import TCPServer, ThreadingMixIn
-from threading import BoundedSemaphore
+from threading import Condition
 from typing import Any
 from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
@@ -23,15 +23,16 @@ from clusterkit.forks import keep_from_children
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.metrics.collector import PATIENCE, SILENT, NodeCollector, Reading, is_open, to_families
 from clusterkit.node import Node
-from clusterkit.runtime import Daemon, in_thread, uninterrupted
+from clusterkit.runtime import Daemon, in_thread, machine_time, uninterrupted
 
 logger = logging.getLogger("clusterkit.metrics")
 
 Scope = MutableMapping[str, Any]
 
 _PAUSE = 0.5  # seconds between checks whether to stop, on systems where nothing wakes the thread
-_MOST_CLIENTS = 8  # at once
-_SLOWEST = 5.0  # seconds that a client may neither send nor receive anything
+_MAX_CLIENTS = 16  # served simultaneously
+_SLOWEST = 5.0  # seconds for a client to send its whole request, and to read each part of the answer
+_CROWDED = 0.1  # seconds for the request while other clients wait for a place
 
 
 # -- a port of its own
@@ -84,6 +85,8 @@ class Endpoint:
         with self._server:
             while not wait(0.0):
                 self._server.handle_request()
+                self._server.drop_slow(_SLOWEST)
+            self._server.drop_slow(0.0)
 
     @uninterrupted
     async def aclose(self) -> None:
@@ -98,9 +101,12 @@ class _Server(ThreadingMixIn, WSGIServer):
 
     timeout = _PAUSE
     daemon_threads = True
+    request_queue_size = 1024
 
     def __init__(self, host: str, port: int) -> None:
-        self._places = BoundedSemaphore(_MOST_CLIENTS)
+        self._changed = Condition()  # guards the next two
+        self._clients: set[socket.socket] = set()
+        self._reading: dict[socket.socket, float] = {}  # clients whose request is incomplete, and since when
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         super().__init__((host, port), _Request)
 
@@ -110,21 +116,46 @@ class _Server(ThreadingMixIn, WSGIServer):
         self.server_name, self.server_port = self.server_address[:2]  # type: ignore[assignment]
         self.setup_environ()
 
-    def process_request(self, request: Any, client_address: Any) -> None:
-        """Answer in a thread; wait for a place first."""
-        self._places.acquire()
+    def get_request(self) -> tuple[socket.socket, Any]:
+        """Accept a connection. Without a free descriptor, pause: the port stays readable, so the thread would spin."""
         try:
-            super().process_request(request, client_address)
-        except RuntimeError:  # the system gives no more threads
-            self._places.release()
+            return super().get_request()
+        except OSError as error:
+            if error.errno in (EMFILE, ENFILE):
+                with self._changed:
+                    self._changed.wait(_PAUSE)
             raise
 
-    def process_request_thread(self, request: Any, client_address: Any) -> None:
-        """Answer, and give the place back."""
-        try:
-            super().process_request_thread(request, client_address)
-        finally:
-            self._places.release()
+    def process_request(self, request: Any, client_address: Any) -> None:
+        """Answer in a thread. Wait for a place first, which a client that sends no request must give up."""
+        with self._changed:
+            while len(self._clients) >= _MAX_CLIENTS:
+                self.drop_slow(_CROWDED)
+                self._changed.wait(_CROWDED)
+            self._clients.add(request)
+            self._reading[request] = machine_time()
+        super().process_request(request, client_address)
+
+    def shutdown_request(self, request: Any) -> None:
+        """Give the place back, and close the connection."""
+        with self._changed:
+            self._clients.discard(request)
+            self._reading.pop(request, None)
+            self._changed.notify()
+        super().shutdown_request(request)
+
+    def drop_slow(self, timeout: float) -> None:
+        """End the connections whose request is still incomplete after ``timeout`` seconds."""
+        with self._changed:
+            for request in [request for request, since in self._reading.items() if machine_time() >= since + timeout]:
+                del self._reading[request]
+                with suppress(OSError):
+                    request.shutdown(socket.SHUT_RDWR)  # wakes its thread
+
+    def note_complete(self, request: socket.socket) -> bool:
+        """Note that a request has been read. Return False if it only seems complete because it was dropped."""
+        with self._changed:
+            return self._reading.pop(request, None) is not None
 
     def handle_error(self, request: Any, client_address: Any) -> None:  # noqa: ARG002
         """Log the error: usually the client has disconnected."""
@@ -133,6 +164,11 @@ class _Server(ThreadingMixIn, WSGIServer):
 
 class _Request(WSGIRequestHandler):
     timeout = _SLOWEST
+    server: _Server
+
+    def parse_request(self) -> bool:
+        """Read the header, and return whether the request is to be answered."""
+        return super().parse_request() and self.server.note_complete(self.connection)
 
     def log_message(self, format: str, *args: Any) -> None:  # noqa: A002
         """Log nothing."""

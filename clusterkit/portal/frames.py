@@ -67,12 +67,22 @@ class Frames:
         """
         begin = self._at + HEADER.size
         if begin > len(self._data):
+            self._release()
             return None
         number, length = HEADER.unpack_from(self._data, self._at)
         if length > self._maximum:
             raise ProtocolError(f"a frame of type {number:,} has {length:,} bytes; the maximum is {self._maximum:,}")
         end = begin + length
         if end > len(self._data):
+            self._release()
             return None
         self._at = end
-        return number, bytes(self._data[begin:end])
+        message = bytes(self._data[begin:end])
+        if end > 2 * len(self):
+            self._release()
+        return number, message
+
+    def _release(self) -> None:
+        """Free the bytes that are taken, which a silent connection would otherwise hold indefinitely."""
+        if self._at:
+            self._data, self._at = self._data[self._at :], 0

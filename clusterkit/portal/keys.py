@@ -12,13 +12,18 @@
 from collections import deque
 from typing import Protocol, Self, TypeAlias
 
-from clusterkit.errors import Conflict
+from clusterkit.errors import Conflict, UsageError
 from clusterkit.portal.catch_up import CatchUp, KeyEvent
 from clusterkit.portal.items import PortalItem, check_value, conflict_of, item_of
+from clusterkit.store.changes import StoreEvent
 from clusterkit.store.client.watch import RingWatch
 from clusterkit.store.local import LocalStore
 from clusterkit.store.store import Store
 from clusterkit.store.watch import LocalWatch
+from clusterkit.transport.capacity import throttled_logger
+from clusterkit.wire.payload import PayloadError
+
+logger = throttled_logger("clusterkit.portal.keys")
 
 AnyStore: TypeAlias = LocalStore | Store
 
@@ -112,6 +117,18 @@ class StoreChanges:
 
     async def __anext__(self) -> KeyEvent:
         while not self._ready:
-            event = await anext(self._watch)
+            if (event := await next_event(self._watch)) is None:
+                raise StopAsyncIteration
             self._ready += self._catch_up.take(event)
         return self._ready.popleft()
+
+
+async def next_event(watch: LocalWatch | RingWatch) -> StoreEvent | None:
+    """Return the next event of a store's watch; None at its end. A value that cannot be decoded here is skipped."""
+    while True:
+        try:
+            return await anext(watch, None)
+        except UsageError as error:
+            if not isinstance(error.__cause__, PayloadError):
+                raise
+            logger.warning("a watch skips a value: %s", error)

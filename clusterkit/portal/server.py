@@ -11,6 +11,7 @@ from typing import Self
 from clusterkit.core.identity import format_host_port, parse_host_port
 from clusterkit.errors import ConfigError, ListenError, UsageError
 from clusterkit.portal.keys import AnyStore
+from clusterkit.portal.limits import PortalLimits
 from clusterkit.portal.session import PortalSession, answer_all
 from clusterkit.runtime import Tasks, is_simulated, now, uninterrupted, until
 from clusterkit.transport.base import Listener, Network, Stream
@@ -25,7 +26,6 @@ DEFAULT = "127.0.0.1:7777"
 
 _HANDSHAKE = 10.0  # seconds
 _CLOSE = 1.0  # seconds for a client to take its last answers
-_MAX_CLIENTS = 10_000
 
 
 class Portal:
@@ -61,6 +61,7 @@ class Portal:
         if self._listener is not None:
             raise UsageError("a Portal is opened once: create a new one")
         self._tasks = Tasks("portal")
+        self._limits = PortalLimits()
         try:
             self._listener = await self._network.listen(self._host, self._port, self._accepted)
         except OSError as error:
@@ -79,18 +80,17 @@ class Portal:
         if self._listener is not None:
             await self._listener.aclose()
             await self._tasks.aclose()
+            while self._clients:  # their tasks had not begun
+                self._clients.popitem()[1].abort()
             if self._crowd is not None:
                 self._crowd.close()
 
     def _accepted(self, stream: Stream) -> None:
-        if len(self._clients) < _MAX_CLIENTS:
-            self._tasks.spawn(self._serve(stream), stream.remote)
-        else:
-            logger.warning("refused a client at %s: %d are connected", stream.remote, _MAX_CLIENTS)
-            stream.abort()
+        session = self._clients[stream] = PortalSession(stream, self._store, self._crowd, self._limits)
+        self._tasks.spawn(self._serve(stream, session), stream.remote)
+        self._limits.admit(session)
 
-    async def _serve(self, stream: Stream) -> None:
-        session = self._clients[stream] = PortalSession(stream, self._store, self._crowd)
+    async def _serve(self, stream: Stream, session: PortalSession) -> None:
         try:
             await until(now() + _HANDSHAKE, stream.established())
             await stream.proven()

@@ -7,6 +7,7 @@ Rules:
 - All answers that are there at once leave in one write.
 - A client that reads slowly gets no further answers until it has read: the rest waits in the network, in its own memory.
 - After a frame that is too long nothing is read any more. The client has a second to read the error.
+- Whatever a connection holds is reported to the `PortalLimits`, which may drop it.
 """
 
 import asyncio
@@ -19,7 +20,8 @@ from clusterkit.errors import ClusterError, ConfigError, MessageTooLarge, NoQuor
 from clusterkit.portal.failures import CLOSING, pack_item, response_of
 from clusterkit.portal.frames import HEADER, MAX_LENGTH, Frames, frame
 from clusterkit.portal.items import item_of, text_of
-from clusterkit.portal.keys import AnyStore
+from clusterkit.portal.keys import AnyStore, next_event
+from clusterkit.portal.limits import PortalLimits
 from clusterkit.portal.messages import KINDS, NUMBERS, DecodeError, Kind, PortalMessage, pack, proto, text_field, unpack
 from clusterkit.runtime import Tasks, now, until
 from clusterkit.store.changes import KeyDeleted, KeyPut, Resynced, StoreEvent, Synced
@@ -60,7 +62,15 @@ def answer_all(requests: "list[tuple[PortalSession, bytes]]") -> None:
 class PortalSession:
     """The requests and answers of one connection."""
 
-    def __init__(self, stream: Stream, store: AnyStore, crowd: "Crowd[PortalSession] | None" = None) -> None:
+    def __init__(
+        self,
+        stream: Stream,
+        store: AnyStore,
+        crowd: "Crowd[PortalSession] | None" = None,
+        limits: PortalLimits | None = None,
+    ) -> None:
+        self._limits = limits or PortalLimits()
+        self._is_open = False  # the TLS handshake, if any, is done
         self._stream = stream
         self._crowd = crowd
         self._tcp = stream if isinstance(stream, TcpStream) else None  # what can be in a crowd
@@ -86,6 +96,7 @@ class PortalSession:
 
     async def run(self) -> None:
         """Answer until the client closes the connection; raises `OSError` if it is lost."""
+        self._is_open = True
         if self._pouring is not None:
             await self._pouring.pour(self._receive)
         else:
@@ -102,14 +113,35 @@ class PortalSession:
 
     def abort(self) -> None:
         """Drop the connection."""
-        self._over = self._held = True
+        self._stop_reading()
         self._stream.abort()
+
+    def drop(self, reason: str, text: str) -> None:
+        """Send an error as far as the network takes it immediately, and drop the connection."""
+        if self._is_open:
+            self._stream.write(pack(proto.ErrorResponse(reason=reason, text=text)))
+        self.abort()
 
     async def aclose(self) -> None:
         """End all watches, and the requests that still run."""
-        self._over = self._held = True
-        self._leave()
+        self._stop_reading()
         await self._tasks.aclose()
+
+    def _stop_reading(self) -> None:
+        self._over = self._held = True
+        self._frames = Frames()
+        self._leave()
+        self._limits.discard(self)
+
+    @property
+    def received(self) -> int:
+        """The bytes that the client has sent and that are not yet handled."""
+        return len(self._frames)
+
+    @property
+    def unsent(self) -> int:
+        """The bytes that wait until the client reads."""
+        return self._stream.unsent
 
     # -- reading
 
@@ -135,10 +167,12 @@ class PortalSession:
         self._frames.feed(data)
         if not self._held:
             self._answer()
-        elif self._pouring is not None and not self._paused:
+            return
+        if self._pouring is not None and not self._paused:
             self._paused = True
             self._leave()
             self._pouring.pause()
+        self._report(has_advanced=False)
 
     def answer_to(self, data: bytes) -> bytes | None:
         """Return the answer if this is a single request that has nothing to wait for, as nearly all of those that poll."""
@@ -153,13 +187,14 @@ class PortalSession:
     def write(self, answer: bytes) -> None:
         """Write such an answer."""
         self._stream.write(answer)
+        self._note_idle()
         self._unchecked += len(answer)
         if self._unchecked > _READ:
             self._check_unsent()
 
     def _answer(self) -> None:
         """Answer the frames that are there, as far as there is room."""
-        take = self._frames.take
+        take, before = self._frames.take, len(self._frames)
         try:
             while not self._held and (frame := take()) is not None:
                 self._take(*frame)
@@ -167,9 +202,24 @@ class PortalSession:
                     self._flush()
         except ProtocolError as error:
             self._over = self._held = True
+            self._frames = Frames()
             self._send(response_of(error))
             self._tasks.spawn(self._end(), "end")
         self._flush()
+        self._report(has_advanced=len(self._frames) < before)
+
+    def _report(self, *, has_advanced: bool) -> None:
+        """Tell the limits what this connection holds. While it is held, the rest of a frame is not the client's delay."""
+        is_unfinished = bool(self._frames) and not self._held
+        self._limits.check_received(self, is_unfinished=is_unfinished, has_advanced=has_advanced)
+        if self._running or self._watches:
+            self._limits.occupancy.busy(self)
+        elif has_advanced:
+            self._limits.occupancy.idle(self)
+
+    def _note_idle(self) -> None:
+        if not (self._running or self._watches):
+            self._limits.occupancy.idle(self)
 
     def _go_on(self) -> None:
         """Answer further frames, now that something has ended that may have held them."""
@@ -245,6 +295,7 @@ class PortalSession:
 
     def _end_request(self, answer: PortalMessage, is_ordered: bool) -> None:
         self._running -= 1
+        self._note_idle()
         if is_ordered:
             self._in_order = False
         self._hold()
@@ -276,6 +327,8 @@ class PortalSession:
     def _check_unsent(self) -> None:
         """Read nothing more while the client does not read."""
         self._unchecked = 0
+        if not self._over:
+            self._limits.check_unsent(self)
         if self._stream.unsent > _MAX_UNSENT and not self._draining:
             self._draining = self._held = True
             self._tasks.spawn(self._drain(), "drain")
@@ -302,7 +355,7 @@ class PortalSession:
         taken = 0
         try:
             async with self._store.watch(prefix) as changes:
-                async for event in changes:
+                while (event := await next_event(changes)) is not None:
                     self._send_soon(_event(request, event))
                     taken += 1
                     if taken % _TURN == 0 or self._size + self._stream.unsent > _READ:
@@ -315,6 +368,7 @@ class PortalSession:
             pass  # the connection is lost: `run` ends too
         finally:
             self._watches -= 1
+            self._note_idle()
 
     def _send_soon(self, message: PortalMessage) -> None:
         """Send a message together with all others of this iteration of the loop."""

@@ -21,8 +21,9 @@ from itertools import count
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import AuthFailed, ClusterError, InvalidChecksum, ListenError, ProtocolError, WrongCertificate
-from clusterkit.runtime import Tasks, entropy, now
+from clusterkit.runtime import Tasks, entropy, is_simulated, now
 from clusterkit.transport.base import Listener, Network, Stream
+from clusterkit.transport.capacity import connection_limit
 from clusterkit.transport.handshaking import initiate, respond, until_admitted
 from clusterkit.transport.link import Link
 from clusterkit.transport.link_interfaces import LinkObserver
@@ -181,7 +182,8 @@ class Links:
     def _accepted(self, stream: Stream) -> None:
         self.counters["accepted"] += 1
         self._unproven.add(stream, source_of(stream.remote), self.tasks.spawn(self._serve(stream), "serve"))
-        if len(self._unproven) > self.config.unproven_limit:
+        limit = self.config.unproven_limit
+        if len(self._unproven) > (limit if is_simulated() else connection_limit(limit, 1 / 4)):
             self.counters["evicted"] += 1
             self._unproven.evict()
 

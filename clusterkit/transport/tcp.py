@@ -61,6 +61,12 @@ class TcpStream:
         """Return the descriptor of the socket; negative if there is none."""
         return -1 if self._socket is None else self._socket.fileno()
 
+    def detach(self) -> socket.socket:
+        """Hand an accepted socket to a server with an asyncio protocol of its own, instead of calling `established`."""
+        accepted, self._accepted = self._accepted, None
+        assert accepted is not None
+        return accepted
+
     @classmethod
     async def dial(cls, address: str, port: int) -> "TcpStream":
         """Connect to an address; raises `OSError`."""
@@ -297,6 +303,12 @@ def _bind(address: str, port: int) -> socket.socket:
         return sock
 
 
+async def listen(host: str, port: int, accepted: Callable[[TcpStream], None]) -> TcpListener:
+    """Bind all addresses of ``host``, and start accepting; raises `OSError`."""
+    addresses = [address for address, _ in await runtime.resolve(host, port)]
+    return TcpListener(_bind_all(host, addresses, port), accepted)
+
+
 class TcpNetwork:
     """The real network, with TLS on all connections or on none."""
 
@@ -322,9 +334,7 @@ class TcpNetwork:
 
     async def listen(self, host: str, port: int, accepted: Callable[[Stream], None]) -> Listener:
         """Bind all addresses of ``host``, and start accepting."""
-        addresses = [address for address, _ in await runtime.resolve(host, port)]
         tls = self._tls
-        sockets = _bind_all(host, addresses, port)
         if tls is None:
-            return TcpListener(sockets, accepted)
-        return TcpListener(sockets, lambda stream: accepted(TlsStream(stream, tls)))
+            return await listen(host, port, accepted)
+        return await listen(host, port, lambda stream: accepted(TlsStream(stream, tls)))

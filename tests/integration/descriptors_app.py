@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import resource
 
 from clusterkit import Config, Node
@@ -15,13 +16,17 @@ class _Tell(logging.Handler):
 
 
 async def serve(argument: dict[str, int]) -> None:
-    """Be a node with ``limit`` descriptors; report what is logged, and how often accepting paused."""
+    """Be a node with ``limit`` descriptors, of which only ``free`` are unused if that is given; report what is logged, and how often accepting paused."""
     logging.basicConfig(level=logging.WARNING, handlers=[_Tell()])
     resource.setrlimit(resource.RLIMIT_NOFILE, (argument["limit"], argument["limit"]))
     tasks = Tasks("app")
     async with Node("few@127.0.0.1:0", config=Config(watchdog=None)) as node:
         await node.ring.join("test")
         tasks.spawn(_report_pauses(node), "pauses")
+        if "free" in argument:
+            used = [os.open(os.devnull, os.O_RDONLY)]
+            while used[-1] < argument["limit"] - 1 - argument["free"]:
+                used.append(os.dup(used[0]))
         report(port=node.id.port)
         await node.run_until_signal()
         await tasks.aclose()

@@ -19,7 +19,7 @@ def reports(child: Child, key: str) -> list[Any]:
 
 async def test_a_node_without_descriptors_pauses_and_serves_again_when_there_are_some() -> None:
     async with Processes(environment={"CLUSTERKIT_COOKIE": COOKIE}) as processes:
-        child = await processes.start("few", TARGET, {"limit": LIMIT})
+        child = await processes.start("few", TARGET, {"limit": LIMIT, "free": 8})
         port = (await child.reported("port"))["port"]
         async with asyncio.timeout(30):
             crowd = [await asyncio.open_connection("127.0.0.1", port) for _ in range(CROWD)]
@@ -40,3 +40,16 @@ async def test_a_node_without_descriptors_pauses_and_serves_again_when_there_are
         logged = [(each["logged"], each["traceback"]) for each in child.reports if "logged" in each]
         assert set(logged) == {("WARNING", False)}, reports(child, "text")
         assert len(logged) < pauses  # one for each time that it runs out of them, not for each pause
+
+
+async def test_strangers_cannot_take_all_descriptors_of_a_node() -> None:
+    async with Processes(environment={"CLUSTERKIT_COOKIE": COOKIE}) as processes:
+        child = await processes.start("few", TARGET, {"limit": 2 * LIMIT})
+        port = (await child.reported("port"))["port"]
+        async with asyncio.timeout(60):
+            crowd = [await asyncio.open_connection("127.0.0.1", port) for _ in range(CROWD)]
+            async with Client("127.0.0.1", port, cookie=COOKIE) as client:
+                assert (await client.call("ping"))["name"] == "few"
+        for _, writer in crowd:
+            writer.transport.abort()
+        assert reports(child, "logged") == []

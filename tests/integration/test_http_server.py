@@ -45,7 +45,7 @@ async def test_every_address_of_a_name_has_one_port() -> None:
     server = HttpServer(answer, "localhost", 0)
     port = await server.start()
     try:
-        bound = [sock.getsockname()[:2] for listener in server.servers for sock in listener.sockets]
+        bound = [sock.getsockname()[:2] for sock in server._listener._sockets]
         assert {"127.0.0.1"} <= {host for host, _ in bound} <= {"127.0.0.1", "::1"}
         assert {each for _, each in bound} == {port}
         async with httpx.AsyncClient(trust_env=False) as client:

@@ -12,6 +12,7 @@ from clusterkit import LocalStore
 from clusterkit.errors import ListenError, UsageError
 from clusterkit.portal import Portal
 from clusterkit.portal.frames import HEADER, Frames, frame
+from clusterkit.portal.keys import StoreKeys
 from clusterkit.portal.messages import PortalMessage, pack, proto, unpack
 from clusterkit.runtime import in_thread
 from tests.certificates import Authority
@@ -137,6 +138,18 @@ async def test_values_of_other_programs_are_json(client: Client, store: LocalSto
     answer = await client.ask(proto.GetRequest(key="cart"))
     assert isinstance(answer, proto.ErrorResponse)
     assert answer.reason == "too large"
+
+
+async def test_a_watch_skips_a_value_that_cannot_be_decoded(
+    client: Client, store: LocalStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("clusterkit.store.local.pack", lambda _: b"\xd4\x63\x00")  # an unknown extension type
+        await store.put("a", None)
+    await store.put("b", "readable")
+    assert (await client.ask(proto.WatchRequest(id=1))).item.key == "b"
+    async with StoreKeys(store).watch() as changes:
+        assert (await anext(changes)).key == "b"
 
 
 # -- bad input

@@ -3,31 +3,123 @@
 Rules: the node handles signals; a port that cannot be bound raises `ListenError`; the server stops in
 two steps, so that waiting requests get an error in between; every connection is closed, even if its client
 does not read.
+
+uvicorn limits neither the number of connections nor the time for a request to arrive, and asyncio logs a traceback for each
+accept without a free descriptor. So our own listener accepts the connections, and `_Connection` has the timeouts.
 """
 
 import asyncio
 import contextlib
-import errno
-import os
 import socket
-from collections.abc import Generator, Sequence
-from typing import Any
+from collections.abc import Generator
+from typing import Any, cast
 
+import h11
 import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from clusterkit.core.identity import format_host_port
 from clusterkit.errors import ListenError
-from clusterkit.runtime import Tasks, now, resolve, until
+from clusterkit.forks import keep_from_children
+from clusterkit.runtime import Tasks, now, uninterrupted, until
+from clusterkit.transport.capacity import Occupancy, connection_limit, throttled_logger
+from clusterkit.transport.tcp import TcpListener, TcpStream, listen
 
-_NOT_OURS = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)  # the host name has an address that is not of this machine
+logger = throttled_logger("clusterkit.http")
+
+MAX_CONNECTIONS = 4096
+REQUEST_TIMEOUT = 10.0  # seconds for the header and the body of a request to arrive
+WRITE_TIMEOUT = 30.0  # seconds in which a client must read something of its response
+MAX_UNSENT = 64 << 20  # bytes of all responses, above which the next timeout applies
+_SHORT_WRITE_TIMEOUT = 2.0
+_FULL = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+_TICK = 1.0  # seconds between two checks of the timeouts
 _LATE = 0.3  # seconds for waiting requests to get their error, and for uvicorn to end
 
 
-class HttpServer(uvicorn.Server):
-    """An ASGI app on a host and port, served from `start` to `aclose`; port 0 chooses a free one."""
+class _Connection(H11Protocol):
+    """A connection that keeps its server's `Occupancy` up to date, and knows when its client is too slow."""
 
-    def __init__(self, app: Any, host: str, port: int) -> None:
+    def __init__(self, server: "HttpServer", accepted: socket.socket) -> None:
+        super().__init__(server.config, server.server_state, {})
+        self.logger = logger
+        self.socket = accepted
+        self._occupancy = server.occupancy
+        self._is_dropped = False
+        self._waiting_since = self._progressed_at = now()
+        self._unsent = 0
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        """Begin, unless the connection was dropped before."""
+        super().connection_made(transport)
+        if self._is_dropped:
+            transport.abort()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Give up the place."""
+        self._occupancy.discard(self)
+        super().connection_lost(exc)
+
+    def handle_events(self) -> None:
+        """Parse what has arrived."""
+        super().handle_events()
+        if self._is_answering:
+            self._occupancy.busy(self)
+
+    def on_response_complete(self) -> None:
+        """Wait for the next request."""
+        self._waiting_since = now()
+        if not self.unsent:
+            self._occupancy.idle(self)
+        super().on_response_complete()
+
+    @property
+    def _is_answering(self) -> bool:
+        is_request_complete = self.conn.their_state not in (h11.IDLE, h11.SEND_BODY, h11.ERROR)
+        return is_request_complete and self.cycle is not None and not self.cycle.response_complete
+
+    @property
+    def unsent(self) -> int:
+        """The bytes that wait until the client reads."""
+        return self.transport.get_write_buffer_size()
+
+    def check(self, write_timeout: float) -> None:
+        """Drop the connection if its request is overdue, or if the client has stopped reading."""
+        unsent, before = self.unsent, self._unsent
+        self._unsent = unsent
+        if unsent < before or not before:
+            self._progressed_at = now()
+        if unsent:
+            self._waiting_since = now()
+            if now() >= self._progressed_at + write_timeout:
+                self.drop()
+            elif now() >= self._progressed_at + _TICK:
+                self._occupancy.idle(self)
+        elif not self._is_answering and now() >= self._waiting_since + REQUEST_TIMEOUT:
+            self.drop()
+        elif self.cycle is not None and self.cycle.response_started:
+            self._occupancy.idle(self)  # also an event stream: it never ends, and its client reconnects
+
+    def close_unused(self) -> None:
+        """Close the socket if the event loop has not taken it over."""
+        if self.transport is None:
+            self.socket.close()
+
+    def drop(self) -> None:
+        """Close the connection immediately."""
+        self._is_dropped = True
+        self._occupancy.discard(self)
+        if self.transport is not None:
+            self.transport.abort()
+
+
+class HttpServer(uvicorn.Server):
+    """An ASGI app on a host and port, served from `start` to `aclose`; port 0 chooses a free one.
+
+    Its connections take at most this ``share`` of the files that the process may open.
+    """
+
+    def __init__(self, app: Any, host: str, port: int, *, share: float = 1 / 2) -> None:
         super().__init__(
             uvicorn.Config(
                 app,
@@ -42,8 +134,9 @@ class HttpServer(uvicorn.Server):
                 proxy_headers=False,
             )
         )
+        self.occupancy: Occupancy[_Connection] = Occupancy(connection_limit(MAX_CONNECTIONS, share))
+        self._listener: TcpListener | None = None
         self._tasks = Tasks("http")
-        self._listening = asyncio.Event()
         self._ending = asyncio.Event()
 
     @contextlib.contextmanager
@@ -53,31 +146,59 @@ class HttpServer(uvicorn.Server):
 
     async def start(self) -> int:
         """Listen; return the port. Raises `ListenError`."""
-        sockets = await _bind(self.config.host, self.config.port)
-        self._serving = self._tasks.spawn(self.serve(sockets), "serve")
-        listening = self._tasks.spawn(self._listening.wait(), "listening")
-        await asyncio.wait({self._serving, listening}, return_when=asyncio.FIRST_COMPLETED)
-        if self._serving.done():
-            self._serving.result()
-        return int(sockets[0].getsockname()[1])
+        host, port = self.config.host, self.config.port
+        self.config.load()
+        try:
+            self._listener = await listen(host, port, self._accepted)
+        except OSError as error:
+            raise ListenError(
+                f"cannot serve HTTP on {format_host_port(host, port)}: {error.strerror or error}"
+            ) from None
+        self._serving = self._tasks.spawn(self.serve([]), "serve")
+        return self._listener.port
 
-    async def startup(self, sockets: list[socket.socket] | None = None) -> None:
-        """Listen, then set the event that `start` waits for."""
-        await super().startup(sockets)
-        self._listening.set()
+    def _accepted(self, stream: TcpStream) -> None:
+        connection = _Connection(self, stream.detach())
+        evicted = self.occupancy.admit(connection)
+        if evicted is not None:
+            limit = self.occupancy.limit
+            logger.warning(
+                "the HTTP server is at its limit of %d connections (see `ulimit -n`): closing unused ones", limit
+            )
+            evicted.drop()
+        if evicted is connection:
+            with connection.socket, contextlib.suppress(OSError):
+                connection.socket.send(_FULL)
+            return
+        keep_from_children(connection.socket)
+        connecting = self._tasks.spawn(self._connect(connection), "connect")
+        connecting.add_done_callback(lambda _: connection.close_unused())
+
+    async def _connect(self, connection: _Connection) -> None:
+        try:
+            await asyncio.get_running_loop().connect_accepted_socket(lambda: connection, connection.socket)
+        except OSError:  # the client is gone already
+            connection.drop()
 
     async def main_loop(self) -> None:
-        """Wait until the server stops; update the date header once a second."""
+        """Wait until the server stops; once a second, update the date header and check the timeouts."""
         while not await self.on_tick(0):
+            connections = cast("list[_Connection]", list(self.server_state.connections))
+            is_short_of_memory = sum(connection.unsent for connection in connections) > MAX_UNSENT
+            for connection in connections:
+                connection.check(_SHORT_WRITE_TIMEOUT if is_short_of_memory else WRITE_TIMEOUT)
             with contextlib.suppress(TimeoutError):
-                await until(now() + 1.0, self._ending.wait())
+                await until(now() + _TICK, self._ending.wait())
 
     async def stop(self, grace: float) -> None:
         """Accept no more connections, close idle ones, and wait ``grace`` seconds for running requests."""
+        if self._listener is not None:
+            await self._listener.aclose()
         self.should_exit = True
         self._ending.set()
         await asyncio.wait({self._serving}, timeout=grace)
 
+    @uninterrupted
     async def aclose(self) -> None:
         """Cancel the remaining requests, then abort all connections."""
         self.force_exit = True
@@ -89,30 +210,3 @@ class HttpServer(uvicorn.Server):
             connection.transport.abort()
         await asyncio.wait({self._serving}, timeout=_LATE)
         await self._tasks.aclose()
-
-
-async def _bind(host: str, port: int) -> list[socket.socket]:
-    """Bind all addresses of ``host`` that are of this machine to the same port."""
-    try:
-        return _bind_each([address for address, _ in await resolve(host, port)], port)
-    except OSError as error:
-        reason = os.strerror(error.errno).lower() if error.errno and error.errno > 0 else str(error.strerror or error)
-        raise ListenError(f"cannot serve HTTP on {format_host_port(host, port)}: {reason}") from None
-
-
-def _bind_each(addresses: Sequence[str], port: int) -> list[socket.socket]:
-    with contextlib.ExitStack() as undo:
-        bound: list[socket.socket] = []
-        for address in addresses:
-            family = socket.AF_INET6 if ":" in address else socket.AF_INET
-            try:
-                sock = undo.enter_context(socket.create_server((address, port), family=family))
-            except OSError as error:
-                if error.errno not in _NOT_OURS or (address == addresses[-1] and not bound):
-                    raise
-            else:
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # accepted connections inherit it
-                bound.append(sock)
-                port = int(sock.getsockname()[1])
-        undo.pop_all()
-        return bound

@@ -10,6 +10,7 @@ from clusterkit.portal.keys import AnyStore, StoreKeys
 from clusterkit.portal.scheduler.transfer import Transfer
 from clusterkit.portal.scheduler.web import transfer_app
 
+_SHARE = 1 / 8  # of the open files: the Portal takes up to a half, and its node a quarter
 _GRACE = 0.5  # seconds for running requests to finish
 
 
@@ -19,7 +20,7 @@ def transfer_server(host: str, port: int, names: Collection[str] = ()) -> Server
     @asynccontextmanager
     async def serve(store: AnyStore) -> AsyncIterator[str]:
         async with Transfer(StoreKeys(store)) as transfer:
-            server = HttpServer(transfer_app(transfer, names=(host, *names)), host, port)
+            server = HttpServer(transfer_app(transfer, names=(host, *names)), host, port, share=_SHARE)
             bound = await server.start()
             address = format_host_port(host, bound)
             line = f"manages workers on http://{address}"

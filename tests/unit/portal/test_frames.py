@@ -44,3 +44,11 @@ def test_a_frame_that_is_too_long_is_refused_by_its_header() -> None:
     longest = Frames()
     longest.feed(frame(2, bytes(MAX_LENGTH)))
     assert longest.take() == (2, bytes(MAX_LENGTH))
+
+
+@pytest.mark.parametrize("rest", [b"", b"\0", frame(2, b"abc")[:-1]])
+def test_a_frame_that_is_taken_holds_no_memory(rest: bytes) -> None:
+    frames = Frames()
+    frames.feed(frame(2, bytes(100_000)) + rest)
+    assert (frames.take(), frames.take()) == ((2, bytes(100_000)), None)
+    assert frames._data == rest

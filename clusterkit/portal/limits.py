@@ -1,0 +1,87 @@
+"""The limits that all clients of one Portal share: connections, memory, and the time for a frame."""
+
+import asyncio
+from collections import OrderedDict
+from typing import Protocol
+
+from clusterkit.runtime import now
+from clusterkit.transport.capacity import Budget, Occupancy, connection_limit, throttled_logger
+
+logger = throttled_logger("clusterkit.portal.limits")
+
+MAX_CLIENTS = 10_000  # or half of the files that the process may open
+MAX_RECEIVED = 64 << 20  # bytes of frames that are unfinished or wait for their turn
+MAX_UNSENT = 128 << 20  # bytes of answers that clients have not read
+FRAME_TIMEOUT = 15.0  # seconds from the first byte of a frame to its last
+
+
+class LimitedClient(Protocol):
+    """A connection, as the limits see it."""
+
+    @property
+    def received(self) -> int:
+        """The bytes that it has sent and that are not yet handled."""
+
+    @property
+    def unsent(self) -> int:
+        """The bytes that wait until it reads."""
+
+    def drop(self, reason: str, text: str) -> None:
+        """Send an error if the client reads, and close the connection."""
+
+
+class PortalLimits:
+    """Closes the connections that exceed a limit."""
+
+    def __init__(self) -> None:
+        self.occupancy: Occupancy[LimitedClient] = Occupancy(connection_limit(MAX_CLIENTS, 1 / 2))
+        self._received: Budget[LimitedClient] = Budget(MAX_RECEIVED, lambda client: client.received)
+        self._unsent: Budget[LimitedClient] = Budget(MAX_UNSENT, lambda client: client.unsent)
+        self._deadlines: OrderedDict[LimitedClient, float] = OrderedDict()  # of unfinished frames, earliest first
+        self._timer: asyncio.TimerHandle | None = None
+
+    def admit(self, client: LimitedClient) -> None:
+        """Count a new connection. If there are too many, drop an unused one, or else this one."""
+        if (evicted := self.occupancy.admit(client)) is not None:
+            limit = self.occupancy.limit
+            logger.warning("the Portal is at its limit of %d connections (see `ulimit -n`): closing unused ones", limit)
+            evicted.drop("closing", f"this Portal is at its limit of {limit:,} connections")
+
+    def check_received(self, client: LimitedClient, *, is_unfinished: bool, has_advanced: bool) -> None:
+        """Count what a client has sent. ``has_advanced`` says that a frame was completed since the last call."""
+        if has_advanced or not is_unfinished:
+            self._deadlines.pop(client, None)
+        if is_unfinished:
+            self._deadlines.setdefault(client, now() + FRAME_TIMEOUT)
+            self._set_timer()
+        for evicted in self._received.update(client):
+            logger.warning("unfinished frames take %d MiB: closing the slowest connections", MAX_RECEIVED >> 20)
+            evicted.drop("closing", "this Portal has no more memory for unfinished frames")
+
+    def check_unsent(self, client: LimitedClient) -> None:
+        """Count what a client has not read."""
+        for evicted in self._unsent.update(client):
+            logger.warning("unread answers take %d MiB: closing the slowest connections", MAX_UNSENT >> 20)
+            evicted.drop("closing", "this Portal has no more memory for unread answers")
+
+    def _set_timer(self) -> None:
+        if self._timer is None and self._deadlines:
+            self._timer = asyncio.get_running_loop().call_at(next(iter(self._deadlines.values())), self._expire)
+
+    def _expire(self) -> None:
+        self._timer = None
+        while self._deadlines and next(iter(self._deadlines.values())) <= now():
+            client = self._deadlines.popitem(last=False)[0]
+            logger.warning("closed a connection whose frame was not complete after %g s", FRAME_TIMEOUT)
+            client.drop("protocol", f"a frame must be complete {FRAME_TIMEOUT:g} s after its first byte")
+        self._set_timer()
+
+    def discard(self, client: LimitedClient) -> None:
+        """Stop counting a connection."""
+        self.occupancy.discard(client)
+        self._received.discard(client)
+        self._unsent.discard(client)
+        self._deadlines.pop(client, None)
+        if self._timer is not None and not self._deadlines:
+            self._timer.cancel()
+            self._timer = None

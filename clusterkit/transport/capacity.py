@@ -1,0 +1,140 @@
+"""Limits that keep the clients of one port from using up the descriptors, the memory or the log of the process."""
+
+import logging
+import sys
+from collections import OrderedDict
+from collections.abc import Callable
+from math import inf
+from typing import Generic, TypeVar
+
+from clusterkit.runtime import machine_time
+
+K = TypeVar("K")
+_QUIET = 60.0  # seconds until a warning is repeated
+
+
+def connection_limit(limit: int, share: float) -> int:
+    """Return ``limit``, or less if that is more than this share of the files that the process may open."""
+    if sys.platform == "win32":
+        return limit
+    import resource  # noqa: PLC0415 - Windows lacks it
+
+    files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    if files == resource.RLIM_INFINITY:
+        return limit
+    return max(1, min(limit, int(files * share)))
+
+
+class Occupancy(Generic[K]):
+    """The connections of a port, at most ``limit``. When it is full, an unused connection makes room for a new one.
+
+    A connection is new until its first request is complete, and then idle or busy. A busy one is never closed. New ones go
+    first once they take a quarter of the places, so that a flood of silent clients cannot displace those that work.
+
+    >>> port = Occupancy(2)
+    >>> port.admit("ada"), port.admit("bob"), port.busy("ada"), port.admit("eve")
+    (None, None, None, 'bob')
+    """
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self._new: OrderedDict[K, None] = OrderedDict()  # oldest first
+        self._idle: OrderedDict[K, None] = OrderedDict()  # least recently used first
+        self._busy: set[K] = set()
+
+    def __len__(self) -> int:
+        return len(self._new) + len(self._idle) + len(self._busy)
+
+    def admit(self, connection: K) -> K | None:
+        """Add a connection. Return the one that the caller must close, if any: it is this one when all others are busy."""
+        evicted = None
+        if len(self) >= self.limit:
+            unused = self._idle if self._idle and len(self._new) <= self.limit // 4 else self._new
+            if not unused:
+                return connection
+            evicted = unused.popitem(last=False)[0]
+        self._new[connection] = None
+        return evicted
+
+    def idle(self, connection: K) -> None:
+        """Note that a connection was used just now, and may be closed to make room."""
+        if connection in self._idle:
+            self._idle.move_to_end(connection)
+        elif self.discard(connection):
+            self._idle[connection] = None
+
+    def busy(self, connection: K) -> None:
+        """Note that a connection waits for an answer."""
+        if connection not in self._busy and self.discard(connection):
+            self._busy.add(connection)
+
+    def discard(self, connection: K) -> bool:
+        """Remove a connection, and return whether it was there."""
+        count = len(self)
+        self._new.pop(connection, None)
+        self._idle.pop(connection, None)
+        self._busy.discard(connection)
+        return len(self) < count
+
+
+class Budget(Generic[K]):
+    """Bytes that all connections together may hold. ``measure`` returns what one of them holds now.
+
+    >>> held = {"ada": 6, "bob": 6}
+    >>> budget = Budget(10, held.__getitem__)
+    >>> budget.update("ada"), budget.update("bob")
+    ([], ['ada'])
+    """
+
+    def __init__(self, limit: int, measure: Callable[[K], int]) -> None:
+        self.limit = limit
+        self.total = 0
+        self._measure = measure
+        self._held: OrderedDict[K, int] = OrderedDict()  # longest without progress first
+
+    def update(self, connection: K) -> list[K]:
+        """Measure a connection. Return those that the caller must close: the ones that have been stalled the longest."""
+        self.discard(connection)
+        self._add(connection, self._measure(connection))
+        evicted = []
+        while self.total > self.limit:
+            oldest, before = self._held.popitem(last=False)
+            self.total -= before
+            if (size := self._measure(oldest)) < before:
+                self._add(oldest, size)
+            else:
+                evicted.append(oldest)
+        return evicted
+
+    def _add(self, connection: K, size: int) -> None:
+        if size:
+            self._held[connection] = size
+            self.total += size
+
+    def discard(self, connection: K) -> None:
+        """Remove a connection."""
+        self.total -= self._held.pop(connection, 0)
+
+
+class Throttle(logging.Filter):
+    """Lets each warning of a logger pass once a minute, so that clients cannot fill the log."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._passed: dict[object, float] = {}  # by format string
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Return whether a record is logged."""
+        if record.levelno != logging.WARNING:
+            return True
+        if machine_time() < self._passed.get(record.msg, -inf) + _QUIET:
+            return False
+        self._passed[record.msg] = machine_time()
+        return True
+
+
+def throttled_logger(name: str) -> logging.Logger:
+    """Return a logger with a `Throttle`."""
+    logger = logging.getLogger(name)
+    logger.addFilter(Throttle())
+    return logger
