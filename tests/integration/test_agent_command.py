@@ -103,6 +103,31 @@ async def test_the_next_agent_takes_over_the_workers(
     assert not is_running(*guard)
 
 
+async def test_jobs_that_end_without_an_agent_do_not_run_again(portal: tuple[str, Transfer], tmp_path: Path) -> None:
+    address, transfer = portal
+    script = "echo $CLUSTERKIT_WORKER >> runs; until test -e finish; do sleep 0.1; done; exit $0"
+    tasks = {
+        "good": Task(("sh", "-c", script, "0"), str(tmp_path), restart="on-failure"),
+        "bad": Task(("sh", "-c", script, "3"), str(tmp_path), restart="never"),
+    }
+    async with PortalClient(address) as keys:
+        async with Agent("one", tasks, keys, tmp_path / "state", lease=float(LEASE), leave_running=True):
+            await eventually(transfer.hosts, PATIENCE)
+            for task in tasks:
+                await transfer.create(task, 1)
+            await eventually(lambda: len(pids(transfer)) == 2, PATIENCE)
+        (tmp_path / "finish").touch()
+        state = read_state(str(tmp_path / "state" / "workers.json"))
+        await eventually(lambda: not any(is_running(*each) for each in state["keepers"].values()), PATIENCE)
+        async with Agent("one", tasks, keys, tmp_path / "state", lease=float(LEASE)):
+            expected = [("failed", "exit code 3"), ("done", None)]
+            await eventually(
+                lambda: [(row["state"], row.get("why")) for row in transfer.workers()] == expected, PATIENCE
+            )
+            await eventually(lambda: not list((tmp_path / "state" / "exits").iterdir()), PATIENCE)
+    assert sorted((tmp_path / "runs").read_text().split()) == ["bad-1", "good-1"]
+
+
 @pytest.mark.parametrize("cause", ["connection refused", "not a Portal"])
 async def test_an_agent_says_why_no_portal_answers(
     cause: str, tmp_path: Path, caplog: pytest.LogCaptureFixture

@@ -15,7 +15,7 @@ from clusterkit.portal.scheduler.tasks import Task
 from clusterkit.runtime import now
 from clusterkit.store.changes import KeyDeleted, KeyPut, Synced
 
-TASKS = {"work": Task(("work",), stop_timeout=2.0)}
+TASKS = {"work": Task(("work",), stop_timeout=2.0), "job": Task(("job",), restart="never", stop_timeout=2.0)}
 
 
 class Way:
@@ -165,6 +165,7 @@ class SimulatedProcesses(WorkerProcesses):
             self.machine.world.mistakes += [
                 f"{now():.2f}: {name} starts on {self.machine.name}, runs on {elsewhere}"
             ] * bool(elsewhere)
+            self.machine.world.starts.append(name)
             self.running[name] = Running(task, 1, "", since)
         return {}
 
@@ -193,6 +194,7 @@ class World:
         self.agents: dict[str, Agent] = {}
         self.ways: dict[str, Way] = {}
         self.mistakes: list[str] = []
+        self.starts: list[str] = []
 
     async def start(self, name: str) -> None:
         self.ways[name] = Way(self.keys, self.rng)

@@ -159,6 +159,41 @@ async def lose() -> None:
             await hosts.aclose()
 
 
+async def run_jobs(seed: int) -> None:
+    """Jobs with restart="never" are created and end while agents die, stop, are cut off and have full disks."""
+    rng = Random(seed)
+    async with world(rng) as hosts, Transfer(hosts.keys) as transfer:
+        await asyncio.sleep(6.0)
+        for number in range(20):
+            await hosts.keys.set(f"workers/job-{number}", '{"task": "job"}')
+            await asyncio.sleep(rng.choice([0.0, 0.1, 1.0]))
+            name = rng.choice(list(hosts.machines))
+            for job in list(hosts.machines[name].running)[:1]:
+                hosts.machines[name].end(job, rng.choice([0, 1]))
+            pause = rng.choice([0.1, 3.0, 8.0])
+            match fault := rng.choice(["kill", "stop", "cut", "disk"]):
+                case "kill" | "stop":
+                    await (hosts.kill(name) if fault == "kill" else hosts.agents.pop(name).__aexit__())
+                    await asyncio.sleep(pause)
+                    await hosts.start(name)
+                case "cut":
+                    hosts.ways[name].cut()
+                    await asyncio.sleep(pause)
+                    hosts.ways[name].heal()
+                case "disk":
+                    await hosts.machines[name].fill(pause)
+        await asyncio.sleep(3 * SETTLED)
+        assert len(hosts.starts) == len(set(hosts.starts))
+        states = {row["id"]: row["state"] for row in transfer.workers()}
+        assert {name for name, state in states.items() if state not in ("done", "failed")} == hosts.where().keys()
+        assert {name for name, state in states.items() if state == "done"} <= set(hosts.starts)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_job_runs_at_most_once_whatever_fails(seed: int) -> None:
+    simulate(run_jobs, seed, seed=seed)
+
+
 def test_a_worker_that_is_killed_with_its_lease_says_so(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "clusterkit.scheduler")
     simulate(lose)

@@ -90,7 +90,10 @@ def read_file(file: Path) -> "dict[str, Task]":
     example = 'for example: [resize], and below it command = ["python", "resize.py"]'
     try:
         with file.open("rb") as opened:
-            tables = parse_toml(opened.read(_MOST))
+            data = opened.read(_MOST + 1)
+        if len(data) > _MOST:
+            raise usage(f"{file} is too large: a file of tasks has up to {_MOST:,} bytes")
+        tables = parse_toml(data)
     except OSError as error:
         raise usage(f"cannot read the tasks in {file}: {error.strerror or error}", example) from None
     except ValueError as error:
@@ -114,11 +117,11 @@ def _in_directory(name: str, task: "Task", file: Path) -> "Task":
 
 
 def _check_program(name: str, task: "Task", file: Path) -> None:
-    """Look for the program of a task as the shell will that starts it: in the directory and with the variables of the task."""
+    """Look for the program of a task as its keeper will: in the directory and with the variables of the task."""
     program = task.command[0]
     path = task.environment.get("PATH", os.environ.get("PATH"))
     if path is None:
-        return  # the shell has a default of its own
+        return  # the keeper has a default of its own
     folders = os.pathsep.join(str(Path(task.directory, each)) for each in path.split(os.pathsep))
     if shutil.which(str(Path(task.directory, program)) if "/" in program else program, path=folders) is None:
         message = f"{file}: task {name!r}: command: there is no program {program!r} that can be run"

@@ -1,7 +1,7 @@
 """The agent of one host: runs the workers that the Portal gives it, and reports them.
 
 While it has the `lease` on the name of its host, nobody else runs these workers. When the lease ends, because the agent is cut
-off from all Portals, hangs or was killed, `guard` kills them.
+off from all Portals, hangs or was killed, `guard` and each worker's `keeper` kill them.
 
 When the disk is full, no worker can start. Then the agent reports no tasks, and only the workers that run, so that other hosts
 get the rest. Later it takes another id and reports its tasks before it accepts workers again: so none starts here that has
@@ -17,6 +17,7 @@ import signal
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from math import inf
 from pathlib import Path
 from typing import Any, Self, TypeVar
@@ -42,6 +43,8 @@ _QUICKLY = 0.1  # seconds between two reports when something changes
 _RETRY = 0.25  # seconds
 _STOPPED = 5.0  # seconds more than the longest stop_timeout, for all workers to end
 _MOST_WRITES = 32  # at once
+_MAX_STARTS = 4  # in one batch: the renewal of the lease waits for the same thread
+_FLUSH = 5.0  # seconds to write the last records when the agent ends
 _NEXT = {"waiting": "starts again", "done": "is done"}
 logger = logging.getLogger("clusterkit.scheduler")
 
@@ -101,6 +104,8 @@ class Agent:
             raise
         for name, each in self._processes.running.items():
             self._roster.adopt(name, each.task, now())
+        for name, code in self._processes.ended_before.items():
+            self._roster.adopt_end(name, code)
         former = self._processes.agent
         self._lease = Lease(self._ways, self.host, self._duration, former, self._extend, self._kill_all)
         self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -202,17 +207,19 @@ class Agent:
         while True:
             await self._to_write.wait()
             self._to_write.clear()
-            if not lease.is_held or self._is_stopping:
-                continue
-            records = self._roster.records_to_write(self._mirror.values, lease.agent)
-            changes = [(name, each) for name, each in records.items() if each.done or self._may_start]
+            changes = [(name, each, self._mirror.versions[name]) for name, each in self._changes(lease).items()]
+            if obsolete := self._roster.take_obsolete():
+                await self._do(partial(self._processes.forget, obsolete))
             for at in range(0, len(changes), _MOST_WRITES):
                 await asyncio.gather(*(self._write(*change) for change in changes[at : at + _MOST_WRITES]))
 
-    async def _write(self, name: str, record: Worker) -> None:
-        version = self._mirror.versions.get(name)
-        if version is None:
-            return
+    def _changes(self, lease: Lease) -> dict[str, Worker]:
+        if not (lease.is_held and self._mirror.is_complete):
+            return {}
+        accept = self._may_start and not self._is_stopping
+        return self._roster.records_to_write(self._mirror.values, lease.agent, accept=accept)
+
+    async def _write(self, name: str, record: Worker, version: str) -> None:
         try:
             write = self._keys.set(WORKERS + name, record.pack(), version=version)
             await until(now() + self._duration / 2, write)
@@ -238,19 +245,21 @@ class Agent:
             why = f"killed: the lease of {self._duration:g} s was over (`--lease`)" if is_over else ""
             self._roster.ended(name, now(), code, why)
             self._log_end(name, why)
+            self._to_report.set()
+            self._to_write.set()
         self._killed &= self._roster.processes
         if self._processes.failure:
             self._may_start = self._reports_tasks = False
         is_held, may_start = lease.is_held, self._may_start  # of this moment, as the orders are
-        records = self._mirror.values if is_held and not self._is_stopping else {}
+        records = self._mirror.values if is_held and not self._is_stopping else None
         before = self._roster.report()
         orders = self._roster.step(now(), records, lease.agent)
         if not is_held:
             await self._kill_all()
         for name, number in orders.signals.items():
             await self._do(partial(self._processes.signal, name, number))
-        if orders.start and may_start:
-            await self._start(orders.start)
+        if orders.start and may_start and not self._is_stopping:
+            await self._start(dict(islice(orders.start.items(), _MAX_STARTS)))  # the rest stays due
         if self._roster.report() != before:
             self._to_report.set()
             self._to_write.set()
@@ -266,6 +275,8 @@ class Agent:
 
     async def _start(self, workers: Mapping[str, tuple[str, Task]]) -> None:
         variables = {"CLUSTERKIT_AGENT": self.host}
+        for name in workers:
+            self._roster.starting(name)
         errors = await self._do(partial(self._processes.start, workers, variables, wall_time()))
         for name, (task, _) in workers.items():
             if name in errors:
@@ -295,6 +306,9 @@ class Agent:
 
     async def _leave(self, lease: Lease) -> None:
         """Let the workers go on without an agent."""
+        self._worked.cancel()
+        self._is_stopping = True
+        await self._flush(lease)
         await self._tasks.aclose()
         if not await lease.renew(self._describe, LEFT_RUNNING):
             await lease.renew(self._describe, LEFT_RUNNING)
@@ -302,10 +316,17 @@ class Agent:
     async def _stop(self, lease: Lease) -> None:
         """Stop all workers, then let others have them."""
         self._is_stopping = True
-        longest = max((each.stop_timeout for each in self._roster.tasks.values()), default=0.0)
         self._wake()
-        await asyncio.wait({self._worked}, timeout=longest + _STOPPED)
+        await asyncio.wait({self._worked}, timeout=self._roster.stop_timeout + _STOPPED)
+        await self._flush(lease)
         await self._tasks.aclose()
         await self._kill_all()
         await self._do(self._processes.take_ended)
         await lease.release()
+
+    async def _flush(self, lease: Lease) -> None:
+        """Wait until the records show which workers are done, so that no other host runs them again."""
+        deadline = now() + _FLUSH
+        while self._changes(lease) and now() < deadline and not self._failed.done():
+            self._to_write.set()
+            await asyncio.sleep(_QUICKLY)

@@ -91,7 +91,7 @@ class Lifecycle:
         if self.state == "stopping":
             self.state, self.due = "stopped", inf
             return
-        self.why = why or _describe(code)
+        self.why = why or describe_exit(code)
         if code == 0 and self.task.restart != "always":
             self.state, self.due = "done", inf
         elif self.task.restart == "never":
@@ -115,7 +115,7 @@ _SIGNALS = {each.value: each.name for each in Signals}
 _OF_SHELLS = {126: "the command cannot be run", 127: "the command was not found"}
 
 
-def _describe(code: int | None) -> str:
+def describe_exit(code: int | None) -> str:
     """Say how a process ended."""
     if code is None:
         return "exit code unknown: another agent had started it"

@@ -30,6 +30,8 @@ class Mirror(Generic[T]):
         self.versions: dict[str, str] = {}
         self.is_complete = False
         """Whether all that was there when it began has come."""
+        self.failure = ""
+        """Why the copy is out of date; empty while the watch works."""
 
     async def run(self) -> None:
         """Follow the changes until cancelled."""
@@ -38,6 +40,7 @@ class Mirror(Generic[T]):
                 await self._follow()
             except (ClusterError, OSError) as error:
                 logger.debug("the watch of %s* ended: %s", self._prefix, error)
+                self.failure = str(error) or "timeout"
             await asyncio.sleep(_RETRY)
 
     async def _follow(self) -> None:
@@ -47,7 +50,7 @@ class Mirror(Generic[T]):
             async for change in changes:
                 match change:
                     case KeyPut(key, text, version):
-                        name, value = key.removeprefix(self._prefix), self._read(text)
+                        name, value = key.removeprefix(self._prefix), self._read(text) if key != self._prefix else None
                         versions[name] = version
                         if value is None:
                             values.pop(name, None)
@@ -58,6 +61,7 @@ class Mirror(Generic[T]):
                         versions.pop(key.removeprefix(self._prefix), None)
                     case Synced():  # what was known before stays until here
                         self.values, self.versions, self.is_complete = values, versions, True
+                        self.failure = ""
                 if self.values is values:
                     self._changed()
 

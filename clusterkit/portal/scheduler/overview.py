@@ -5,17 +5,18 @@ from collections.abc import Mapping
 from typing import Any
 
 from clusterkit.portal.scheduler.placement import in_order
-from clusterkit.portal.scheduler.records import AgentHost, Worker
+from clusterkit.portal.scheduler.records import AgentHost, Worker, fault_of_id, readable
 
 _REPORTED = ("pid", "since", "restarts", "why", "cpu", "memory")
 _LOAD = ("cpu", "memory", "memory_total")
+_MAX_NUMBER = 2**63
 
 
 def describe_workers(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]) -> list[dict[str, Any]]:
     """Describe the workers that should run, and those that are still being stopped.
 
     ``state`` is "starting", "running", "waiting" (for its next try), "failed", "done", "stopping", "lost" (its host is gone), or
-    "homeless" (no host can run it).
+    "homeless" (no host can run it). Whatever a host reports, the result is valid JSON: a value of the wrong kind is left out.
 
     >>> describe_workers({"resize-1": Worker("resize")}, {})
     [{'id': 'resize-1', 'taskName': 'resize', 'host': '', 'state': 'homeless'}]
@@ -24,24 +25,36 @@ def describe_workers(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHos
     for host, each in hosts.items():
         for name, report in each.workers.items():
             if name not in found:
-                found[name] = _row(name, str(report.get("task", "")), host, "stopping", report)
+                found[name] = _row(name, readable(report.get("task")), host, "stopping", report)
     return [found[name] for name in sorted(found, key=in_order)]
 
 
 def _describe(name: str, worker: Worker, hosts: Mapping[str, AgentHost]) -> dict[str, Any]:
     if worker.done:
-        return _row(name, worker.task, worker.host, "done")
+        return _row(name, worker.task, worker.host, "failed" if worker.failure else "done", {"why": worker.failure})
+    if fault := fault_of_id(name):
+        return _row(name, worker.task, worker.host, "failed", {"why": fault})
     if worker.host not in hosts:
         return _row(name, worker.task, worker.host, "lost" if worker.host else "homeless")
     report = hosts[worker.host].workers.get(name)
+    if report is None and worker.once and worker.task not in hosts[worker.host].tasks:
+        return _row(name, worker.task, worker.host, "lost")
     if report is None or (report.get("state") == "running" and "pid" not in report):
         return _row(name, worker.task, worker.host, "starting")
-    return _row(name, worker.task, worker.host, str(report.get("state", "running")), report)
+    return _row(name, worker.task, worker.host, readable(report.get("state", "running")) or "unknown", report)
 
 
 def _row(name: str, task: str, host: str, state: str, report: Mapping[str, Any] | None = None) -> dict[str, Any]:
-    facts = {key: value for key in _REPORTED if (value := (report or {}).get(key)) not in (None, "", 0)}
-    return {"id": name, "taskName": task, "host": host, "state": state, **facts}
+    values = {key: (report or {}).get(key) for key in _REPORTED}
+    facts = {key: readable(value) if key == "why" else _is_number(value) and value for key, value in values.items()}
+    return {"id": name, "taskName": task, "host": host, "state": state} | {
+        key: facts[key] for key in facts if facts[key]
+    }
+
+
+def _is_number(value: Any) -> bool:
+    """Return whether a value is a number that every JSON parser reads: not NaN, infinite or huge."""
+    return type(value) in (int, float) and bool(abs(value) < _MAX_NUMBER)
 
 
 def describe_hosts(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]) -> list[dict[str, Any]]:
@@ -53,6 +66,6 @@ def describe_hosts(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]
     counts = Counter(each.host for each in workers.values() if not each.done)
     return [
         {"name": name, "tasks": sorted(host.tasks), "cores": host.cores, "workers": counts[name]}
-        | {fact: host.facts[fact] for fact in _LOAD if fact in host.facts}
+        | {fact: host.facts[fact] for fact in _LOAD if _is_number(host.facts.get(fact))}
         for name, host in sorted(hosts.items(), key=lambda item: in_order(item[0]))
     ]

@@ -7,6 +7,7 @@ Rules:
 - A worker whose host is gone moves to the host with the fewest workers for each processor core. If no host has its task, it
   waits for its own or another one.
 - While a live host still reports a worker, no other one gets it: its former process may not have ended yet.
+- A worker that may run only once stays on the host that has accepted it. A worker with an invalid id gets no host.
 - A host that can start nothing, as with a full disk, reports no tasks, and only the workers that run. So the others move.
 - The result depends on the arguments alone, so that several Transfers want the same.
 
@@ -18,7 +19,7 @@ import re
 from collections import Counter
 from collections.abc import Mapping
 
-from clusterkit.portal.scheduler.records import AgentHost, Worker
+from clusterkit.portal.scheduler.records import AgentHost, Worker, fault_of_id
 
 _DIGITS = re.compile(r"(\d+)")
 
@@ -33,7 +34,7 @@ def place(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]) -> dict
     loads = Counter(each.host for each in workers.values() if not each.done)
     reported = {worker: name for name, host in hosts.items() for worker in host.workers}
     moves: dict[str, str] = {}
-    for name in sorted((name for name, each in workers.items() if _needs_host(each, hosts)), key=in_order):
+    for name in sorted((name for name, each in workers.items() if _needs_host(name, each, hosts)), key=in_order):
         held_by = reported.get(name)
         able = [host for host in hosts if workers[name].task in hosts[host].tasks and held_by in (None, host)]
         if able:
@@ -43,9 +44,9 @@ def place(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]) -> dict
     return moves
 
 
-def _needs_host(worker: Worker, hosts: Mapping[str, AgentHost]) -> bool:
+def _needs_host(name: str, worker: Worker, hosts: Mapping[str, AgentHost]) -> bool:
     host = hosts.get(worker.host)
-    return not worker.done and (host is None or worker.task not in host.tasks)
+    return (host is None or worker.task not in host.tasks) and not (worker.done or worker.once or fault_of_id(name))
 
 
 def may_leave(name: str, worker: Worker, host: AgentHost | None) -> bool:

@@ -5,43 +5,48 @@ Everything that must survive the agent is in its folder:
 ================  ===================================================================================
 ``agent.lock``    locked while an agent runs
 ``workers.json``  the number and the start of each process, for the next agent and for `guard`
-``logs/``         what each worker prints; ``ID.log.1`` is the part before that
+``lease``         the end of the lease, for each `keeper`
+``exits/``        ``ID.code`` has the exit code of a worker, until the agent no longer needs it
+``logs/``         what each worker prints; see `logs`
 ================  ===================================================================================
 
 Rules:
 
-- A worker is in the file before its command begins: it waits for a line on its standard input, and ends without one.
+- A worker is in the file before its command begins.
 - A process is known by its number and its start, so a number that the system has used again is never signalled.
-- A worker is the leader of a session and a process group. What is left of the group when it ends is killed.
+- Each worker has a `keeper` as its parent, and counts as running until that has ended, which is after the whole process tree.
+  A worker that an earlier release has started has no keeper: only its process group is signalled.
 
 All methods block for some milliseconds.
 """
 
 import json
 import logging
+import marshal
 import os
 import signal
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 import psutil
 
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import StateError
 from clusterkit.forks import keep_from_children
-from clusterkit.portal.scheduler import guard
+from clusterkit.portal.scheduler import guard, keeper
 from clusterkit.portal.scheduler.guard import is_running, read_state, signal_group, started_at
+from clusterkit.portal.scheduler.logs import rotate_logs
+from clusterkit.portal.scheduler.records import fault_of_id
 from clusterkit.portal.scheduler.tasks import Task
 from clusterkit.runtime import machine_time
 from clusterkit.storage.local_group import LockedFile
 
 LOG_SIZE = 10 << 20  # bytes of a log, and as many of the part before it
 MOST_LOGS = 200  # files that are kept of workers that no longer run
-_GATE = 'read go && exec "$@" </dev/null'
 _PAUSE = 2.0  # seconds between two measurements
 logger = logging.getLogger("clusterkit.scheduler")
 
@@ -55,6 +60,8 @@ class Running:
     started: str
     since: float
     """Unix time."""
+    keeper: tuple[int, str] | None = None
+    """The number and the start of its keeper."""
 
 
 class WorkerProcesses:
@@ -67,8 +74,11 @@ class WorkerProcesses:
         """The id of the agent that has written the file."""
         self.failure = ""
         """Why the file could not be written last, as on a full disk: no worker can start until it can."""
+        self.ended_before: dict[str, int | None] = {}
+        """The exit codes of the workers that had ended before `open`; None for a code that was lost."""
+        self._lease: int | None = None  # the descriptor of the file
         self._file = folder / "workers.json"
-        self._children: dict[str, subprocess.Popen[bytes]] = {}
+        self._children: dict[str, subprocess.Popen[bytes]] = {}  # keepers
         self._guard: subprocess.Popen[bytes] | None = None
         self._former_guard: tuple[int, str] | None = None
         self._lock: LockedFile | None = None
@@ -84,22 +94,32 @@ class WorkerProcesses:
             (self.folder / "logs").mkdir(mode=0o700, parents=True, exist_ok=True)
             self._lock = LockedFile(self.folder / "agent.lock")
             keep_from_children(self._lock)
+            (self.folder / "exits").mkdir(mode=0o700, exist_ok=True)
+            self._lease = os.open(self.folder / "lease", os.O_RDWR | os.O_CREAT, 0o600)
         except BlockingIOError as error:
             raise StateError(
                 f"another agent uses the folder {self.folder}: give each agent a folder of its own"
             ) from error
         except OSError as error:
+            self.close()
             raise StateError(f"cannot use the folder {self.folder}: {error.strerror or error}") from None
         state = read_state(str(self._file))
         self.agent = state.get("agent", "")
         self._former_guard = tuple(state["guard"]) if state.get("guard") else None
-        found = {name: Running(**each) for name, each in state.get("workers", {}).items()}
-        self.running = {name: each for name, each in found.items() if is_running(each.pid, each.started)}
+        keepers = {name: (pid, started) for name, (pid, started) in state.get("keepers", {}).items()}
+        found = {name: Running(**each, keeper=keepers.get(name)) for name, each in state.get("workers", {}).items()}
+        self.running = {name: each for name, each in found.items() if _is_alive(each)}
         for name in found.keys() - self.running.keys():
             signal_group(found[name].pid, found[name].started, signal.SIGKILL)
+        ended = {path.name.removesuffix(".code") for path in (self.folder / "exits").glob("*.code")}
+        self.ended_before = {name: self._read_code(name) for name in ended - self.running.keys()}
 
     def close(self) -> None:
         """Release the folder. The guard stays as long as a worker runs."""
+        if self._lease is not None:
+            self._rotate_logs()
+            os.close(self._lease)
+            self._lease = None
         for child in self._children.values():
             child.returncode = 0  # it goes on without us, and that is no mistake
         if self._guard is not None:
@@ -119,7 +139,15 @@ class WorkerProcesses:
             name: {"task": each.task, "pid": each.pid, "started": each.started, "since": each.since}
             for name, each in self.running.items()
         }
-        state = {"boot": guard.boot(), "agent": self.agent, "guard": own or self._former_guard, "workers": workers}
+        # Not within "workers", where an agent of an earlier release accepts no other fields.
+        keepers = {name: worker.keeper for name, worker in self.running.items() if worker.keeper}
+        state = {
+            "boot": guard.boot(),
+            "agent": self.agent,
+            "guard": own or self._former_guard,
+            "workers": workers,
+            "keepers": keepers,
+        }
         new = self._file.with_suffix(".new")
         try:
             new.write_text(json.dumps(state))
@@ -138,7 +166,10 @@ class WorkerProcesses:
     # -- the lease
 
     def extend(self, agent: str, end: float) -> None:
-        """Let the guard kill all workers at ``end``, on the clock of the loop, unless this is called again."""
+        """Let the guard and the keepers kill all workers at ``end``, on the clock of the loop, unless this is called again."""
+        assert self._lease is not None
+        with suppress(OSError):  # then the keepers end the workers too early, which is safe
+            os.pwrite(self._lease, f"{end:{keeper.LEASE_SIZE}.3f}".encode(), 0)
         if self._guard is None or self._guard.poll() is not None:
             if self._guard is not None and self._guard.stdin is not None:
                 self._guard.stdin.close()
@@ -175,60 +206,115 @@ class WorkerProcesses:
 
         ``tasks`` has the name and the definition of the task by worker, ``variables`` what is added to the environment.
         """
-        errors, gates = dict[str, str](), list[IO[bytes]]()
+        errors, children = dict[str, str](), dict[str, subprocess.Popen[bytes]]()
         for name, (task, how) in tasks.items():
             try:
-                child = self._spawn(name, how, {**variables, "CLUSTERKIT_WORKER": name, "CLUSTERKIT_TASK": task})
+                children[name] = self._spawn(
+                    name, how, {**variables, "CLUSTERKIT_WORKER": name, "CLUSTERKIT_TASK": task}
+                )
             except OSError as error:
                 errors[name] = f"{error.filename or how.command[0]}: {error.strerror or error}"
-                continue
-            assert child.stdin is not None
-            gates.append(child.stdin)
-            self._children[name] = child
-            self.running[name] = Running(task, child.pid, started_at(child.pid) or "", since)
+            except ValueError as error:  # text that the system cannot take
+                errors[name] = str(error)
+        for name, child in children.items():
+            assert child.stdout is not None
+            with child.stdout:
+                pid = int(child.stdout.readline() or 0)
+            if pid:
+                own = child.pid, started_at(child.pid) or ""
+                self.running[name] = Running(tasks[name][0], pid, started_at(pid) or "", since, own)
+            else:
+                errors[name] = f"no process could be created: see {self._log_file(name)}"
         if failure := self._save():
-            for name in tasks.keys() - errors.keys():
-                self.signal(name, signal.SIGKILL)
-                self._children.pop(name).wait()
-                del self.running[name]
-                errors[name] = failure
-        for gate in gates:
-            with suppress(BrokenPipeError), gate:  # it was killed
-                gate.write(b"go\n")
+            errors = dict.fromkeys(children, failure) | errors
+        for name, child in children.items():
+            assert child.stdin is not None
+            with suppress(BrokenPipeError), child.stdin:  # it was killed
+                child.stdin.write(b"" if name in errors else b"\n")
+            if name in errors:
+                child.wait()
+                self.running.pop(name, None)
+                self.forget([name])
+            else:
+                self._children[name] = child
         return errors
 
     def _spawn(self, name: str, task: Task, variables: Mapping[str, str]) -> subprocess.Popen[bytes]:
-        with (self.folder / "logs" / f"{name}.log").open("ab") as log:
-            return subprocess.Popen(  # noqa: S603 - the command is from the file of this host
-                ["/bin/sh", "-c", _GATE, "sh", *task.command],
-                bufsize=0,
+        """Start the keeper of a worker, and tell it what to run."""
+        assert self._lease is not None
+        if fault := fault_of_id(name):
+            raise ValueError(fault)
+        order = {
+            "command": [_to_bytes(part) for part in task.command],
+            "environment": _environment(task, variables),
+            "stop_timeout": float(task.stop_timeout),
+            "lease": self._lease,
+            "exit_file": str(self._exit_file(name).absolute()),
+            "packages": str(Path(psutil.__file__).parent.parent),
+        }
+        self.forget([name])
+        (self.folder / "logs").mkdir(mode=0o700, exist_ok=True)
+        with self._log_file(name).open("ab") as log:
+            child = subprocess.Popen(  # noqa: S603 - this interpreter
+                [sys.executable, "-S", "-P", keeper.__file__],
                 stdin=subprocess.PIPE,
-                stdout=log,
-                stderr=subprocess.STDOUT,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                pass_fds=[self._lease],
                 cwd=task.directory or None,
-                env={**os.environ, **variables, **task.environment},
+                env={name: value for name, value in os.environ.items() if name != "PYTHONPATH"},
                 start_new_session=True,
             )
+        assert child.stdin is not None
+        with suppress(BrokenPipeError):  # it has ended, so it reports no pid
+            child.stdin.write(marshal.dumps(order))
+            child.stdin.flush()
+        return child
 
     def signal(self, name: str, number: int) -> None:
-        """Send a signal to the group of a worker."""
-        if name in self.running:
-            signal_group(self.running[name].pid, self.running[name].started, number)
+        """Send SIGTERM or SIGKILL to all processes of a worker."""
+        if (worker := self.running.get(name)) is None:
+            return
+        if worker.keeper is None or number != signal.SIGTERM:
+            signal_group(worker.pid, worker.started, number)
+        if worker.keeper is not None and number in (signal.SIGTERM, signal.SIGKILL):
+            signal_group(*worker.keeper, keeper.KILL_TREE if number == signal.SIGKILL else number)
+            signal_group(*worker.keeper, signal.SIGCONT)
 
     def take_ended(self) -> dict[str, int | None]:
-        """Return the exit codes of the workers that have ended since the last call; None for one of a former agent."""
+        """Return the exit codes of the workers that have ended since the last call; None for a code that was lost."""
         ended: dict[str, int | None] = {}
         for name, each in list(self.running.items()):
             child = self._children.get(name)
-            if (child.poll() is None) if child else is_running(each.pid, each.started):
+            if (child.poll() is None) if child else _is_alive(each):
                 continue
-            ended[name] = child.returncode if child else None
-            signal_group(each.pid, each.started, signal.SIGKILL)  # what is left of the group
+            code = self._read_code(name) if each.keeper else None
+            ended[name] = child.returncode if code is None and child else code
+            signal_group(each.pid, each.started, signal.SIGKILL)  # what is left if the keeper was killed
             del self.running[name]
             self._children.pop(name, None)
         if ended:
             self._save()
         return ended
+
+    def forget(self, names: Iterable[str]) -> None:
+        """Remove the exit codes of workers, so that the next agent does not find them."""
+        for name in names:
+            with suppress(OSError, ValueError):
+                if not fault_of_id(name):
+                    self._exit_file(name).unlink()
+
+    def _read_code(self, name: str) -> int | None:
+        try:
+            return int(self._exit_file(name).read_bytes())
+        except (OSError, ValueError):
+            return None
+
+    def _exit_file(self, name: str) -> Path:
+        return self.folder / "exits" / f"{name}.code"
+
+    def _log_file(self, name: str) -> Path:
+        return self.folder / "logs" / f"{name}.log"
 
     # -- measuring
 
@@ -249,7 +335,7 @@ class WorkerProcesses:
             self._machine = _measure_machine()
             if self.failure:
                 self._save()
-            self._shorten_logs()
+            self._rotate_logs()
         return {
             name: {"cpu": share, "memory": size} for name, (_, share, size) in self._measured.items()
         }, self._machine
@@ -268,31 +354,33 @@ class WorkerProcesses:
                     sums[name] = before[0] + times.user + times.system, before[1] + size
         return sums
 
-    def _shorten_logs(self) -> None:
-        """Begin a log again that has become too long, and remove the oldest ones of workers that have ended."""
-        others = []
-        for path in (self.folder / "logs").iterdir():
-            with suppress(OSError):
-                found = path.stat()
-                if path.name.partition(".log")[0] not in self.running:
-                    others.append((found.st_mtime, path))
-                elif path.suffix == ".log" and found.st_size > LOG_SIZE:
-                    _cut(path)
-        for _, path in sorted(others)[:-MOST_LOGS]:
-            path.unlink(missing_ok=True)
+    def _rotate_logs(self) -> None:
+        rotate_logs(self.folder / "logs", self.running, size=LOG_SIZE, kept=MOST_LOGS)
+
+
+def _is_alive(worker: Running) -> bool:
+    return is_running(*(worker.keeper or (worker.pid, worker.started)))
+
+
+def _environment(task: Task, variables: Mapping[str, str]) -> dict[bytes, bytes]:
+    """Return the environment of a worker. Raises `ValueError` for a variable that no process can have."""
+    inherited = dict(os.environ)
+    if task.directory and "PWD" in inherited:  # the agent's value would be wrong there
+        inherited["PWD"] = str(Path(task.directory).resolve())
+    for name in task.environment:
+        if not name or "=" in name:
+            raise ValueError(f"{name!r} is not a valid name of an environment variable")
+    return {_to_bytes(name): _to_bytes(value) for name, value in {**inherited, **variables, **task.environment}.items()}
+
+
+def _to_bytes(text: str) -> bytes:
+    if b"\0" in (data := os.fsencode(text)):
+        raise ValueError("the command or the environment contains a NUL character")
+    return data
 
 
 def _share(seconds: float, passed: float) -> float:
     return round(max(0.0, 100 * seconds / passed), 1)  # a child that has ended takes its time along
-
-
-def _cut(path: Path) -> None:
-    """Keep the end of a log in ``ID.log.1``, and empty it. The worker goes on writing to it."""
-    with path.open("rb") as log, path.with_name(f"{path.name}.1").open("wb") as kept:
-        log.seek(-LOG_SIZE, os.SEEK_END)
-        while part := log.read(1 << 20):
-            kept.write(part)
-    os.truncate(path, 0)
 
 
 def _measure_machine() -> dict[str, Any]:

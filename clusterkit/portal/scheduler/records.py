@@ -19,6 +19,9 @@ from typing import Any
 from clusterkit.core.dataclass import dataclass
 
 WORKERS, HOSTS, REQUESTS = "workers/", "hosts/", "requests/"
+MAX_ID = 249  # bytes: the file ID.log.1 must fit into the 255 bytes of a file name
+_MAX_CORES = 1 << 20
+_MAX_NAME = 1024 - len(HOSTS)  # bytes of a name in a record: a host's name must fit into a key
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,20 +39,26 @@ class Worker:
     """The run of the agent that has accepted it. No other one may start it."""
     done: bool = False
     """Whether it has ended for good."""
+    failure: str = ""
+    """Why it has failed, if it is done without success."""
+    once: bool = False
+    """Whether it may have begun and must not begin again, because its task has ``restart = "never"``."""
 
     def pack(self) -> str:
         """Return the JSON text, without fields that have their default."""
         fields = {"task": self.task, "host": self.host, "agent": self.agent, "done": self.done}
+        fields |= {"failure": self.failure, "once": self.once}
         return to_json({name: value for name, value in fields.items() if value})
 
     @classmethod
     def read(cls, text: str) -> "Worker | None":
         """Read the JSON text; None if it is not of a worker."""
         found = read_object(text)
-        task, host, agent = found.get("task"), found.get("host", ""), found.get("agent", "")
-        if not (isinstance(task, str) and task and isinstance(host, str) and isinstance(agent, str)):
+        task, host, agent = found.get("task", ""), found.get("host", ""), found.get("agent", "")
+        if not (task and is_name(task) and is_name(host) and is_name(agent)):
             return None
-        return cls(task, host, agent, done=found.get("done") is True)
+        failure = readable(found.get("failure", ""))
+        return cls(task, host, agent, found.get("done") is True, failure, found.get("once") is True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,10 +88,37 @@ class AgentHost:
         cores, workers = found.pop("cores", 1), found.pop("workers", {})
         if not isinstance(agent, str) or not isinstance(tasks, list) or not isinstance(workers, dict):
             return None
-        if type(cores) is not int or cores < 1:
+        if type(cores) is not int or not 1 <= cores <= _MAX_CORES:
             return None
-        known = {name: each for name, each in workers.items() if isinstance(each, dict)}
-        return cls(agent, frozenset(each for each in tasks if isinstance(each, str)), cores, known, found)
+        known = {name: each for name, each in workers.items() if is_name(name) and isinstance(each, dict)}
+        return cls(agent, frozenset(filter(is_name, tasks)), cores, known, found)
+
+
+def fault_of_id(name: str) -> str:
+    """Return why no worker can have this id, which becomes part of file names, variables and log lines; else ``""``.
+
+    >>> fault_of_id("resize-1"), fault_of_id("../resize")
+    ('', "invalid id: it contains '/'")
+    """
+    if "/" in name or not name.isprintable():
+        return f"invalid id: it contains {next(char for char in name if char == '/' or not char.isprintable())!r}"
+    if not 1 <= len(name.encode()) <= MAX_ID:
+        return f"invalid id: it must have 1 to {MAX_ID} bytes"
+    return ""
+
+
+def is_name(value: object) -> bool:
+    """Return whether a value from a record is short text that UTF-8 can encode."""
+    return isinstance(value, str) and readable(value) == value and len(value.encode()) <= _MAX_NAME
+
+
+def readable(value: object) -> str:
+    r"""Return text with its lone surrogates escaped, which JSON allows and UTF-8 does not; ``""`` for other values.
+
+    >>> readable("a\ud800"), readable(1)
+    ('a\\ud800', '')
+    """
+    return value.encode("utf-8", "backslashreplace").decode() if isinstance(value, str) else ""
 
 
 def to_json(value: Any) -> str:

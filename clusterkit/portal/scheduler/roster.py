@@ -3,6 +3,10 @@
 A worker is started here only if its record names this host and this run of the agent. The agent writes itself into the
 record first, over the version that it has read: so of an agent that returns and a Transfer that moves the worker at this
 moment, one succeeds.
+
+A worker that will not run again is marked as done in its record. Until that write has succeeded, the roster remembers how
+the process ended, also across the end of a lease. A worker with ``restart = "never"`` runs at most once: if an earlier run
+of the agent has accepted it and nothing shows that it never began, it counts as failed.
 """
 
 import signal
@@ -11,11 +15,12 @@ from dataclasses import field, replace
 from typing import Any
 
 from clusterkit.core.dataclass import dataclass
-from clusterkit.portal.scheduler.lifecycle import Action, Lifecycle
-from clusterkit.portal.scheduler.records import Worker
+from clusterkit.portal.scheduler.lifecycle import Action, Lifecycle, describe_exit
+from clusterkit.portal.scheduler.records import Worker, fault_of_id
 from clusterkit.portal.scheduler.tasks import Task
 
 _UNKNOWN = Task(("?",))  # of a worker whose task is no longer in the file: it is only stopped
+_LOST = "its agent or its host went down, and the result is unknown"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +40,7 @@ class Roster:
     >>> roster.step(0.0, records, "run 1")
     Orders(start={}, signals={})
     >>> roster.records_to_write(records, "run 1")
-    {'resize-1': Worker(task='resize', host='one', agent='run 1', done=False)}
+    {'resize-1': Worker(task='resize', host='one', agent='run 1', done=False, failure='', once=False)}
     >>> list(roster.step(0.1, roster.records_to_write(records, "run 1"), "run 1").start)
     ['resize-1']
     """
@@ -45,6 +50,9 @@ class Roster:
         self.tasks = tasks
         self._workers: dict[str, Lifecycle] = {}
         self._task_names: dict[str, str] = {}
+        self._ends: dict[str, tuple[int | None, str]] = {}  # the exit code of the last process, and its description
+        self._unstarted: set[str] = set()  # workers whose last start is known not to have happened
+        self._obsolete: set[str] = set()
 
     def __len__(self) -> int:
         return len(self._workers)
@@ -53,22 +61,31 @@ class Roster:
         """Add a worker whose process runs already."""
         self._add(name, task).started(now)
 
+    def adopt_end(self, name: str, code: int | None) -> None:
+        """Add the exit code of a process that ended before this agent started."""
+        self._ends[name] = code, describe_exit(code)
+
     def _add(self, name: str, task: str) -> Lifecycle:
         self._task_names[name] = task
-        return self._workers.setdefault(name, Lifecycle(self.tasks.get(task, _UNKNOWN)))
+        self._workers[name] = Lifecycle(self.tasks.get(task, _UNKNOWN))
+        return self._workers[name]
 
-    def step(self, now: float, records: Mapping[str, Worker], agent: str) -> Orders:
-        """Return what to do, if these are the records of all workers."""
+    def step(self, now: float, records: Mapping[str, Worker] | None, agent: str) -> Orders:
+        """Return what to do, if these are the records of all workers. With None, all workers are stopped."""
         orders = Orders()
-        here = {name: each for name, each in records.items() if self._is_ours(each)}
+        here = {} if records is None else self._review(records)
         for name in here.keys() - self._workers.keys():
             self._add(name, here[name].task)
         for name, worker in list(self._workers.items()):
-            if name in here and here[name].agent != agent and worker.state not in ("running", "stopping"):
-                # The record is new, and the worker may have been done or failed.
-                self._workers[name] = Lifecycle(worker.task)
-                continue
-            match worker.step(now, wanted=name in here):
+            record = here.get(name)
+            is_wanted = record is not None and record.task == self._task_names[name]
+            if record is not None and not self._has_process(name):
+                if self._outcome(name, record, agent) is not None:
+                    continue
+                if record.agent != agent or not is_wanted:
+                    self._add(name, record.task)  # the record is new, and the worker may have been done or failed
+                    continue
+            match worker.step(now, wanted=is_wanted):
                 case Action.START:
                     orders.start[name] = self._task_names[name], worker.task
                 case Action.TERMINATE:
@@ -79,34 +96,89 @@ class Roster:
                 del self._workers[name], self._task_names[name]
         return orders
 
-    def _is_ours(self, record: Worker) -> bool:
-        return record.host == self.host and record.task in self.tasks and not record.done
+    def _review(self, records: Mapping[str, Worker]) -> dict[str, Worker]:
+        """Return the records of the workers that should run here, and drop what was known about former records."""
+        here = {
+            name: each
+            for name, each in records.items()
+            if each.host == self.host and each.task in self.tasks and not (each.done or fault_of_id(name))
+        }
+        self._unstarted &= here.keys()
+        for name, record in here.items():
+            if not record.agent and not self._continues(name, record):
+                self._unstarted.add(name)
+                if name in self._workers and not self._has_process(name):
+                    self._add(name, record.task)
+        for name in [name for name in self._ends if name not in here or name in self._unstarted]:
+            del self._ends[name]
+            self._obsolete.add(name)
+        return here
 
-    def records_to_write(self, records: Mapping[str, Worker], agent: str) -> dict[str, Worker]:
-        """Return the records that this agent must change: of workers that it accepts, and of those that are done."""
+    def _continues(self, name: str, record: Worker) -> bool:
+        """Return whether a process runs that continues under this record."""
+        return (
+            name in self._workers and self._workers[name].state == "running" and self._task_names[name] == record.task
+        )
+
+    def _has_process(self, name: str) -> bool:
+        return name in self._workers and self._workers[name].state in ("running", "stopping")
+
+    def _outcome(self, name: str, record: Worker, agent: str) -> str | None:
+        """Return None if the worker runs or may start, ``""`` if it has succeeded, and else why it has failed permanently."""
+        if name in self._unstarted or self._has_process(name):
+            return None
+        restart = self.tasks[record.task].restart
+        if name not in self._ends:
+            return _LOST if restart == "never" and record.agent != agent else None
+        code, why = self._ends[name]
+        if code == 0 and restart != "always":
+            return ""
+        return why if restart == "never" else None
+
+    def records_to_write(self, records: Mapping[str, Worker], agent: str, *, accept: bool = True) -> dict[str, Worker]:
+        """Return the records that this agent must change: of workers that it accepts, and of those that are finished.
+
+        Without ``accept``, the agent will start nothing: it gives back the run-once workers that it has not started.
+        """
         changed = {}
-        for name, record in records.items():
-            if self._is_ours(record):
-                worker = self._workers.get(name)
-                if record.agent != agent:
-                    changed[name] = replace(record, agent=agent)
-                elif worker is not None and worker.state == "done":
-                    changed[name] = replace(record, done=True)
+        for name, record in self._review(records).items():
+            if (failure := self._outcome(name, record, agent)) is not None:
+                changed[name] = replace(record, done=True, failure=failure)
+            elif accept and record.agent != agent:
+                changed[name] = replace(record, agent=agent, once=self.tasks[record.task].restart == "never")
+            elif not accept and record.once and name in self._unstarted:
+                changed[name] = Worker(record.task, record.host)
         return changed
+
+    def take_obsolete(self) -> set[str]:
+        """Return the workers whose saved exit codes must be removed before another record is written."""
+        obsolete, self._obsolete = self._obsolete, set()
+        return obsolete - self.processes
 
     # -- what happens to the processes
 
+    def starting(self, name: str) -> None:
+        """Note that a process is about to be created."""
+        self._unstarted.discard(name)
+        self._ends.pop(name, None)
+        self._obsolete.discard(name)
+
     def started(self, name: str, now: float) -> None:
         """Note that a process runs."""
+        self.starting(name)
         self._workers[name].started(now)
 
     def not_started(self, name: str, now: float, why: str) -> None:
         """Note that a process could not be started."""
+        self._unstarted.add(name)
         self._workers[name].not_started(now, why)
 
     def ended(self, name: str, now: float, code: int | None, why: str = "") -> None:
         """Note the end of a process; see `Lifecycle.ended`."""
-        self._workers[name].ended(now, code, why)
+        worker = self._workers[name]
+        prefix = "stopped before it had finished: " if worker.state == "stopping" and not why else ""
+        self._ends[name] = code, prefix + (why or describe_exit(code))
+        worker.ended(now, code, why)
 
     # -- reading
 
@@ -118,7 +190,12 @@ class Roster:
     @property
     def processes(self) -> set[str]:
         """The workers that have a process."""
-        return {name for name, each in self._workers.items() if each.state in ("running", "stopping")}
+        return set(filter(self._has_process, self._workers))
+
+    @property
+    def stop_timeout(self) -> float:
+        """The longest time that one of the workers may take to stop."""
+        return max((worker.task.stop_timeout for worker in self._workers.values()), default=0.0)
 
     def report(self) -> dict[str, dict[str, Any]]:
         """Return what there is to say of each worker that runs or is to run again, as JSON can have it."""

@@ -63,6 +63,8 @@ def _read_task(name: str, table: Any, file: str) -> Task:
     except ConfigError as error:
         raise ConfigError(f"{file}: {error}") from None
     for key in table:
+        if key not in _KEYS and isinstance(table[key], Mapping) and "command" in table[key]:
+            raise ConfigError(f'{file}: the name of a task that has a dot needs quotes: write ["{name}.{key}"]')
         if key not in _KEYS:
             close = get_close_matches(key, _KEYS, 1)
             hint = f"did you mean {close[0]}?" if close else f"the keys are {', '.join(_KEYS)}"
@@ -113,6 +115,11 @@ def _read_environment(value: Any, where: str) -> dict[str, str]:
     for name in value:
         if not name or "=" in name or "\0" in name:
             raise ConfigError(f"{what} has a variable {name!r}: a name has 1 or more characters, and no = in it")
+    for name, each in value.items():
+        if isinstance(each, Mapping):  # TOML reads a.b = "c" as a table
+            raise ConfigError(
+                f'{what}.{name} is a table: put a name with dots in quotes, as in "{name}.level" = "info"'
+            )
     return {name: _read_variable(each, f"{what}.{name}") for name, each in value.items()}
 
 

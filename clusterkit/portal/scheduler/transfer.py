@@ -6,12 +6,14 @@ them leads.
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Self
 
 from clusterkit.core.dataclass import dataclass
-from clusterkit.errors import ClusterError, ConfigError, Conflict, NoOffer, UsageError
+from clusterkit.core.text import one_line
+from clusterkit.errors import ClusterError, ConfigError, Conflict, NoOffer, NoQuorum, UsageError
 from clusterkit.portal.keys import PortalKeys
 from clusterkit.portal.scheduler.mirror import Mirror, wait
 from clusterkit.portal.scheduler.overview import describe_hosts, describe_workers
@@ -28,6 +30,7 @@ _LAST_ORDER = REQUESTS + CREATE_WORKER  # the version of that key whose workers 
 _SETTLED = 5.0  # seconds from the start until workers of missing hosts move: all agents may be starting too
 _PAUSE = 1.0  # seconds until what has failed is tried again
 _TIMEOUT = 5.0  # seconds for one request to the Portal
+_SILENT = 3  # probes without a new report until a host counts as silent
 _AT_ONCE = 32  # writes
 logger = logging.getLogger("clusterkit.scheduler")
 
@@ -54,6 +57,7 @@ class Transfer:
         self.changes = 0
         """How often something has changed."""
         self.is_ending = False
+        self._failure = ""
 
     async def __aenter__(self) -> Self:
         """Begin to give hosts to workers."""
@@ -65,6 +69,7 @@ class Transfer:
         self._tasks.spawn(self._hosts.run(), "hosts")
         self._tasks.spawn(self._place_workers(), "placement")
         self._tasks.spawn(self._take_orders(), "orders")
+        self._tasks.spawn(self._probe(), "probe")
         return self
 
     @uninterrupted
@@ -75,17 +80,57 @@ class Transfer:
     # -- reading
 
     def workers(self) -> list[dict[str, Any]]:
-        """Describe all workers, as JSON can have it."""
-        return describe_workers(self._workers.values, self._hosts.values)
+        """Describe all workers, as JSON can have it. During a `failure` their state is "unknown"."""
+        rows = describe_workers(self._workers.values, self._hosts.values)
+        if self._failure:
+            unknown = {"state": "unknown", "why": self._failure}
+            return [{key: row[key] for key in ("id", "taskName", "host")} | unknown for row in rows]
+        return rows
 
     def hosts(self) -> list[dict[str, Any]]:
-        """Describe all hosts with a running agent, as JSON can have it."""
-        return describe_hosts(self._workers.values, self._hosts.values)
+        """Describe all hosts with a running agent, as JSON can have it. During a `failure` none is known."""
+        return [] if self._failure else describe_hosts(self._workers.values, self._hosts.values)
 
     @property
     def is_ready(self) -> bool:
         """Whether the workers and hosts are known."""
-        return self._workers.is_complete and self._hosts.is_complete
+        return self._workers.is_complete and self._hosts.is_complete and not self._failure
+
+    @property
+    def failure(self) -> str:
+        """Why the keys cannot be read now, for example without a quorum; empty while they can."""
+        return self._failure
+
+    async def _probe(self) -> None:
+        """Keep `failure` up to date. A watch is silent both when nothing changes and when the quorum is lost, so this reads.
+
+        Keys can have different replicas, so it also reads the keys of the hosts whose reports have stopped arriving.
+        """
+        history: deque[dict[str, str]] = deque([{}], _SILENT)
+        while True:
+            versions = {host: self._hosts.versions[host] for host in self._hosts.values}
+            silent = [host for host, version in versions.items() if history[0].get(host) == version]
+            history.append(versions)
+            try:
+                await self._do(self._keys.get(HOSTS))
+                for host in silent[:_AT_ONCE]:
+                    with suppress(ConfigError, UsageError):  # a value that cannot be decoded is an answer too
+                        await self._do(self._keys.get(HOSTS + host))
+                cause = self._workers.failure or self._hosts.failure
+            except (ClusterError, OSError) as error:
+                cause = str(error) or f"no answer within {_TIMEOUT:g} s"
+            if bool(cause) != bool(self._failure):
+                self._failure = cause and f"the Portal has no quorum or cannot be reached: {cause}"
+                if cause:
+                    logger.warning("the state of the workers is unknown: %s", self._failure)
+                else:
+                    logger.info("the state of the workers is known again")
+                self._changed()
+            await asyncio.sleep(_PAUSE)
+
+    def _check_available(self) -> None:
+        if self._failure:
+            raise NoQuorum(self._failure, executed="no")
 
     async def wait_for_change(self, seen: int, timeout: float) -> None:
         """Wait until `changes` is not ``seen``, at most ``timeout`` seconds."""
@@ -113,8 +158,10 @@ class Transfer:
         Without a key there are ``count`` workers afterwards: those that are missing are created, and none is stopped. Each new
         key creates ``count`` more; with the same key again, nothing happens for a day.
 
-        Raises `NoOffer` if no live host has the task, and `ConfigError` if the key was used for another request.
+        Raises `NoOffer` if no live host has the task, and `ConfigError` if the key was used for another request,
+        and `NoQuorum` during a `failure`.
         """
+        self._check_available()
         return await self._create(read_request({"taskName": task, "threadCount": count}, key), self._check_offer)
 
     def _check_offer(self, task: str) -> None:
@@ -159,8 +206,9 @@ class Transfer:
     async def stop(self, workers: Iterable[str]) -> list[str]:
         """Stop workers for good, and return those that there were. Their hosts have a moment to do so.
 
-        A worker that is still being stopped is among them.
+        A worker that is still being stopped is among them. Raises `NoQuorum` during a `failure`.
         """
+        self._check_available()
         names = list(dict.fromkeys(workers))
         stopping = {row["id"] for row in self.workers() if row["state"] == "stopping"}
         known = [name for name in names if name in self._workers.versions]
@@ -193,7 +241,7 @@ class Transfer:
     async def _place_workers(self) -> None:
         while True:
             await wait(self._to_place, _PAUSE)
-            if self.is_ready:
+            if self._workers.is_complete and self._hosts.is_complete:
                 try:
                     await self._place()
                 except (ClusterError, OSError) as error:
@@ -207,7 +255,14 @@ class Transfer:
         reports: dict[str, AgentHost | None] = {"": None}
         for host in {workers[name].host for name in moves} - {""}:
             if host in self._hosts.values or now() >= self._began + _SETTLED:
-                item = await self._do(self._keys.get(HOSTS + host))
+                try:
+                    item = await self._do(self._keys.get(HOSTS + host))
+                except (
+                    ConfigError,
+                    UsageError,
+                ) as error:  # the record cannot be decoded: only this host's workers wait
+                    logger.debug("the workers of host %r do not move: %r", host, error)
+                    continue
                 report = AgentHost.read(item.value) if item else None
                 if item is None or report is not None:
                     reports[host] = report
@@ -217,7 +272,9 @@ class Transfer:
             if (former := workers[name].host) in reports and may_leave(name, workers[name], reports[former])
         }
         for name in await self._write(new):
-            logger.info("worker %s moves from %s to %s", name, workers[name].host or "no host", new[name][0].host)
+            logger.info(
+                "worker %s moves from %s to %s", name, *map(one_line, (workers[name].host or "no host", moves[name]))
+            )
 
     # -- requests of older clients
 

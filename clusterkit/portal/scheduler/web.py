@@ -17,13 +17,14 @@ from typing import Any, TypeAlias
 from urllib.parse import urlsplit
 
 from clusterkit.errors import ClusterError, ConfigError, NoOffer
+from clusterkit.portal.scheduler.records import readable
 from clusterkit.portal.scheduler.requests import read_request
 from clusterkit.portal.scheduler.transfer import Transfer
 
 try:
     from starlette.applications import Starlette
     from starlette.exceptions import HTTPException
-    from starlette.requests import Request
+    from starlette.requests import ClientDisconnect, Request
     from starlette.responses import JSONResponse, Response, StreamingResponse
     from starlette.routing import Route
 except ModuleNotFoundError as error:
@@ -127,12 +128,13 @@ class _SchedulerFront:
                 if request.method == "POST":
                     _check_origin(request, self._names)
                 if not self._transfer.is_ready:
-                    raise _SchedulerHttpError(
-                        HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", "the Portal has not answered yet"
-                    )
+                    message = self._transfer.failure or "the Portal has not answered yet"
+                    raise _SchedulerHttpError(HTTPStatus.SERVICE_UNAVAILABLE, "unavailable", message)
                 return await handle(request)
             except _SchedulerHttpError as error:
                 return error.response()
+            except ClientDisconnect:
+                return _SchedulerHttpError(HTTPStatus.BAD_REQUEST, "bad-json", "the body is incomplete").response()
             except NoOffer as error:
                 return _SchedulerHttpError(HTTPStatus.NOT_FOUND, "unknown-task", str(error)).response()
             except ConfigError as error:
@@ -163,7 +165,8 @@ class _SchedulerFront:
         yield "retry: 1000\n\n"
         while not transfer.is_ending:
             seen = transfer.changes
-            yield f"data: {json.dumps({'hosts': transfer.hosts(), 'workers': transfer.workers()})}\n\n"
+            failure = {"failure": transfer.failure} if transfer.failure else {}
+            yield f"data: {json.dumps({'hosts': transfer.hosts(), 'workers': transfer.workers(), **failure})}\n\n"
             await asyncio.sleep(_EVERY)
             while transfer.changes == seen and not transfer.is_ending:
                 await transfer.wait_for_change(seen, _HEARTBEAT)
@@ -195,7 +198,7 @@ class _SchedulerFront:
                 raise ConfigError(message)
         stopped = await self._transfer.stop(wanted)
         found = frozenset(stopped)
-        unknown = [_to_utf8(name) for name in dict.fromkeys(wanted) if name not in found]
+        unknown = [readable(name) for name in dict.fromkeys(wanted) if name not in found]
         if not stopped:
             message = (
                 f"unknown workers: {', '.join(unknown)}" if unknown else f"no worker has the task {data['taskName']!r}"
@@ -220,11 +223,6 @@ async def _read_json(request: Request) -> Any:
         return json.loads(body, parse_int=_read_integer)
     except (ValueError, RecursionError) as error:
         raise _SchedulerHttpError(HTTPStatus.BAD_REQUEST, "bad-json", f"invalid JSON: {error}") from None
-
-
-def _to_utf8(text: str) -> str:
-    """Escape what JSON can have, and an answer cannot: halves of characters."""
-    return text.encode("utf-8", "backslashreplace").decode()
 
 
 def _read_integer(digits: str) -> int | str:

@@ -82,14 +82,14 @@ function fillWorker(row, worker) {
   stop.firstChild.disabled = worker.state === "stopping"
 }
 
-function show({hosts, workers}) {
+function show({hosts, workers, failure}) {
   update(find("hosts"), cards, hosts, host => host.name, makeHost, fillHost)
   update(find("workers"), rows, workers, worker => worker.id, makeWorker, fillWorker)
-  find("no-hosts").hidden = hosts.length > 0
+  find("no-hosts").hidden = hosts.length > 0 || Boolean(failure)
   const counts = new Map()
   for (const {state} of workers) counts.set(state, (counts.get(state) ?? 0) + 1)
   put(find("caption"), [...counts].map(([state, count]) => `${count} ${state}`).join(", ") || "None yet.")
-  put(find("summary"), `${plural(workers.length, "worker")} on ${plural(hosts.length, "host")}`)
+  put(find("summary"), failure ? `State unknown: ${failure}` : `${plural(workers.length, "worker")} on ${plural(hosts.length, "host")}`)
   const tasks = [...new Set(hosts.flatMap(host => host.tasks))].sort(), task = find("task")
   if (tasks.join("\n") !== [...task.options].map(each => each.value).join("\n")) {
     const chosen = task.value
@@ -142,7 +142,10 @@ find("start").onchange = () => { key = newKey() }
 
 const source = new EventSource("manage/events")  // it connects again by itself
 source.onmessage = event => show(JSON.parse(event.data))
-source.onerror = () => {
+source.onerror = async () => {
   put(find("summary"), "Connection lost. Trying again ...")
-  if (source.readyState === EventSource.CLOSED) setTimeout(() => location.reload(), 2000)
+  if (source.readyState !== EventSource.CLOSED) return
+  setTimeout(() => location.reload(), 2000)
+  const refusal = await fetch("manage/hosts").then(response => response.json(), () => ({}))  // it has the cause
+  if (refusal.message) put(find("summary"), `State unknown: ${refusal.message}`)
 }

@@ -41,3 +41,17 @@ def test_hosts_have_their_load() -> None:
         {"name": "host-10", "tasks": [], "cores": 1, "workers": 0},
         {"name": "one", "tasks": ["a"], "cores": 2, "workers": 3, "cpu": 3.0},
     ]
+
+
+def test_workers_that_will_not_run_say_why() -> None:
+    workers = {
+        "a-1": Worker("a", "one", done=True, failure="exit code 3"),
+        "a/2": Worker("a"),
+        "b-1": Worker("b", "one", once=True),
+    }
+    rows = describe_workers(workers, {"one": AgentHost("x", frozenset({"a"}))})
+    assert [(row["state"], row.get("why")) for row in rows] == [
+        ("failed", "exit code 3"),
+        ("failed", "invalid id: it contains '/'"),
+        ("lost", None),
+    ]

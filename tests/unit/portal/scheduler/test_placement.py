@@ -77,3 +77,8 @@ def test_a_worker_waits_while_another_host_still_stops_it() -> None:
 
 def test_without_a_host_that_has_the_task_a_worker_stays() -> None:
     assert place({"a-1": Worker("a", "gone"), "a-2": Worker("a")}, {"one": host("b")}) == {}
+
+
+def test_run_once_workers_and_invalid_ids_get_no_other_host() -> None:
+    workers = {"a-1": Worker("a", "gone", "x", once=True), "../a": Worker("a"), "a-2": Worker("a", "gone", "x")}
+    assert place(workers, {"one": AgentHost("y", frozenset({"a"}))}) == {"a-2": "one"}

@@ -1,5 +1,6 @@
 """Real processes: started, found again by the next agent, signalled as groups, and killed when the lease ends."""
 
+import json
 import os
 import signal
 import subprocess
@@ -12,13 +13,14 @@ import pytest
 
 from clusterkit.errors import StateError
 from clusterkit.portal.scheduler import processes as module
-from clusterkit.portal.scheduler.guard import is_running, read_state, signal_group, started_at
+from clusterkit.portal.scheduler.guard import boot, is_running, read_state, signal_group, started_at
 from clusterkit.portal.scheduler.processes import WorkerProcesses
 from clusterkit.portal.scheduler.tasks import Task
 
 PATIENCE = 60.0
 FAR = 600.0  # seconds until the lease ends
 FAMILY = Task(("sh", "-c", "sleep 600 & echo $! of $CLUSTERKIT_WORKER on $HOST; wait"))
+linux = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and subreapers")
 
 
 def until(condition: Callable[[], object]) -> None:
@@ -79,11 +81,12 @@ def test_the_next_agent_finds_the_workers(opened: Callable[[], WorkerProcesses])
     running = dict(first.running)
     first.close()
     os.kill(running["b"].pid, signal.SIGKILL)
-    until(lambda: not is_running(running["b"].pid, running["b"].started))
+    until(lambda: not is_running(*running["b"].keeper))
     second = opened()
     assert second.running == {"a": running["a"]}
+    assert second.ended_before == {"b": -signal.SIGKILL}
     os.kill(running["a"].pid, signal.SIGKILL)
-    until(lambda: second.take_ended() == {"a": None})
+    until(lambda: second.take_ended() == {"a": -signal.SIGKILL})
 
 
 def test_a_number_that_was_used_again_is_not_signalled() -> None:
@@ -188,3 +191,174 @@ def test_workers_are_measured_and_their_logs_stay_short(
     assert len((logs / "a.log.1").read_text()) == 100
     assert sorted(path.name for path in logs.iterdir()) == ["a.log", "a.log.1", "old-2.log"]
     assert processes.measure()[0]["a"]["cpu"] >= 0
+
+
+def test_every_log_is_rotated(opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "_PAUSE", 0.0)
+    monkeypatch.setattr(module, "LOG_SIZE", 100)
+    processes = opened()
+    logs, talker = processes.folder / "logs", Task(("sh", "-c", "seq 1000; exec sleep 600"))
+    start(processes, **{"user.login": talker, "a.log.1": talker, "no-room": talker, "ended": Task(("seq", "1000"))})
+    (logs / "no-room.log.1").mkdir()  # stands for a full disk
+    until(lambda: processes.take_ended() == {"ended": 0})
+    until(lambda: all(path.stat().st_size == 3_893 for path in logs.glob("*.log")))
+    processes.measure()
+    assert [path.stat().st_size for path in logs.glob("*.log")] == [0] * 4
+    assert [(logs / f"{name}.log.1").stat().st_size for name in ("user.login", "a.log.1", "ended")] == [100] * 3
+
+
+def test_an_agent_survives_the_removal_of_its_logs(
+    opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "_PAUSE", 0.0)
+    processes = opened()
+    (processes.folder / "logs").rmdir()
+    processes.measure()
+    assert start(processes, a=Task(("sleep", "600"))) == {}
+
+
+def test_an_id_chooses_no_file(opened: Callable[[], WorkerProcesses], tmp_path: Path) -> None:
+    processes, nap = opened(), Task(("sleep", "600"))
+    invalid = ["../../out", str(tmp_path / "out"), "a\0", "a\nb", "x" * 250]
+    errors = start(processes, **dict.fromkeys([*invalid, "..", "größe 1", "x" * 249], nap))
+    assert [name for name, error in errors.items() if error.startswith("invalid id")] == invalid
+    assert len(processes.running) == 3
+    assert [path.name for path in tmp_path.iterdir()] == ["one"]
+
+
+def test_text_that_no_process_can_get_fails_only_its_worker(opened: Callable[[], WorkerProcesses]) -> None:
+    processes, nap = opened(), ("sleep", "600")
+    errors = start(processes, a=Task(("a\0",)), b=Task(nap, environment={"A=": ""}), c=Task(nap, "\0"), d=Task(nap))
+    assert (list(errors), list(processes.running)) == (["a", "b", "c"], ["d"])
+
+
+def test_the_environment_arrives_unchanged(
+    opened: Callable[[], WorkerProcesses], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("inherited.name", "1")
+    monkeypatch.setenv("PWD", "/elsewhere")
+    given = {
+        "a.b-c": "x y",
+        "IFS": ":",
+        "OPTIND": "x",
+        "go": "on",
+        "LC_ALL": "",
+        "LANG": "C",
+        "PYTHONHOME": "/no",
+        "E": "",
+    }
+    processes = opened()
+    start(processes, a=Task(("env", "-0"), str(processes.folder), given))
+    until(lambda: processes.take_ended() == {"a": 0})
+    seen = dict(each.split("=", 1) for each in (processes.folder / "logs" / "a.log").read_text().split("\0")[:-1])
+    added = {"HOST": "one", "CLUSTERKIT_WORKER": "a", "CLUSTERKIT_TASK": "task", "PWD": str(processes.folder.resolve())}
+    assert seen == os.environ | added | given
+
+
+def test_a_script_needs_no_first_line_but_the_right_to_run(opened: Callable[[], WorkerProcesses]) -> None:
+    processes = opened()
+    for name, mode in (("a", 0o700), ("b", 0o600)):
+        (processes.folder / name).write_text("exit $1")
+        (processes.folder / name).chmod(mode)
+        start(processes, **{name: Task((name, "7"), environment={"PATH": f"/nowhere:{processes.folder}"})})
+        until(lambda name=name: processes.take_ended() == {name: 7 if name == "a" else 126})
+
+
+@linux
+def test_a_worker_inherits_no_descriptors_and_no_signal_settings(opened: Callable[[], WorkerProcesses]) -> None:
+    processes = opened()
+    start(processes, a=Task(("sleep", "600")))
+    folder = Path(f"/proc/{processes.running['a'].pid}")
+    until(lambda: (folder / "comm").read_text() == "sleep\n")
+    until(lambda: sorted(path.name for path in (folder / "fd").iterdir()) == ["0", "1", "2"])
+    status = dict(line.split(":", 1) for line in (folder / "status").read_text().splitlines())
+    assert int(status["SigBlk"], 16) == 0
+    assert not int(status["SigIgn"], 16) & (1 << signal.SIGPIPE - 1)
+
+
+def start_daemon(processes: WorkerProcesses, on_term: str, stop_timeout: float = FAR) -> tuple[int, str]:
+    """Start a worker that leaves an orphan in another session, and return that."""
+    daemon = f"trap '{on_term}' TERM; echo $$ of a on one; while :; do sleep 0.1; done 2>/dev/null"
+    command = ("sh", "-c", '(setsid sh -c "$0" &); exec sleep 600', daemon)
+    start(processes, a=Task(command, str(processes.folder), stop_timeout=stop_timeout))
+    pid = child_of(processes, "a")
+    return pid, started_at(pid) or ""
+
+
+@linux
+def test_a_stop_waits_for_the_whole_tree(opened: Callable[[], WorkerProcesses]) -> None:
+    processes = opened()
+    daemon = start_daemon(processes, "touch asked; until test -e finish; do sleep 0.1; done; touch finished; exit")
+    worker = processes.running["a"]
+    processes.signal("a", signal.SIGTERM)
+    until(lambda: (processes.folder / "asked").exists() and not is_running(worker.pid, worker.started))
+    assert processes.take_ended() == {}
+    (processes.folder / "finish").touch()
+    until(lambda: processes.take_ended() == {"a": -signal.SIGTERM})
+    assert (processes.folder / "finished").exists()
+    assert not is_running(*daemon)
+
+
+@linux
+@pytest.mark.parametrize("cause", ["stop timeout", "kill", "exit", "lease"])
+def test_nothing_of_the_tree_outlives_its_worker(opened: Callable[[], WorkerProcesses], cause: str) -> None:
+    processes = opened()
+    daemon = start_daemon(processes, "", stop_timeout=0.2)
+    if cause == "exit":
+        os.kill(processes.running["a"].pid, signal.SIGHUP)
+    elif cause == "lease":
+        processes.extend("agent 1", time.monotonic() + 1)
+        signal_group(*read_state(str(processes.folder / "workers.json"))["guard"], signal.SIGKILL)
+    else:
+        processes.signal("a", signal.SIGKILL if cause == "kill" else signal.SIGTERM)
+    until(processes.take_ended)
+    assert not is_running(*daemon)
+
+
+@linux
+def test_the_kernel_kills_the_tree_of_a_keeper_that_is_killed(opened: Callable[[], WorkerProcesses]) -> None:
+    processes = opened()
+    daemon, worker = start_daemon(processes, ""), processes.running["a"]
+    descriptors = Path(f"/proc/{worker.keeper[0]}/fd")
+    until(lambda: len(list(descriptors.iterdir())) >= 8)  # the standard ones, the lease, and a pipe for each group
+    os.kill(worker.keeper[0], signal.SIGKILL)
+    until(lambda: not is_running(*daemon) and not is_running(worker.pid, worker.started))
+    until(lambda: processes.take_ended() == {"a": -signal.SIGKILL})
+
+
+def test_a_worker_that_is_stopped_has_not_succeeded(opened: Callable[[], WorkerProcesses]) -> None:
+    processes = opened()
+    start(processes, a=Task(("sh", "-c", "trap 'exit 0' TERM; echo $$ of a on one; while :; do sleep 0.1; done")))
+    child_of(processes, "a")
+    processes.signal("a", signal.SIGTERM)
+    until(lambda: processes.take_ended() == {"a": -signal.SIGTERM})
+
+
+WORKER = '"workers": {"nap-1": {"task": "nap", "pid": PID, "started": "STARTED", "since": 1798229000.5}}'
+STATE_FILES = {
+    "without keepers": '{"boot": "BOOT", "agent": "5f0c1a2b3c4d5e6f", "guard": [PID, "1"], ' + WORKER + "}",
+    "with keepers": '{"boot": "BOOT", "agent": "5f0c1a2b3c4d5e6f", "guard": [PID, "1"], '
+    + WORKER
+    + ', "keepers": {"nap-1": [PID, "STARTED"]}}',
+}
+
+
+@pytest.mark.parametrize("version", STATE_FILES)
+def test_the_state_files_of_all_versions_open(tmp_path: Path, version: str) -> None:
+    (tmp_path / "exits").mkdir()
+    if version == "with keepers":
+        (tmp_path / "exits" / "nap-2.code").write_text("3\n")
+    with subprocess.Popen(["sleep", "600"], start_new_session=True) as worker:
+        text = STATE_FILES[version].replace("PID", str(worker.pid)).replace("STARTED", started_at(worker.pid))
+        (tmp_path / "workers.json").write_text(text.replace("BOOT", boot()))
+        processes = WorkerProcesses(tmp_path)
+        processes.open()
+        found, ended = dict(processes.running), processes.ended_before
+        processes.start({}, {}, 1.0)  # writes the file
+        processes.signal("nap-1", signal.SIGTERM)
+        assert worker.wait(PATIENCE) == -signal.SIGTERM
+    assert read_state(str(tmp_path / "workers.json"))["workers"] == json.loads(text)["workers"]
+    assert (processes.agent, found["nap-1"].pid, found["nap-1"].since) == ("5f0c1a2b3c4d5e6f", worker.pid, 1798229000.5)
+    assert ended == ({"nap-2": 3} if version == "with keepers" else {})
+    assert processes.take_ended() == {"nap-1": None}
+    processes.close()

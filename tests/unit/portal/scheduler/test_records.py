@@ -4,13 +4,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.portal.scheduler.records import AgentHost, Worker, read_object
+from clusterkit.portal.scheduler.records import AgentHost, Worker, fault_of_id, read_object
 
 TEXT = st.text(max_size=5)
 JSON = st.none() | st.booleans() | st.integers() | TEXT | st.lists(TEXT, max_size=2)
 
 
-@given(st.builds(Worker, st.text(min_size=1), TEXT, TEXT, done=st.booleans()))
+@given(st.builds(Worker, st.text(min_size=1, max_size=64), TEXT, TEXT, st.booleans(), TEXT, st.booleans()))
 def test_a_worker_is_read_as_it_was_packed(worker: Worker) -> None:
     assert Worker.read(worker.pack()) == worker
 
@@ -41,6 +41,8 @@ def test_a_host_is_read_as_it_was_packed(host: AgentHost) -> None:
         '{"task":"a","host":1}',
         '{"task":"a","agent":[]}',
         "[" * 9_999,
+        r'{"task":"\ud800"}',
+        '{"task":"a","host":"%s"}' % ("h" * 1_019),
     ],
 )
 def test_what_is_no_worker_is_ignored(text: str) -> None:
@@ -66,3 +68,14 @@ def test_what_is_wrong_within_a_host_is_left_out() -> None:
     host = AgentHost.read('{"agent":"a","tasks":["b",1],"workers":{"b-1":1,"b-2":{}}}')
     assert host == AgentHost("a", frozenset({"b"}), 1, {"b-2": {}})
     assert read_object("1") == {}
+
+
+@pytest.mark.parametrize("name", ["", "a/b", "a\0", "a\x1b[2J", "\ud800", "ä" * 125])
+def test_what_is_no_id_has_a_reason(name: str) -> None:
+    assert fault_of_id(name).startswith("invalid id")
+
+
+def test_the_records_of_earlier_releases_are_read() -> None:
+    assert Worker.read('{"task":"a","host":"one","agent":"5f","done":true}') == Worker("a", "one", "5f", done=True)
+    failed = '{"task":"a","host":"one","agent":"5f","done":true,"failure":"exit code 1","once":true}'
+    assert Worker.read(failed) == Worker("a", "one", "5f", done=True, failure="exit code 1", once=True)

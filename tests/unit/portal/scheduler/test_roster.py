@@ -1,17 +1,20 @@
 """What one host does for the workers that should run there."""
 
 import signal
+from dataclasses import replace
 from math import inf
+
+import pytest
 
 from clusterkit.portal.scheduler.records import Worker
 from clusterkit.portal.scheduler.roster import Orders, Roster
 from clusterkit.portal.scheduler.tasks import Task
 
-TASKS = {"a": Task(("a",)), "b": Task(("b",), restart="never")}
+TASKS = {"a": Task(("a",)), "b": Task(("b",), restart="never"), "f": Task(("f",), restart="on-failure")}
 
 
 def accepted(*names: str) -> dict[str, Worker]:
-    return {name: Worker(name[0], "one", "me") for name in names}
+    return {name: Worker(name[0], "one", "me", once=name[0] == "b") for name in names}
 
 
 def test_a_worker_starts_once_it_is_accepted() -> None:
@@ -54,7 +57,7 @@ def test_a_worker_that_is_done_is_noted_and_a_new_record_starts_it_again() -> No
     roster.step(0.0, accepted("b-1"), "me")
     roster.started("b-1", 0.0)
     roster.ended("b-1", 1.0, 0)
-    done = {"b-1": Worker("b", "one", "me", done=True)}
+    done = {"b-1": Worker("b", "one", "me", done=True, once=True)}
     assert roster.records_to_write(accepted("b-1"), "me") == done
     new = {"b-1": Worker("b", "one")}
     assert roster.records_to_write(new, "me") == accepted("b-1")
@@ -64,3 +67,72 @@ def test_a_worker_that_is_done_is_noted_and_a_new_record_starts_it_again() -> No
     assert roster.report()["b-1"]["why"] == "no memory"
     assert roster.step(2.1, done, "me") == Orders()
     assert len(roster) == 0
+
+
+def running(name: str) -> Roster:
+    roster = Roster("one", TASKS)
+    roster.records_to_write({name: Worker(name[0], "one")}, "me")
+    roster.step(0.0, accepted(name), "me")
+    assert list(roster.step(0.0, accepted(name), "me").start) == [name]
+    roster.started(name, 0.0)
+    return roster
+
+
+@pytest.mark.parametrize(("name", "code", "failure"), [("b-1", 0, ""), ("b-1", 3, "exit code 3"), ("f-1", 0, "")])
+def test_a_result_outlives_the_lease_and_the_agent(name: str, code: int, failure: str) -> None:
+    roster, successor, records = running(name), Roster("one", TASKS), accepted(name)
+    roster.ended(name, 1.0, code)
+    roster.step(2.0, None, "me")
+    successor.adopt_end(name, code)
+    for each in (roster, successor):
+        assert each.step(3.0, records, "next") == Orders()
+        done = each.records_to_write(records, "next")
+        assert done == {name: replace(records[name], done=True, failure=failure)}
+        assert each.take_obsolete() == set()
+        assert (each.records_to_write(done, "next"), each.take_obsolete()) == ({}, {name})
+
+
+@pytest.mark.parametrize(("name", "code"), [("a-1", 0), ("f-1", 1), ("f-1", None)])
+def test_other_workers_start_again_with_the_next_agent(name: str, code: int | None) -> None:
+    roster = Roster("one", TASKS)
+    roster.adopt_end(name, code)
+    assert roster.records_to_write(accepted(name), "next") == {name: Worker(name[0], "one", "next")}
+
+
+def test_a_run_once_worker_that_was_interrupted_has_failed() -> None:
+    roster = running("b-1")
+    assert roster.step(1.0, None, "me") == Orders(signals={"b-1": signal.SIGTERM})
+    roster.ended("b-1", 1.0, -15)
+    record = roster.records_to_write(accepted("b-1"), "me", accept=False)["b-1"]
+    assert (record.done, record.failure) == (True, "stopped before it had finished: ended by SIGTERM")
+    record = Roster("one", TASKS).records_to_write(accepted("b-1"), "next")["b-1"]
+    assert (record.done, "unknown" in record.failure) == (True, True)
+
+
+def test_a_run_once_worker_that_has_not_begun_is_kept_or_given_back() -> None:
+    roster, new = Roster("one", TASKS), {"b-1": Worker("b", "one")}
+    assert roster.records_to_write(new, "me", accept=False) == {}
+    assert roster.records_to_write(accepted("b-1"), "next") == {"b-1": Worker("b", "one", "next", once=True)}
+    assert roster.records_to_write(accepted("b-1"), "me", accept=False) == new
+
+
+def test_the_result_of_a_former_record_does_not_count() -> None:
+    roster = running("b-1")
+    roster.step(1.0, {}, "me")
+    assert roster.records_to_write({"b-1": Worker("b", "one")}, "me") == accepted("b-1")
+    roster.ended("b-1", 2.0, -15)
+    assert roster.records_to_write(accepted("b-1"), "me") == {}
+    assert list(roster.step(2.0, accepted("b-1"), "me").start) == ["b-1"]
+
+
+def test_an_id_that_is_used_for_another_task_runs_that_task() -> None:
+    roster, records = running("a-1"), {"a-1": Worker("f", "one", "me")}
+    assert roster.stop_timeout == 10.0
+    assert roster.step(1.0, records, "me") == Orders(signals={"a-1": signal.SIGTERM})
+    roster.ended("a-1", 1.0, -15)
+    roster.step(1.0, records, "me")
+    assert roster.step(1.0, records, "me") == Orders({"a-1": ("f", TASKS["f"])})
+
+
+def test_an_invalid_id_is_not_accepted() -> None:
+    assert Roster("one", TASKS).records_to_write({"../a": Worker("a", "one")}, "me") == {}

@@ -40,6 +40,8 @@ def test_all_keys_are_read() -> None:
             '[t]\nuser = "x"',
             "task 't' has an unknown key 'user': the keys are command, directory, environment, restart",
         ),
+        ('[user.login]\ncommand = "x"', 'needs quotes: write ["user.login"]'),
+        ('[t]\ncommand = "a"\nenvironment = {a.b = "1"}', "environment.a is a table: put a name with dots in quotes"),
         ('[t]\nrestart = "never"', "task 't' has no command: for example"),
         ("[t]\ncommand = 3", "task 't': command is 3: it must be a text or a list of texts"),
         ('[t]\ncommand = ["a", 3]', "task 't': command, part 2 is 3: it must be text in quotes"),

@@ -10,6 +10,7 @@ import httpx
 import pytest
 from fastapi.openapi.models import OpenAPI
 
+from clusterkit.errors import NoQuorum
 from clusterkit.portal.keys import StoreKeys
 from clusterkit.portal.scheduler.records import AgentHost
 from clusterkit.portal.scheduler.transfer import CREATE_WORKER, Transfer
@@ -213,3 +214,53 @@ def test_the_pages_are_part_of_the_package() -> None:
     import clusterkit.portal.scheduler  # noqa: PLC0415
 
     assert (Path(clusterkit.portal.scheduler.__file__).parent / "pages" / "workers.html").is_file()
+
+
+@pytest.mark.parametrize("odd", ["NaN", "-Infinity", "1e999", "9" * 400, r'"\ud800"', "[" * 300 + "]" * 300, "true"])
+async def test_an_odd_record_breaks_no_listing_and_no_placement(odd: str) -> None:
+    report = ",".join(f'"{key}":{odd}' for key in ("task", "state", "pid", "since", "why", "cpu", "memory"))
+    workers = rf'"odd-1":{{{report}}},"odd-2":{{{report}}},"\ud800":{{}},"{"9" * 5_000}":{{}}'
+    async with service("resize") as (client, keys, transfer):
+        await keys.set("hosts/odd", f'{{"agent":"x","tasks":[{odd}],"cpu":{odd},"workers":{{{workers}}}}}')
+        await keys.set("hosts/cores", f'{{"agent":"x","tasks":["resize"],"cores":{odd}}}')
+        await keys.set("hosts/", '{"agent":"x","tasks":["resize"]}')
+        await keys.set("workers/odd-1", f'{{"task":"odd","host":"odd","failure":{odd}}}')
+        await keys.set("workers/odd-3", f'{{"task":{odd}}}')
+        await keys.set("workers/odd-4", f'{{"task":"resize","host":{odd}}}')
+        await keys._store.put("workers/odd-5", b"\xff")
+        await keys.set("workers/resize-1", '{"task":"resize"}')
+        await eventually(lambda: [row["host"] for row in transfer.workers()] == ["odd", "odd", "one"])
+        await eventually(lambda: len(transfer.hosts()) == 2)
+        rows = (await client.get("/manage/workers")).json()["workers"]
+        assert [row["id"] for row in rows] == ["odd-1", "odd-2", "resize-1"]
+        assert not any("cpu" in row for row in rows)
+        assert (await client.get("/manage/hosts")).json()["hosts"][0] == {
+            "name": "odd",
+            "tasks": [],
+            "cores": 1,
+            "workers": 1,
+        }
+
+
+@pytest.mark.parametrize("affected", ["", "hosts/one"])
+async def test_without_a_quorum_no_state_is_reported(monkeypatch: pytest.MonkeyPatch, affected: str) -> None:
+    async def refuse(key: str) -> None:
+        if key.startswith(affected):
+            raise NoQuorum("1 of 3 replicas answered")
+
+    monkeypatch.setattr("clusterkit.portal.scheduler.transfer._PAUSE", 0.05)
+
+    async with service("resize") as (client, keys, transfer):
+        await create(client, 1)
+        await eventually(transfer.workers)
+        with monkeypatch.context() as patch:
+            patch.setattr(keys, "get", refuse)
+            await eventually(lambda: transfer.failure)
+            assert ([row["state"] for row in transfer.workers()], transfer.hosts()) == (["unknown"], [])
+            for path in ("workers", "hosts", "events"):
+                answer = await client.get(f"/manage/{path}")
+                assert (answer.status_code, "1 of 3 replicas" in answer.json()["message"]) == (503, True)
+            with pytest.raises(NoQuorum):
+                await transfer.create("resize", 2)
+        await eventually(lambda: transfer.is_ready)
+        assert (await client.get("/manage/workers")).json()["workers"][0]["state"] == "starting"
