@@ -108,8 +108,9 @@ def clock() -> Callable[[], float]:
 
 
 # The task that a loop runs now, or None. Until Python 3.12 `asyncio.current_task` is not written in C.
+_CURRENT_TASKS = vars(asyncio.tasks).get("_current_tasks") if sys.version_info < (3, 12) else None
 task_of: Callable[[asyncio.AbstractEventLoop], asyncio.Task[Any] | None] = (
-    asyncio.current_task if sys.version_info >= (3, 12) else vars(asyncio.tasks)["_current_tasks"].get
+    asyncio.current_task if _CURRENT_TASKS is None else _CURRENT_TASKS.get
 )
 
 

@@ -1,4 +1,4 @@
-"""The parameters of handlers, read without evaluating their annotations.
+"""The parameters of handlers and other functions of the user, read without evaluating their annotations.
 
 Since Python 3.14 annotations are evaluated when they are read. While a class is being created, its own name and later
 names of the module are not defined yet, and names imported only for type checkers never are: `inspect.signature`
@@ -16,16 +16,21 @@ except ModuleNotFoundError:  # before Python 3.14 nothing is evaluated
     _AS_TEXT = {}
 
 
+def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """Return what `inspect.signature` does, without evaluating the annotations."""
+    return inspect.signature(function, follow_wrapped=follow_wrapped, **_AS_TEXT)  # noqa: TID251 - the one use
+
+
 def positional(function: Callable[..., Any]) -> int:
     """Count the parameters that can be passed by position: with ``self``, without ``*args``."""
-    kinds = [each.kind for each in inspect.signature(function, **_AS_TEXT).parameters.values()]
+    kinds = [each.kind for each in signature_of(function).parameters.values()]
     return sum(kind in (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD) for kind in kinds)
 
 
 def fits(function: Callable[..., Any], args: Any, kwargs: Any) -> bool:
     """Return whether a function can be called with these arguments."""
     try:
-        inspect.signature(function, **_AS_TEXT).bind(*args, **kwargs)
+        signature_of(function).bind(*args, **kwargs)
     except TypeError:
         return False
     return True

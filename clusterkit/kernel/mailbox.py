@@ -13,7 +13,7 @@ from typing import Any, Literal, get_args
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.kernel.request import CALL, SIGNAL, From, Holder, LargeRequest, Request
-from clusterkit.kernel.waiter import Waiter
+from clusterkit.kernel.waiter import USES_FUTURES, Waiter
 from clusterkit.transport.link import Link
 from clusterkit.transport.senders import Room, Senders
 
@@ -73,7 +73,9 @@ class Arrival(Waiter):
         if not self.is_done:  # the other task would be forgotten, and could not even be cancelled
             raise UsageError("another task waits for these messages already; read them from one task only")
         self.is_done = False
-        self._asyncio_future_blocking = True  # the next lines are those of `Waiter`, inlined
+        if USES_FUTURES:  # the next lines are those of `Waiter`, inlined
+            return self._wait_for_future()
+        self._asyncio_future_blocking = True
         return iter((self,))  # type: ignore[return-value]
 
 

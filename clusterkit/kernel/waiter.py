@@ -5,16 +5,23 @@ function that takes the next step of its task, and `resume` calls it: in the tas
 
 asyncio's tasks wait for any object with the attribute ``_asyncio_future_blocking`` (see `asyncio.isfuture`): they hand it
 that function by ``add_done_callback``, ask it for its ``result`` when they go on, and pass their cancellation to it.
+
+Switching the current task takes two private functions of asyncio. Without them, a task awaits a plain future instead, and
+is resumed by the loop as any other: slower, but with the same results.
 """
 
 import asyncio
-from asyncio.tasks import _enter_task, _leave_task
 from collections.abc import Callable, Generator, Sequence
 from contextvars import Context, copy_context
 from types import NoneType
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from clusterkit.runtime import task_of
+
+_enter_task: Any = getattr(asyncio.tasks, "_enter_task", None)
+_leave_task: Any = getattr(asyncio.tasks, "_leave_task", None)
+USES_FUTURES = _enter_task is None or _leave_task is None
+"""Whether waiters fall back to plain futures."""
 
 
 class Waiter:
@@ -34,8 +41,24 @@ class Waiter:
 
     def __await__(self) -> Generator[Any, None, None]:
         """Wait until `resume` or `wake`."""
+        if USES_FUTURES:
+            return self._wait_for_future()
         self._asyncio_future_blocking = True
         return iter((self,))  # type: ignore[return-value]  # a tuple costs less than a generator
+
+    def _wait_for_future(self) -> Generator[Any, None, None]:
+        future = self._loop.create_future()
+
+        def step(_: object) -> None:
+            if not future.done():
+                future.set_result(None)
+
+        self.add_done_callback(step)
+        try:
+            yield from future
+        finally:
+            if self._step is step:
+                self.is_done = True  # also after a cancellation
 
     def wake(self) -> None:
         """Let the task go on in the next iteration of the loop; does nothing if none waits."""
@@ -77,6 +100,10 @@ def resume(loop: asyncio.AbstractEventLoop, waiters: Sequence[Waiter]) -> None:
 
     The caller has set their ``is_done``, and handles no exception: the tasks would see it as their own.
     """
+    if USES_FUTURES:
+        for waiter in waiters:
+            waiter.resume_later()
+        return
     running = task_of(loop)
     if running is not None:
         _leave_task(loop, running)

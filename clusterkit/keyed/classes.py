@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.host import Host
+from clusterkit.actors.parameters import signature_of
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.keyed.activation import takes_alarms
 from clusterkit.keyed.actors import Actors, proxy_class
@@ -181,7 +182,7 @@ def _check_name(name: str) -> str:
 
 def _check_class(cls: type[GenServer], factory: Callable[[], Any]) -> None:
     try:
-        inspect.signature(factory).bind()
+        signature_of(factory).bind()
     except TypeError as error:
         text = f"{cls.__name__} cannot be made without arguments ({error})"
         raise ConfigError(f"{text}: give factory=lambda: {cls.__name__}(...); the key is self.key") from None

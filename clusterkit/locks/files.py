@@ -47,17 +47,17 @@ def open_file(path: Path, kind: SharedFileKind) -> sqlite3.Connection:
 
 
 @contextmanager
-def explained(path: Path) -> Iterator[None]:
-    """Raise errors of sqlite and of the system as `StateError`, and delay forks."""
+def explained(path: Path, *, setting: str = "") -> Iterator[None]:
+    """Raise errors of sqlite and of the system as `StateError`, and delay forks. ``setting`` chooses the folder."""
     try:
         with no_fork:
             yield
     except sqlite3.Error as error:
         raise StateError(_explanation(path, error)) from error
     except OSError as error:
-        where = error.filename or path
+        where, how = error.filename or path, setting and f", with {setting}"
         raise StateError(
-            f"cannot use {where}: {error.strerror or error}; choose a folder that this user can write"
+            f"cannot use {where}: {error.strerror or error}; choose a folder that this user can write{how}"
         ) from error
 
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeAlias, cast
 
+from clusterkit.actors.parameters import signature_of
 from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import LockLost, UsageError
 from clusterkit.locks.lock import Lock
@@ -31,7 +32,7 @@ def bind_job(job: Job, lock: Lock) -> Callable[[], object]:
     if not _needs_argument(job):
         return partial(job)
     try:
-        inspect.signature(job, follow_wrapped=False).bind(lock)
+        signature_of(job, follow_wrapped=False).bind(lock)
     except TypeError as error:
         raise UsageError(
             f"a job gets at most the lock, and {job!r} needs more ({error}): use functools.partial"
@@ -41,7 +42,7 @@ def bind_job(job: Job, lock: Lock) -> Callable[[], object]:
 
 def _needs_argument(job: Job) -> bool:
     try:
-        inspect.signature(job).bind()
+        signature_of(job).bind()
     except TypeError:
         return True
     except ValueError:  # a built-in function without a signature

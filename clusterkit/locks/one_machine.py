@@ -3,7 +3,7 @@
 The file is ``~/.local/state/clusterkit/locks.sqlite``, or ``@locks/locks.sqlite`` in ``CLUSTERKIT_LOCAL_DIR``. The home directory is that of the
 system's list of users, not of ``HOME``: all processes of a user find the same file, however they were started. It is not in
 ``/tmp`` as the files of groups are, because tokens must not go back, and jobs must not be forgotten, when the machine starts
-again.
+again. A user who is not in that list gets a folder in ``/var/tmp``.
 
 Rules:
 
@@ -35,6 +35,7 @@ from clusterkit.storage.local_group import LockedFile, own_folder
 from clusterkit.storage.sqlite import never_close, transaction
 
 T = TypeVar("T")
+_WITHOUT_HOME = Path("/var/tmp")  # noqa: S108 - it survives a reboot; the owner and mode of the folder are checked
 FILE = "locks.sqlite"
 _MOST_FREE = 10_000  # rows without a value
 _SKIPPED = 1_000_000  # versions
@@ -80,7 +81,7 @@ class OneMachine:
     @classmethod
     def _open(cls, threads: Threads, folder: Path, new_id: str) -> Self:
         path = folder / FILE
-        with explained(path):
+        with explained(path, setting="CLUSTERKIT_LOCAL_DIR"):
             folder.parent.mkdir(parents=True, exist_ok=True)
             own_folder(folder)
             own_folder(folder / "sessions")
@@ -230,7 +231,10 @@ def find_folder(environ: Mapping[str, str] = os.environ) -> Path:
         return Path(given) / "@locks"  # not the name of a group
     import pwd  # noqa: PLC0415 - POSIX only
 
-    home = Path(pwd.getpwuid(os.getuid()).pw_dir)
+    try:
+        home = Path(pwd.getpwuid(os.getuid()).pw_dir)
+    except KeyError:  # a container with a numeric user. Not $HOME: all processes must find the same folder
+        return _WITHOUT_HOME / f"clusterkit-{os.getuid()}"
     return home / ".local" / "state" / "clusterkit"
 
 

@@ -4,12 +4,12 @@ Servers wait for open responses before they end the lifespan, and so before the 
 would hold them indefinitely, so SIGINT and SIGTERM end all streams of the node at once.
 """
 
-import inspect
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, MutableMapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import Any
 
+from clusterkit.actors.parameters import signature_of
 from clusterkit.errors import UsageError
 from clusterkit.node import Node
 from clusterkit.signals import also_at_signal
@@ -31,7 +31,7 @@ def lifespan(
     Starlette, and ``app.state.node`` there and in Litestar. ``app_lifespan`` is a lifespan of your own, which runs while
     the node is open.
     """
-    inspect.signature(Node).bind(address, **settings)  # raises TypeError for an unknown setting here, not in the worker
+    signature_of(Node).bind(address, **settings)  # raises TypeError for an unknown setting here, not in the worker
 
     @asynccontextmanager
     async def open_node(app: Any) -> AsyncIterator[dict[str, Any]]:

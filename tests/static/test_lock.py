@@ -1,10 +1,12 @@
 """The lock file has one version of each tool for each Python that is supported, within the range in pyproject.toml."""
 
+import re
 import tomllib
 from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
+from packaging.version import Version
 
 ROOT = Path(__file__).parents[2]
 LINES = (ROOT / "tests" / "requirements.txt").read_text().splitlines()
@@ -22,7 +24,7 @@ def asked() -> list[Requirement]:
 
 
 @pytest.mark.parametrize("system", ["linux", "darwin"])
-@pytest.mark.parametrize("python", ["3.11", "3.12", "3.13"])
+@pytest.mark.parametrize("python", ["3.11", "3.12", "3.13", "3.14", "3.15"])
 def test_each_tool_has_one_version_within_its_range(python: str, system: str) -> None:
     here = {"python_version": python, "python_full_version": f"{python}.0", "sys_platform": system}
     locked = {
@@ -41,3 +43,11 @@ def applies(requirement: Requirement, environment: dict[str, str]) -> bool:
 
 def test_it_names_no_registry() -> None:
     assert not [line for line in LINES if "://" in line or line.startswith("-")]
+
+
+def test_the_lowest_protobuf_loads_the_generated_module() -> None:
+    """protobuf refuses a runtime that is older than the generator."""
+    generator = re.search(r"Protobuf Python Version: (\S+)", (ROOT / "clusterkit/portal/portal_pb2.py").read_text())[1]
+    [protobuf] = [requirement for requirement in asked() if requirement.name == "protobuf"]
+    [lowest] = [bound.version for bound in protobuf.specifier if bound.operator == ">="]
+    assert Version(lowest) >= Version(generator)

@@ -43,12 +43,12 @@ State = Literal["ok", "warn", "fail"]
 PACKAGES: Mapping[str, tuple[str, str]] = {
     "msgpack": ("1.2.3", ""),
     "sortedcontainers": ("2.4", ""),
-    "click": ("8.2", "cli"),
+    "click": ("8.4", "cli"),
     "rich": ("14", "cli"),
     "prompt-toolkit": ("3.0.50", "cli"),
     "starlette": ("1.0", "web"),
     "uvicorn": ("0.40", "web"),
-    "protobuf": ("6.31", "portal"),
+    "protobuf": ("6.31.1", "portal"),
     "psutil": ("6", "portal"),
     "uvloop": ("0.21", "uvloop"),
 }

@@ -2,6 +2,7 @@
 
 import asyncio
 import sqlite3
+import weakref
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -29,6 +30,7 @@ class Cluster:
     def start(self, name: str, file_id: str) -> None:
         """Start a voter with an empty file."""
         db = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
+        weakref.finalize(self, db.close)
         db.executescript(voter_file.KIND.schema)
         db.execute("INSERT INTO voter VALUES (?, 0, 0, '{}')", (file_id,))
         self.voters[name] = Voter(name, self.names, StateDirectory(None), self.ask)

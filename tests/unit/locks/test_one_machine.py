@@ -180,3 +180,14 @@ def test_the_folder_is_of_the_user_whatever_home_says(monkeypatch: pytest.Monkey
     assert str(found).endswith("/.local/state/clusterkit")
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", "/srv/shop")
     assert str(one_machine.find_folder()) == "/srv/shop/@locks"
+
+
+async def test_a_user_without_an_entry_has_one_folder_whatever_home_says(monkeypatch, tmp_path):
+    monkeypatch.delenv("CLUSTERKIT_LOCAL_DIR", raising=False)
+    monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)
+    monkeypatch.setattr(one_machine, "_WITHOUT_HOME", tmp_path / "file")
+    monkeypatch.setenv("HOME", "/elsewhere")
+    assert one_machine.find_folder().parent == tmp_path / "file"
+    (tmp_path / "file").touch()
+    with pytest.raises(StateError, match="CLUSTERKIT_LOCAL_DIR"):
+        await open_at(one_machine.find_folder())

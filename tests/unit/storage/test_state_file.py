@@ -424,7 +424,9 @@ def test_a_directory_whose_parent_is_not_there_is_refused(tmp_path: Path) -> Non
     assert f"there is no directory {tmp_path / 'no'}" in refused(tmp_path / "no" / "state")
 
 
-@pytest.mark.parametrize(("path", "why"), [("", "empty path"), ("/tmp/\0", "null byte"), ("/tmp/" + "x" * 300, "long")])
+@pytest.mark.parametrize(
+    ("path", "why"), [("", "empty path"), ("/tmp/\0", "embedded null"), ("/tmp/" + "x" * 300, "long")]
+)
 def test_a_path_that_cannot_be_is_refused(path: str, why: str) -> None:
     with pytest.raises(StateError, match=why):
         StateFile.open(path, "a")

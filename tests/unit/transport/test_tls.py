@@ -264,7 +264,7 @@ async def test_bytes_that_were_changed_on_the_way_are_never_read() -> None:
         sealed = bytearray(near._outgoing.read())
         sealed[-1] ^= 1
         near._below.write(bytes(sealed))
-        with pytest.raises(ssl.SSLError, match="bad record mac"):
+        with pytest.raises(ssl.SSLError, match="bad record mac|record layer failure"):
             await whole(far).read(100)
 
 
