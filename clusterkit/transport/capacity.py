@@ -4,12 +4,17 @@ import logging
 import sys
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from math import inf
 from typing import Generic, TypeVar
 
 from clusterkit.runtime import machine_time
 
+if sys.platform != "win32":
+    import resource
+
 K = TypeVar("K")
+_FILES = 32_768  # descriptors: enough for all ports of one command at their limits
 _QUIET = 60.0  # seconds until a warning is repeated
 
 
@@ -17,12 +22,22 @@ def connection_limit(limit: int, share: float) -> int:
     """Return ``limit``, or less if that is more than this share of the files that the process may open."""
     if sys.platform == "win32":
         return limit
-    import resource  # noqa: PLC0415 - Windows lacks it
-
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     if files == resource.RLIM_INFINITY:
         return limit
     return max(1, min(limit, int(files * share)))
+
+
+def raise_file_limit() -> None:
+    """Raise the soft limit on open files, often only 1,024, as far as the hard limit allows: it bounds the connections."""
+    if sys.platform == "win32":
+        return
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft != resource.RLIM_INFINITY and soft < _FILES:
+        with suppress(ValueError, OSError):  # macOS has a further limit
+            resource.setrlimit(
+                resource.RLIMIT_NOFILE, (_FILES if hard == resource.RLIM_INFINITY else min(_FILES, hard), hard)
+            )
 
 
 class Occupancy(Generic[K]):
@@ -48,13 +63,22 @@ class Occupancy(Generic[K]):
     def admit(self, connection: K) -> K | None:
         """Add a connection. Return the one that the caller must close, if any: it is this one when all others are busy."""
         evicted = None
-        if len(self) >= self.limit:
-            unused = self._idle if self._idle and len(self._new) <= self.limit // 4 else self._new
-            if not unused:
+        if self.is_full:
+            if (evicted := self.next_to_close) is None:
                 return connection
-            evicted = unused.popitem(last=False)[0]
+            self.discard(evicted)
         self._new[connection] = None
         return evicted
+
+    @property
+    def is_full(self) -> bool:
+        """Whether a new connection would displace another."""
+        return len(self) >= self.limit
+
+    @property
+    def next_to_close(self) -> K | None:
+        """The connection that a new one would displace; None if all are busy."""
+        return next(iter(self._idle if self._idle and len(self._new) <= self.limit // 4 else self._new), None)
 
     def idle(self, connection: K) -> None:
         """Note that a connection was used just now, and may be closed to make room."""

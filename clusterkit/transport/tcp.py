@@ -31,6 +31,7 @@ logger = logging.getLogger("clusterkit.transport")
 _BACKLOG = 4096  # connections that the system queues, if it allows so many
 _AT_ONCE = 32  # connections accepted in one iteration of the loop, so that a flood does not block other work
 _PAUSE = 0.1  # seconds without accepting after descriptors have run out
+_FULL_PAUSE = 0.01  # seconds without accepting while the server has no room
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _NOT_OURS = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)  # an address of the name that this machine does not have
 _UNSENT = 128 << 10  # bytes that the system buffers in addition to those in flight
@@ -193,6 +194,8 @@ class TcpListener:
     def __init__(self, sockets: Sequence[socket.socket], accepted: Callable[[TcpStream], None]) -> None:
         self._sockets = sockets
         self._accepted = accepted
+        self.has_room: Callable[[], bool] = lambda: True
+        """While this returns False, new connections wait in the queue of the system."""
         self._loop = asyncio.get_running_loop()
         self._exhausted = False
         self._pauses = 0
@@ -214,6 +217,9 @@ class TcpListener:
     def _accept(self, sock: socket.socket) -> None:
         try:
             for _ in range(_AT_ONCE):
+                if not self.has_room():
+                    self._suspend(sock, _FULL_PAUSE)
+                    return
                 connection, where = sock.accept()
                 connection.setblocking(False)
                 self._accepted(TcpStream(where[0], connection))
@@ -230,8 +236,11 @@ class TcpListener:
             self._exhausted = True
             logger.warning("no connection can be accepted for now (%s): trying again every %g s", error, _PAUSE)
         self._pauses += 1
+        self._suspend(sock, _PAUSE)
+
+    def _suspend(self, sock: socket.socket, delay: float) -> None:
         self._loop.remove_reader(sock)
-        self._resuming[sock] = self._loop.call_later(_PAUSE, self._resume, sock)
+        self._resuming[sock] = self._loop.call_later(delay, self._resume, sock)
 
     def _resume(self, sock: socket.socket) -> None:
         del self._resuming[sock]

@@ -201,10 +201,20 @@ async def test_a_full_server_closes_streams_but_no_waiting_requests(
         stream = connect(port, GET.replace(b"/", b"/stream", 1))
         assert b"200" in await receive(stream)
         await eventually(lambda: not server.occupancy._busy)
-        connect(port, GET.replace(b"/", b"/hang", 1))
+        hanging = connect(port, GET.replace(b"/", b"/hang", 1))
         assert await receive(stream) == b""
         await eventually(lambda: server.occupancy._busy)
-        assert (await receive(connect(port))).startswith(b"HTTP/1.1 503")
+        waiting = connect(port, GET)
+        await eventually(lambda: server._listener._resuming)
+        assert len(server.server_state.tasks) == 1
+        hanging.close()
+        assert b"200" in await receive(waiting)
+
+
+async def test_a_burst_of_requests_waits_for_its_turn(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with serve_http(monkeypatch, MAX_CONNECTIONS=4, _GRACE=PATIENCE) as (_, port):
+        clients = [connect(port, GET[:-2] + b"Connection: close\r\n\r\n") for _ in range(40)]
+        assert [(await receive(client))[:12] for client in clients] == [b"HTTP/1.1 200"] * 40
 
 
 @pytest.mark.parametrize(

@@ -98,7 +98,8 @@ def portal(
     serves the same keys, and they survive the death of any member.
     """
     from clusterkit.cli.run.packages import check_packages  # noqa: PLC0415 - so that a command costs only what it needs
-    from clusterkit.cli.run.portal import raise_file_limit, run_alone, run_member  # noqa: PLC0415
+    from clusterkit.cli.run.portal import run_alone, run_member  # noqa: PLC0415
+    from clusterkit.transport.capacity import raise_file_limit  # noqa: PLC0415
 
     check_packages("`clusterkit portal`", {"google.protobuf": "protobuf"})
     raise_file_limit()

@@ -23,6 +23,7 @@ from clusterkit.core.identity import check_name, format_host_port, parse_host_po
 from clusterkit.errors import ClusterError
 from clusterkit.node import Node
 from clusterkit.runtime import now, until
+from clusterkit.transport.capacity import raise_file_limit
 
 if TYPE_CHECKING:
     from clusterkit.cli.run.http import HttpServer
@@ -65,6 +66,7 @@ class Serving:
         from clusterkit.cli.run.http import HttpServer  # noqa: PLC0415 - the extra may be missing, and is not needed without --http
 
         host, port = self.http
+        raise_file_limit()
         server = HttpServer(cache_app(*groups), host, port)
         port = await server.start()
         say(f"answers HTTP on http://{format_host_port(host, port)}")

@@ -32,7 +32,7 @@ REQUEST_TIMEOUT = 10.0  # seconds for the header and the body of a request to ar
 WRITE_TIMEOUT = 30.0  # seconds in which a client must read something of its response
 MAX_UNSENT = 64 << 20  # bytes of all responses, above which the next timeout applies
 _SHORT_WRITE_TIMEOUT = 2.0
-_FULL = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+_GRACE = 0.25  # seconds that a connection must be unused before it is closed to make room
 _TICK = 1.0  # seconds between two checks of the timeouts
 _LATE = 0.3  # seconds for waiting requests to get their error, and for uvicorn to end
 
@@ -46,7 +46,7 @@ class _Connection(H11Protocol):
         self.socket = accepted
         self._occupancy = server.occupancy
         self._is_dropped = False
-        self._waiting_since = self._progressed_at = now()
+        self.waiting_since = self._progressed_at = self._written_at = now()
         self._unsent = 0
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
@@ -68,7 +68,7 @@ class _Connection(H11Protocol):
 
     def on_response_complete(self) -> None:
         """Wait for the next request."""
-        self._waiting_since = now()
+        self.waiting_since = now()
         if not self.unsent:
             self._occupancy.idle(self)
         super().on_response_complete()
@@ -90,12 +90,12 @@ class _Connection(H11Protocol):
         if unsent < before or not before:
             self._progressed_at = now()
         if unsent:
-            self._waiting_since = now()
+            self._written_at = now()
             if now() >= self._progressed_at + write_timeout:
                 self.drop()
             elif now() >= self._progressed_at + _TICK:
                 self._occupancy.idle(self)
-        elif not self._is_answering and now() >= self._waiting_since + REQUEST_TIMEOUT:
+        elif not self._is_answering and now() >= max(self.waiting_since, self._written_at) + REQUEST_TIMEOUT:
             self.drop()
         elif self.cycle is not None and self.cycle.response_started:
             self._occupancy.idle(self)  # also an event stream: it never ends, and its client reconnects
@@ -154,8 +154,16 @@ class HttpServer(uvicorn.Server):
             raise ListenError(
                 f"cannot serve HTTP on {format_host_port(host, port)}: {error.strerror or error}"
             ) from None
+        self._listener.has_room = self._has_room
         self._serving = self._tasks.spawn(self.serve([]), "serve")
         return self._listener.port
+
+    def _has_room(self) -> bool:
+        """Return whether to accept a connection. In a burst of requests, the clients beyond the limit wait for their turn."""
+        if not self.occupancy.is_full:
+            return True
+        unused = self.occupancy.next_to_close
+        return unused is not None and now() >= unused.waiting_since + _GRACE
 
     def _accepted(self, stream: TcpStream) -> None:
         connection = _Connection(self, stream.detach())
@@ -166,10 +174,6 @@ class HttpServer(uvicorn.Server):
                 "the HTTP server is at its limit of %d connections (see `ulimit -n`): closing unused ones", limit
             )
             evicted.drop()
-        if evicted is connection:
-            with connection.socket, contextlib.suppress(OSError):
-                connection.socket.send(_FULL)
-            return
         keep_from_children(connection.socket)
         connecting = self._tasks.spawn(self._connect(connection), "connect")
         connecting.add_done_callback(lambda _: connection.close_unused())

@@ -5,9 +5,8 @@ the line to print once it serves; all of them close before the store does.
 """
 
 import asyncio
-import resource
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
@@ -30,7 +29,6 @@ STORE = "portal"
 """The name of the ring's store that all Portals serve."""
 
 _FILE = "portal.sqlite"  # in a directory
-_FILES = 32_768  # descriptors: enough for the most connections of all its ports
 
 
 def portal_server(listen: str, tls: TLS | None) -> Server:
@@ -51,16 +49,6 @@ def portal_server(listen: str, tls: TLS | None) -> Server:
             yield line
 
     return serve
-
-
-def raise_file_limit() -> None:
-    """Raise the soft limit on open files, often only 1,024, as far as the hard limit allows: it bounds the connections."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != resource.RLIM_INFINITY and soft < _FILES:
-        with suppress(ValueError, OSError):  # macOS has a further limit
-            resource.setrlimit(
-                resource.RLIMIT_NOFILE, (_FILES if hard == resource.RLIM_INFINITY else min(_FILES, hard), hard)
-            )
 
 
 def is_loopback(address: str) -> bool:

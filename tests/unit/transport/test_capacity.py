@@ -6,7 +6,7 @@ import resource
 import pytest
 
 from clusterkit.transport import capacity
-from clusterkit.transport.capacity import Budget, Occupancy, Throttle, connection_limit
+from clusterkit.transport.capacity import Budget, Occupancy, Throttle, connection_limit, raise_file_limit
 
 
 @pytest.mark.parametrize(("files", "limit"), [(1, 1), (256, 64), (10_000, 100), (resource.RLIM_INFINITY, 100)])
@@ -14,6 +14,20 @@ def test_a_port_takes_only_its_share_of_the_files(monkeypatch: pytest.MonkeyPatc
     with monkeypatch.context() as patch:
         patch.setattr(resource, "getrlimit", lambda _: (files, files))
         assert connection_limit(100, 1 / 4) == limit
+
+
+@pytest.mark.parametrize(
+    ("soft", "hard", "raised"), [(1_024, 4_096, 4_096), (256, resource.RLIM_INFINITY, 32_768), (50_000, 60_000, None)]
+)
+def test_the_file_limit_is_raised_and_never_lowered(
+    monkeypatch: pytest.MonkeyPatch, soft: int, hard: int, raised: int | None
+) -> None:
+    changes = []
+    with monkeypatch.context() as patch:
+        patch.setattr(resource, "getrlimit", lambda _: (soft, hard))
+        patch.setattr(resource, "setrlimit", lambda _, limits: changes.append(limits))
+        raise_file_limit()
+    assert changes == ([(raised, hard)] if raised else [])
 
 
 def test_silent_clients_displace_few_of_those_that_work() -> None:
