@@ -44,7 +44,7 @@ def opened(tmp_path: Path) -> Iterator[Callable[[], WorkerProcesses]]:
     yield open_next
     for name in list(made[-1].running):
         made[-1].signal(name, signal.SIGKILL)
-    until(lambda: made[-1].take_ended() or not made[-1].running)
+    until(lambda: not made[-1].take_ended() and not made[-1].running)
     made[-1].close()
 
 
