@@ -11,11 +11,11 @@ from contextlib import suppress
 from clusterkit.errors import Conflict, NoQuorum
 from clusterkit.keyed.snapshot import ActorSnapshot, pack_snapshot, unpack_snapshot
 from clusterkit.store.client.pending import OnOutcome
+from clusterkit.store.client.places import key_places
 from clusterkit.store.limits import pack
 from clusterkit.store.protocol.entries import from_fields
 from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome
 from clusterkit.store.replication.placement import USUAL_COPIES
-from clusterkit.store.store import key_places
 from clusterkit.store.stores import MAX_NAME, Stores
 
 _STATES, _ALARMS = "clusterkit.actors.", "clusterkit.alarms."

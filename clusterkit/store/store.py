@@ -4,35 +4,26 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any
-from zlib import crc32
 
 from clusterkit.errors import Conflict, NoQuorum, UsageError
 from clusterkit.store.backend import Backend
 from clusterkit.store.changes import KeyDeleted, KeyPut, StoreEvent
 from clusterkit.store.client.pages import KeyUpdate, Scope
+from clusterkit.store.client.places import key_places
 from clusterkit.store.client.status import StoreStatus
-from clusterkit.store.client.watch import RingWatch
-from clusterkit.store.limits import check_key, check_prefix, check_ttl, check_version, pack, unpack
+from clusterkit.store.client.watch import RingWatch, Source
+from clusterkit.store.copies_check import CopiesCheck
+from clusterkit.store.limits import check_prefix, check_ttl, check_version, pack, unpack
 from clusterkit.store.protocol.entries import from_fields
 from clusterkit.store.protocol.fencing import MARK, Fencing, check_fence, stale_token
 from clusterkit.store.protocol.merging import Merge, merged
 from clusterkit.store.protocol.operations import CONFLICT, OK, STALE, KeyOperation, Outcome
 from clusterkit.store.protocol.records import unpack_entry
-from clusterkit.store.replication.placement import PARTITIONS, partition_of, ring_key_of
+from clusterkit.store.replication.placement import ring_key_of
 from clusterkit.store.table import Item
+from clusterkit.store.updates import Access, Updates
 
-_MAX_UPDATES = 100  # tries of one `update`
-
-
-def key_places(name: str, copies: int) -> Callable[[str], tuple[str, int]]:
-    """Return a function that gives a key of this store as the copies have it, and its partition."""
-    prefix, first = f"{name}\0", partition_of(copies, 0)
-
-    def place(key: str) -> tuple[str, int]:
-        whole = prefix + check_key(key)
-        return whole, first + crc32(whole.encode()) % PARTITIONS
-
-    return place
+_ANY_KEY = "-"  # listings and watches need all partitions
 
 
 class Store:
@@ -57,11 +48,15 @@ class Store:
         copies: int,
         merge: Merge | None = None,
         *,
+        updates: Updates,
+        check: CopiesCheck,
         unpack: Callable[[bytes], Any] = unpack,
         timeout: float | None = None,
     ) -> None:
         self.name = name
         self._backend = backend
+        self._updates = updates
+        self._check = check
         self._copies = copies
         self._place = key_places(name, copies)
         self._merge = merge
@@ -88,6 +83,8 @@ class Store:
         """
         if stale:
             whole, part = self._place(key)
+            if not self._check.has_passed:
+                await self._check.confirm(None, self._timeout)
             outcome = await self._backend.stale(part, whole)
             if outcome[1] is None:
                 return default
@@ -97,22 +94,18 @@ class Store:
 
     async def item(self, key: str) -> Item:
         """Return the value of a key with its version, ttl and siblings. For a missing key ``exists`` is False."""
-        return self._item(await self._backend.do(self._operation("get", key), self._timeout))
+        operation = self._operation("get", key)
+        timeout = self._timeout if self._check.has_passed else await self._confirm(key)
+        return self._item(await self._backend.do(operation, timeout))
+
+    async def _confirm(self, key: str = _ANY_KEY) -> float | None:
+        """Raise `ConfigError` if this store has its data under another ``copies``. Return what is left of the timeout."""
+        if self._check.has_passed:
+            return self._timeout
+        return await self._check.confirm(self._operation("get", key), self._timeout)
 
     def _item(self, outcome: Outcome) -> Item:
-        _, packed, version, left, siblings = outcome
-        if packed is None:
-            return Item(None, "", exists=False)
-        if not siblings:
-            return Item(self._unpack(packed), version, left)
-        entries = [unpack_entry(each, 0.0) for each in siblings]
-        values = [self._unpack(each.packed) for each in entries]
-        if self._merge is None:
-            return Item(values[0], version, left, siblings=tuple(values[1:]))
-        bases = [each.base for each in entries if each.base is not None]
-        base = min(bases, key=lambda each: each.stamp, default=None)
-        value = merged(self._merge, values[::-1], self._unpack(base.packed) if base else None)
-        return Item(value, version, left)
+        return item_of(outcome, self._unpack, self._merge)
 
     def items(self, prefix: str = "", *, after: str = "") -> AsyncIterator[tuple[str, Any]]:
         """Iterate over the keys that begin with ``prefix`` and their values, in the order of the keys.
@@ -127,7 +120,7 @@ class Store:
         return Scope(self._copies, self._prefix + check_prefix(prefix))
 
     async def _items(self, scope: Scope, after: str) -> AsyncIterator[tuple[str, Any]]:
-        page = await self._backend.page(scope, after, self._timeout)
+        page = await self._backend.page(scope, after, await self._confirm())
         while True:
             for update in page.updates:
                 yield update.key[len(self._prefix) :], self._item_of(update).value
@@ -143,7 +136,11 @@ class Store:
 
         Use it in ``async with``; see `RingWatch`. All watchers of a node share one stream of changes.
         """
-        return RingWatch(partial(self._backend.watch, self._scope(prefix)), self._event_of)
+        return RingWatch(partial(self._watch, self._scope(prefix)), self._event_of)
+
+    async def _watch(self, scope: Scope) -> Source:
+        await self._confirm()
+        return await self._backend.watch(scope)
 
     def _event_of(self, update: KeyUpdate) -> StoreEvent:
         key = update.key[len(self._prefix) :]
@@ -192,14 +189,16 @@ class Store:
         operation = from_fields(
             KeyOperation, ("put", part, whole, packed, check_ttl(ttl), check_version(version), request, None)
         )
-        return self._written(key, await self._write(operation, fence, retry))
+        timeout = self._timeout if self._check.has_passed or _is_repeated(retry) else await self._confirm(key)
+        return self._written(key, await self._write(operation, fence, retry, timeout=timeout))
 
     async def delete(
         self, key: str, *, version: str | None = None, retry: NoQuorum | None = None, fence: Fencing | None = None
     ) -> None:
         """Delete a key; a missing one is no error. ``version``, ``retry`` and ``fence`` are as in `put`."""
         operation = self._operation("delete", key, None, None, check_version(version), self._request(retry))
-        self._written(key, await self._write(operation, fence, retry))
+        timeout = self._timeout if self._check.has_passed or _is_repeated(retry) else await self._confirm(key)
+        self._written(key, await self._write(operation, fence, retry, timeout=timeout))
 
     async def update(
         self, key: str, function: Callable[[Any], Any], *, ttl: float | None = None, fence: Fencing | None = None
@@ -210,36 +209,33 @@ class Store:
         other effects. What it raises, this raises, and nothing is written. The value keeps its time of expiry, unless you give a
         ``ttl``. After `NoQuorum` the write may have happened: read the value before you repeat it. ``fence`` is
         as in `put`.
+
+        Concurrent updates of one key on one node share a write, so watchers may see only the last of their values.
         """
         if iscoroutinefunction(function):
             raise UsageError("update needs a plain function, not an async one: await what it needs before")
-        left = -1.0 if (checked := check_ttl(ttl)) is None else checked
-        item = await self.item(key)
-        for _ in range(_MAX_UPDATES):
-            value = function(item.value)
-            packed = pack(value, self._backend.max_value)
-            operation = self._operation("put", key, packed, left, item.version, self._backend.new_request())
-            outcome = await self._write(operation, fence)
-            if outcome[0] != CONFLICT:
-                return value
-            item = self._item(outcome)
-        raise Conflict(f"{key!r:.80} changed {_MAX_UPDATES} times while it was updated: try again later", item)
+        read, ttl = self._operation("get", key), check_ttl(ttl)
+        await self._confirm(key)
+        access = Access(self._item, partial(self._write, timeout=self._timeout), self._timeout)
+        return await self._updates.update(read, access, function, ttl, fence)
 
     def _write(
-        self, operation: KeyOperation, fence: Fencing | None, retry: NoQuorum | None = None
+        self, operation: KeyOperation, fence: Fencing | None, retry: NoQuorum | None = None, *, timeout: float | None
     ) -> Awaitable[Outcome]:
         if fence is None:
-            return self._backend.do(operation, self._timeout)
-        return self._write_fenced(operation, *check_fence(fence), is_repeated=retry is not None and bool(retry.request))
+            return self._backend.do(operation, timeout)
+        return self._write_fenced(operation, *check_fence(fence), timeout, is_repeated=_is_repeated(retry))
 
-    async def _write_fenced(self, operation: KeyOperation, name: str, token: int, *, is_repeated: bool) -> Outcome:
+    async def _write_fenced(
+        self, operation: KeyOperation, name: str, token: int, timeout: float | None, *, is_repeated: bool
+    ) -> Outcome:
         """Present a token to the partition of its name, which sees those of all keys, and then with the write.
 
         A repeated write has passed the first step, and only its own partition knows whether it happened.
         """
         first = self._operation("fence", name)
         for step in (operation,) if is_repeated or first.part == operation.part else (first, operation):
-            outcome = await self._backend.do(step._replace(fence=(MARK + first.key, token)), self._timeout)
+            outcome = await self._backend.do(step._replace(fence=(MARK + first.key, token)), timeout)
             if outcome[0] == STALE:
                 raise stale_token(name, token, int(outcome[2]))
         return outcome
@@ -253,3 +249,24 @@ class Store:
             state = f"has version {item.version}" if item.exists else "does not exist"
             raise Conflict(f"{key!r:.80} {state}, and the write was for another one: read it again", item)
         return outcome[2]
+
+
+def item_of(outcome: Outcome, unpack: Callable[[bytes], Any], merge: Merge | None) -> Item:
+    """Return what a reader gets for the outcome of a read."""
+    _, packed, version, left, siblings = outcome
+    if packed is None:
+        return Item(None, "", exists=False)
+    if not siblings:
+        return Item(unpack(packed), version, left)
+    entries = [unpack_entry(each, 0.0) for each in siblings]
+    values = [unpack(each.packed) for each in entries]
+    if merge is None:
+        return Item(values[0], version, left, siblings=tuple(values[1:]))
+    bases = [each.base for each in entries if each.base is not None]
+    base = min(bases, key=lambda each: each.stamp, default=None)
+    value = merged(merge, values[::-1], unpack(base.packed) if base else None)
+    return Item(value, version, left)
+
+
+def _is_repeated(retry: NoQuorum | None) -> bool:
+    return retry is not None and bool(retry.request)

@@ -4,13 +4,16 @@ from collections import Counter
 
 from clusterkit.actors.host import Host
 from clusterkit.errors import ConfigError
+from clusterkit.runtime import Tasks
 from clusterkit.store.backend import Backend
 from clusterkit.store.client.pages import ALL
 from clusterkit.store.client.ring import RingBackend
 from clusterkit.store.client.status import Holding, StoreStatus
+from clusterkit.store.copies_check import CopiesCheck
 from clusterkit.store.protocol.merging import Merge, check_merge
 from clusterkit.store.replication.placement import MAX_COPIES, USUAL_COPIES
 from clusterkit.store.store import Store
+from clusterkit.store.updates import Updates
 from clusterkit.wire.payload import decode_plain
 
 MAX_NAME = 64  # bytes
@@ -29,11 +32,17 @@ class Stores:
         self._copies: dict[str, int] = {}  # of the stores that do not have the usual number
         self.backend: Backend = RingBackend(node, self._merges)
         """Where the values are kept. Not part of the public interface."""
+        self._kernel = node.kernel
+        self._updates = Updates(node.kernel, self.backend)
+        self._checks: dict[tuple[str, int], CopiesCheck] = {}
+        self._tasks = Tasks(f"stores/{node.kernel.id.name}")
+        self._is_closing = False
 
     def __call__(self, name: str, *, copies: int = USUAL_COPIES, merge: Merge | None = None) -> Store:
         """Return a store by name; all members that use the same name share it.
 
-        Each key has ``copies`` copies on as many members, fewer in a smaller ring. All members should give the same number.
+        Each key has ``copies`` copies on as many members, fewer in a smaller ring. All members must give the same number:
+        operations raise `ConfigError` if the store has its data under another one.
         ``merge`` says what a reader gets when a key has two values: see `Store`. Raises `ConfigError` for an invalid name.
         """
         _check(name, copies)
@@ -41,7 +50,7 @@ class Stores:
             self._merges[name] = merge
         if copies != self._copies.get(name, USUAL_COPIES):
             self._copies[name] = copies
-        return Store(self.backend, name, copies, merge)
+        return Store(self.backend, name, copies, merge, updates=self._updates, check=self._check_of(name, copies))
 
     def find(self, name: str, copies: int | None, timeout: float) -> Store:
         """Return a store for somebody who asks from outside, with values of unknown classes as plain data.
@@ -52,7 +61,17 @@ class Stores:
             copies = self._copies.get(name)
         copies = USUAL_COPIES if copies is None else copies
         _check(name, copies)
-        return Store(self.backend, name, copies, unpack=decode_plain, timeout=timeout)
+        check = self._check_of(name, copies)
+        return Store(
+            self.backend, name, copies, updates=self._updates, check=check, unpack=decode_plain, timeout=timeout
+        )
+
+    def _check_of(self, name: str, copies: int) -> CopiesCheck:
+        if (check := self._checks.get((name, copies))) is None:
+            check = self._checks[name, copies] = CopiesCheck(self._kernel, self.backend, self._tasks, name, copies)
+            if self._is_closing:
+                check.stop()
+        return check
 
     @property
     def max_value(self) -> int:
@@ -84,6 +103,10 @@ class Stores:
 
     async def aclose(self) -> None:
         """End listings and watches. Single operations continue, since actors may save their state when they stop."""
+        self._is_closing = True
+        for check in self._checks.values():
+            check.stop()
+        await self._tasks.aclose()
         await self.backend.aclose()
 
 

@@ -71,7 +71,8 @@ async def test_classes_come_as_plain_data(three: list[Node], client: Client) -> 
 async def test_a_store_with_another_number_of_copies_is_found(three: list[Node], client: Client) -> None:
     await three[0].store("settings", copies=1).put("color", "red")
     assert (await client.call("store", "get", "settings", {"key": "color"}))["value"] == "red"
-    assert not (await client.call("store", "get", "settings", {"key": "color", "copies": 3}))["exists"]
+    with pytest.raises(ConfigError, match="has its data under copies=1"):
+        await client.call("store", "get", "settings", {"key": "color", "copies": 3})
     status = await client.call("store", "status")
     assert (status["keys"], status["can_stop"]) == (1, False)
 
@@ -129,7 +130,7 @@ async def test_a_watch_that_nobody_reads_ends(
     monkeypatch.setattr(commands, "_MOST_WATCHES", 1)
     await three[0].store("carts").put("ada", 1)
     first = await client.call("store", "watch", "carts", {"wait": 0.5})
-    readers = await three[0].store.readers()
+    readers = await three[0].store.backend.readers()
     await eventually(lambda: not readers._feeds)
     second = await client.call("store", "watch", "carts", {"watch": first["watch"], "wait": 0.5})
     assert second["events"][0] == {"type": "Resynced"}

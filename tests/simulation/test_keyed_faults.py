@@ -127,7 +127,7 @@ def test_hundreds_of_seeds() -> None:
 
 
 def is_found(word: str, faults: Sequence[str]) -> bool:
-    runs = (simulate(partial(play, faults, pace=0.02), seed=seed)[0] for seed in range(10))
+    runs = (simulate(partial(play, faults, pace=0.02), seed=seed)[0] for seed in range(40))
     return any(violation.startswith(word) for violations in runs for violation in violations)
 
 

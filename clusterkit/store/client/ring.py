@@ -98,7 +98,7 @@ class RingBackend:
 
     async def fences(self, copies: int, after: str, timeout: float | None = None) -> list[NamedToken]:
         """Return the first fences after one."""
-        return await read_fences(self, copies, after, timeout)
+        return await read_fences(self.page, self.do, copies, after, timeout)
 
     async def watch(self, scope: Scope) -> Source:
         """Begin to watch the keys of a scope."""

@@ -1,0 +1,104 @@
+"""Refuses a store that is used with another ``copies`` than the one under which it has its data.
+
+Each number of copies has its own partitions, so such a store would look empty. The check must never stand in the way of an
+operation that would work: it refuses only when it is certain, and operations wait for it only briefly, and only at first.
+"""
+
+import asyncio
+from contextlib import suppress
+from math import inf
+
+from clusterkit.errors import ClusterError, ConfigError
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.runtime import Tasks, now
+from clusterkit.store.backend import Backend
+from clusterkit.store.client.pages import Scope
+from clusterkit.store.protocol.operations import KeyOperation
+
+_MAX_WAIT = 1.0  # seconds
+_SHARE = 0.2  # of an operation's timeout, if that is less
+
+
+async def find_other_copies(backend: Backend, name: str, copies: int) -> list[int]:
+    """Return the numbers of copies under which a store has data, unless it has some under ``copies``. Raises `NoQuorum`."""
+    others = [number for number in await backend.copies_in_use() if number != copies]
+    if not others or await _has_data(backend, name, copies):
+        return []
+    answers = await asyncio.gather(*(_has_data(backend, name, number) for number in others), return_exceptions=True)
+    if found := [number for number, answer in zip(others, answers, strict=True) if answer is True]:
+        return found
+    if errors := [answer for answer in answers if isinstance(answer, BaseException)]:
+        raise errors[0]
+    return []
+
+
+async def _has_data(backend: Backend, name: str, copies: int) -> bool:
+    page = await backend.page(Scope(copies, f"{name}\0"), "")
+    return bool(page.updates or page.last)
+
+
+def wrong_copies(name: str, copies: int, found: list[int]) -> ConfigError:
+    """Return the error for a store that has its data under other numbers of copies."""
+    return ConfigError(
+        f"store {name!r} has its data under copies={' and '.join(map(str, found))}, and would be empty with copies={copies}:"
+        f" use copies={found[0]} (--copies on the command line), or another name"
+    )
+
+
+class CopiesCheck:
+    """The check of one name and number on one node."""
+
+    def __init__(self, kernel: Kernel, backend: Backend, tasks: Tasks, name: str, copies: int) -> None:
+        self.has_passed = False
+        self._kernel = kernel
+        self._backend = backend
+        self._tasks = tasks
+        self._name = name
+        self._copies = copies
+        self._task: asyncio.Task[None] | None = None
+        self._found: list[int] = []
+        self._first_began = inf
+        self._has_probed = False
+        self._is_stopped = False
+
+    async def confirm(self, probe: KeyOperation | None, timeout: float | None) -> float:
+        """Raise `ConfigError` if the store has its data elsewhere. Return what is left of an operation's timeout.
+
+        If there is no quick answer, the cluster may still be starting. Then ``probe``, a read in the partition that the
+        operation needs, waits as the operation would, and raises its error. After that the check has one more chance.
+        Operations that need no quorum have no probe.
+        """
+        self._kernel.check_loop()
+        timeout = self._kernel.config.call_timeout if timeout is None else timeout
+        began, wait = now(), min(_MAX_WAIT, _SHARE * timeout)
+        self._first_began = min(self._first_began, began)
+        if self._found or (not self._has_probed if probe is not None else began < self._first_began + wait):
+            await self._wait(wait)
+            if not (self.has_passed or self._found) and probe is not None:
+                if (await self._backend.do(probe, max(wait, began + timeout - now())))[1] is not None:
+                    self.has_passed = True
+                else:
+                    await self._wait(wait)
+                self._has_probed = True
+        elif self._has_probed and self._task is not None and self._task.done():
+            self.has_passed = True  # undecided for good
+        if self._found and not self.has_passed:
+            raise wrong_copies(self._name, self._copies, self._found)
+        return max(2 * wait, began + timeout - now())
+
+    def stop(self) -> None:
+        """Start no more tasks, because the node is closing. A refusal stands."""
+        self._is_stopped = True
+        self.has_passed = not self._found
+
+    async def _wait(self, timeout: float) -> None:
+        if self._is_stopped:
+            return
+        if self._task is None or self._task.done():
+            self._task = self._tasks.spawn(self._decide(), self._name)
+        await asyncio.wait({self._task}, timeout=timeout)
+
+    async def _decide(self) -> None:
+        with suppress(ClusterError):
+            self._found = await find_other_copies(self._backend, self._name, self._copies)
+            self.has_passed = self.has_passed or not self._found

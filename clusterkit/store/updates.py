@@ -1,0 +1,284 @@
+"""`Store.update` on a busy key.
+
+An update reads a value, calls a function, and writes the result if the version is unchanged. With n concurrent updates that
+takes about n²/2 calls, and a node far from the leader may never succeed. Two mechanisms prevent both:
+
+- A node has one write per key in flight. It applies the functions of all waiting updates in order, and writes the last result
+  (Hendler et al., "Flat Combining and the Synchronization-Parallelism Tradeoff", 2010).
+- A node that has wasted calls takes the key's *turn*, a short-lived key in the same partition. Nodes that update the key
+  repeatedly read the turn together with the value, and queue for it while it is taken. The turn is only advice: correctness
+  rests on the version alone.
+
+An update gets its result, or the exception of its function, only when the value that the function saw is committed.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextvars import copy_context
+from copy import copy
+from hashlib import blake2b
+from typing import Any, NamedTuple
+
+from clusterkit.core.backoff import Backoff
+from clusterkit.errors import Conflict, NoQuorum, StoreError, UsageError
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.runtime import Tasks, now, rng
+from clusterkit.store.backend import Backend
+from clusterkit.store.limits import pack
+from clusterkit.store.protocol.fencing import Fencing, NamedToken, check_fence
+from clusterkit.store.protocol.operations import CONFLICT, OK, KeyOperation, Outcome
+from clusterkit.store.table import Item
+
+TURNS = "clusterkit.turns"
+"""The store of the turns. It is not listed or exported."""
+
+_MAX_TRIES = 100  # of one update
+_MAX_BATCH = 1_000  # updates in one write
+_MAX_BYTES = 4 << 20  # packed for one write; more would block the event loop
+_MAX_WASTED = 2  # calls, before a node takes the turn
+_MAX_RECENT = 1_024  # keys
+_TURN = 2.0  # seconds that a turn lasts at most, and that a node waits for it
+_FIRST_POLL, _LAST_POLL = 0.002, 0.05  # seconds
+_MIN_READ = 1.0  # seconds for a read, however long an update has waited
+
+
+class Access(NamedTuple):
+    """How one `Store` object reads and writes."""
+
+    decode: Callable[[Outcome], Item]
+    write: Callable[[KeyOperation, NamedToken | None], Awaitable[Outcome]]
+    timeout: float | None
+
+
+class _Result(NamedTuple):
+    """Errors travel as values, because a future rejects some, such as `StopIteration`."""
+
+    value: Any = None
+    error: BaseException | None = None
+
+
+class _Update:
+    """One call of `Store.update`. Its future is cancelled together with its caller."""
+
+    def __init__(
+        self, access: Access, function: Callable[[Any], Any], ttl: float | None, fence: Fencing | None, timeout: float
+    ) -> None:
+        self.access = access
+        self.ttl = ttl
+        self.token = None if fence is None else check_fence(fence)
+        self.timeout = timeout
+        self.deadline = now() + timeout
+        self.tries = 0
+        self.future: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
+        self._function = function
+        self._fence = fence
+        self._context = copy_context()
+
+    def apply(self, current: Outcome, limit: int) -> tuple[Any, bytes]:
+        """Call the function on a value of its own; return the new value, also packed."""
+        self.tries += 1
+        return self._context.run(self._apply, current, limit)
+
+    def _apply(self, current: Outcome, limit: int) -> tuple[Any, bytes]:
+        value = self._function(self.access.decode(current).value)
+        packed = pack(value, limit)
+        if self._fence is not None:
+            check_fence(self._fence)  # the lock may have been lost while this update waited
+        return value, packed
+
+    def finish(self, result: _Result) -> None:
+        if not self.future.done():
+            self.future.set_result(result)
+
+
+class Updates:
+    """The updates of one node, whichever `Store` object they come through."""
+
+    def __init__(self, kernel: Kernel, backend: Backend) -> None:
+        self._kernel = kernel
+        self._backend = backend
+        self._tasks = Tasks(f"updates/{kernel.id.name}")  # they end with their last update, or when the back end closes
+        self._queues: dict[KeyOperation, _KeyQueue] = {}
+        self._recent: dict[KeyOperation, float] = {}  # when this node last updated a key
+        self._rng = rng(f"updates:{kernel.id.name}")
+
+    async def update(
+        self,
+        read: KeyOperation,
+        access: Access,
+        function: Callable[[Any], Any],
+        ttl: float | None,
+        fence: Fencing | None,
+    ) -> Any:
+        """Update the key that ``read`` gets, and return what the function returned."""
+        self._kernel.check_loop()
+        timeout = self._kernel.config.call_timeout if access.timeout is None else access.timeout
+        update = _Update(access, function, ttl, fence, timeout)
+        if (queue := self._queues.get(read)) is None:
+            queue = self._queues[read] = _KeyQueue(self._backend, read, self._new_backoff)
+            self._tasks.spawn(self._drain(read, queue), "key")
+        queue.waiting.append(update)
+        value, error = await update.future
+        if error is not None:
+            raise error
+        return value
+
+    def _new_backoff(self) -> Backoff:
+        return Backoff(_FIRST_POLL, _LAST_POLL, self._rng)
+
+    async def _drain(self, read: KeyOperation, queue: "_KeyQueue") -> None:
+        try:
+            while queue.waiting:
+                await queue.commit_batch(is_busy=read in self._recent and now() < self._recent[read] + _TURN)
+                if len(self._recent) >= _MAX_RECENT:
+                    self._recent.clear()
+                self._recent[read] = now()
+        finally:
+            del self._queues[read]
+            for update in queue.waiting:
+                update.finish(_Result(error=UsageError("the node was closed")))
+
+
+class _KeyQueue:
+    """The waiting updates of one key. An update stays in ``waiting`` until it is finished."""
+
+    def __init__(self, backend: Backend, read: KeyOperation, new_backoff: Callable[[], Backoff]) -> None:
+        self.waiting: list[_Update] = []
+        self._backend = backend
+        self._read = read
+        self._new_backoff = new_backoff
+        self._turn = ""  # its version, while this node has it
+
+    async def commit_batch(self, *, is_busy: bool) -> None:
+        """Finish some of the updates."""
+        batch = self._next_batch()
+        try:
+            if batch:
+                await self._commit(batch, is_busy=is_busy)
+        except Exception as error:  # noqa: BLE001 - the callers raise it
+            # Reading has failed. Updates that came later still have time for another attempt.
+            late = [update for update in batch if update.deadline <= now() and not update.future.done()]
+            for update in late or batch:
+                update.finish(_Result(error=_not_executed(error)))
+        finally:
+            self._release_turn()
+            self.waiting = [update for update in self.waiting if not update.future.done()]
+
+    def _next_batch(self) -> list[_Update]:
+        """Return the oldest update and those that can share its write, which presents one fencing token."""
+        pending = [update for update in self.waiting if not update.future.done()]
+        return [update for update in pending if update.token == pending[0].token][:_MAX_BATCH]
+
+    async def _commit(self, batch: list[_Update], *, is_busy: bool) -> None:
+        first = min(batch, key=lambda update: update.deadline)
+        current, must_queue = await self._get(
+            max(first.deadline - now(), min(first.timeout, _MIN_READ)), is_busy=is_busy
+        )
+        wasted = 0
+        while True:
+            if must_queue:
+                await self._take_turn(first.timeout)
+                batch[:] = self._next_batch()  # before the read, which must not be older than any of these updates
+                current = await self._backend.do(self._read, first.timeout)
+            if (conflict := await self._try(batch, current)) is None:
+                return
+            batch[:] = [update for update in batch if not update.future.done()]
+            wasted += len(batch)
+            current, must_queue = conflict, must_queue or wasted >= _MAX_WASTED
+
+    async def _try(self, batch: list[_Update], current: Outcome) -> Outcome | None:
+        """Apply the functions to a committed value and write the result. After a conflict, return what the key has."""
+        results, write = self._combine(batch, current)
+        if write is None:
+            return None
+        batch[:] = results
+        try:
+            outcome = await batch[0].access.write(write, batch[0].token)
+        except Exception as error:  # noqa: BLE001 - the callers raise it
+            for update, result in results.items():
+                own = _not_executed(error) if result.error is not None else copy(error)
+                if isinstance(own, NoQuorum) and len(batch) > 1:
+                    own.request = b""  # `put(retry=error)` must not mistake the shared write for its own
+                update.finish(_Result(error=own))
+            return None
+        for update, result in results.items():
+            if outcome[0] != CONFLICT:
+                update.finish(result)
+            elif update.tries >= _MAX_TRIES:
+                update.finish(_Result(error=self._too_busy(update, outcome)))
+        return outcome if outcome[0] == CONFLICT else None
+
+    def _combine(self, batch: list[_Update], current: Outcome) -> tuple[dict[_Update, _Result], KeyOperation | None]:
+        """Return the results that depend on a write, and that write."""
+        results: dict[_Update, _Result] = {}
+        version, packed, ttl, size = current[2], None, -1.0, 0
+        for update in batch:
+            if size > _MAX_BYTES:
+                break
+            if update.future.done():
+                continue
+            try:
+                value, packed = update.apply(current, self._backend.max_value)
+            except BaseException as error:  # noqa: BLE001 - its caller raises it; in this task, SystemExit would end the loop
+                if results:
+                    results[update] = _Result(error=error)
+                else:
+                    update.finish(_Result(error=error))
+            else:
+                results[update] = _Result(value)
+                current, size = (OK, packed, version, None, None), size + len(packed)
+                ttl = ttl if update.ttl is None else update.ttl
+        if packed is None:
+            return results, None
+        _, part, key, *_ = self._read
+        return results, KeyOperation("put", part, key, packed, ttl, version, self._backend.new_request())
+
+    def _too_busy(self, update: _Update, current: Outcome) -> Conflict:
+        key = self._read.key.partition("\0")[2]
+        text = f"{key!r:.80} changed {_MAX_TRIES} times while it was updated: try again later"
+        return Conflict(text, update.access.decode(current))
+
+    # -- the turn
+
+    def _on_turn(self, kind: str, *rest: Any) -> KeyOperation:
+        digest = blake2b(self._read.key.encode(), digest_size=12).hexdigest()
+        return KeyOperation(kind, self._read.part, f"{TURNS}\0{digest}", *rest)
+
+    async def _get(self, timeout: float, *, is_busy: bool) -> tuple[Outcome, bool]:
+        """Read the key; if it is busy, also whether its turn is taken."""
+        if not is_busy:
+            return await self._backend.do(self._read, timeout), False
+        answers: asyncio.Queue[Outcome | BaseException] = asyncio.Queue(1)
+        self._backend.submit(self._on_turn("get"), timeout, answers.put_nowait)  # shares the message of the other read
+        current = await self._backend.do(self._read, timeout)
+        turn = await answers.get()
+        return current, not isinstance(turn, BaseException) and turn[1] is not None
+
+    async def _take_turn(self, timeout: float) -> None:
+        """Wait until the turn is free and take it, or renew it. A node that has waited long enough takes it anyway."""
+        backoff, deadline = self._new_backoff(), now() + _TURN
+        while True:
+            version = self._turn if now() < deadline else None
+            take = self._on_turn("put", pack(None), _TURN, version, self._backend.new_request())
+            if (outcome := await self._backend.do(take, timeout))[0] != CONFLICT:
+                self._turn = outcome[2]
+                return
+            self._turn = ""
+            await asyncio.sleep(backoff.next())
+
+    def _release_turn(self) -> None:
+        if version := self._turn:
+            self._turn = ""
+            release = self._on_turn("delete", None, None, version, self._backend.new_request())
+            self._backend.submit(release, _TURN, lambda _: None)  # if this fails, the turn expires
+
+
+def _not_executed(error: Exception) -> Exception:
+    """Return a copy of an error for an update that has certainly not been written."""
+    if isinstance(error, NoQuorum) and error.executed != "no":
+        silent = f"{', '.join(error.silent)} did not answer; " if error.silent else ""
+        return NoQuorum(f"no quorum in time: {silent}this update was not written", silent=error.silent)
+    own = copy(error)
+    if isinstance(own, StoreError):
+        own.executed = "no"
+    return own
