@@ -11,10 +11,11 @@ import asyncio
 import logging
 import re
 from collections.abc import AsyncGenerator, Callable
+from inspect import iscoroutinefunction
 
 from clusterkit.core.event_queue import Lagged
 from clusterkit.core.foreign_errors import printable
-from clusterkit.errors import SubscriberTooSlow
+from clusterkit.errors import SubscriberTooSlow, UsageError
 from clusterkit.topics.subscription import Subscription, TopicMessage
 from clusterkit.web.json_values import to_json
 
@@ -104,21 +105,34 @@ def _format_message(message: TopicMessage, encode: Callable[[TopicMessage], str]
     return event
 
 
-async def event_stream(
+def event_stream(
     subscription: Subscription,
-    last_event_id: str | None = None,
+    last_event_id: str | bytes | None = None,
     *,
     encode: Callable[[TopicMessage], str] = _to_json,
-    heartbeat: float = 15.0,
+    heartbeat: float | None = 15.0,
 ) -> AsyncGenerator[str]:
     """Subscribe, and yield the messages as server-sent events, for a response with `SSE_HEADERS`.
 
     ``last_event_id`` is the request's header ``Last-Event-ID``: messages that the browser has seen are left out. The data of
     an event is the value as JSON, or what ``encode`` returns. An event named "lagged" stands where messages may be missing;
     its data is their number, or 0 if it is unknown. A message that cannot be encoded is logged, and counts as missing. After ``heartbeat`` seconds without a message a comment keeps the
-    connection open.
+    connection open; None turns that off. Raises `UsageError` for invalid arguments.
     """
-    seen = Seen(last_event_id)
+    if not isinstance(subscription, Subscription):
+        raise UsageError(f"event_stream takes the result of topic.subscribe(), not {subscription!r}")
+    if not callable(encode) or iscoroutinefunction(encode):
+        raise UsageError(f"encode is {encode!r}: it must be a plain function that returns a string")
+    if heartbeat is not None and not (isinstance(heartbeat, int | float) and heartbeat > 0):
+        raise UsageError(f"heartbeat is {heartbeat!r}: it must be a positive number of seconds, or None")
+    if isinstance(last_event_id, bytes):  # as the headers of an ASGI scope are
+        last_event_id = last_event_id.decode("latin-1")
+    return _events(subscription, Seen(last_event_id), encode, heartbeat)
+
+
+async def _events(
+    subscription: Subscription, seen: Seen, encode: Callable[[TopicMessage], str], heartbeat: float | None
+) -> AsyncGenerator[str]:
     is_returning = bool(seen)
     yield f"retry: {_RETRY}\n\n"
     async with subscription as messages:

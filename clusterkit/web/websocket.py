@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any
 
-from clusterkit.runtime import Tasks
+from clusterkit.runtime import Tasks, uninterrupted
 
 
 async def until_one_ends(*work: Coroutine[Any, Any, object]) -> None:
@@ -19,7 +19,7 @@ async def until_one_ends(*work: Coroutine[Any, Any, object]) -> None:
     try:
         ended, _ = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        await tasks.aclose()
+        await uninterrupted(tasks.aclose)()
     for task in ended:
         error = None if task.cancelled() else task.exception()
         if error is not None and type(error).__name__ != "WebSocketDisconnect":

@@ -15,6 +15,7 @@ from clusterkit.runtime import uninterrupted
 from clusterkit.storage.local_group import running_nodes
 from clusterkit.storage.state_file import StateFile
 from clusterkit.testing import LocalCluster
+from clusterkit.web import until_one_ends
 
 COOKIE = "the cookie of all tests"
 FOREVER = Config(drain_timeout=3600.0)
@@ -112,6 +113,17 @@ async def test_a_local_cluster_and_a_client_end_their_tasks():
                 await client.call("ping")
 
     await cancel_everywhere(use)
+
+
+async def test_both_halves_of_a_websocket_end_before_the_handler():
+    async def send():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            for _ in range(10):
+                await asyncio.sleep(0)
+
+    await cancel_everywhere(lambda: until_one_ends(send(), asyncio.sleep(0)))
 
 
 async def test_a_cancelled_anyio_scope_closes_the_node_and_leaves_the_ring():

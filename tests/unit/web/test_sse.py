@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 from pydantic import BaseModel, SecretStr
 
-from clusterkit import Lagged, Node, message
+from clusterkit import Lagged, Node, UsageError, message
 from clusterkit.web import event_stream
 from clusterkit.web.sse import Seen, format_event
 from tests.conftest import NodeFactory
@@ -185,7 +185,7 @@ async def test_an_id_of_an_earlier_release_is_understood(node):
     await room.publish(1)
     [event] = await take(event_stream(room.subscribe()), 1)
     await room.publish(2)
-    [missed] = await take(event_stream(room.subscribe(), last_id(event).partition("/")[0]), 1)
+    [missed] = await take(event_stream(room.subscribe(), last_id(event).partition("/")[0].encode()), 1)
     assert data(missed) == "2"
 
 
@@ -195,3 +195,12 @@ def test_runs_are_kept_apart_and_forgotten_when_no_history_has_them():
     seen.forget_old_runs()
     assert seen.add("a", 0x10, 4)
     assert str(seen) == "a:60/2,a:70/3,a:10/4"
+
+
+async def test_bad_arguments_are_refused_before_the_response_begins(node):
+    room = node.topic("room")
+    with pytest.raises(UsageError, match="subscribe"):
+        event_stream(room)
+    for name, value in (("encode", take), ("encode", "json"), ("heartbeat", 0), ("heartbeat", "5"), ("heartbeat", nan)):
+        with pytest.raises(UsageError, match=name):
+            event_stream(room.subscribe(), **{name: value})
