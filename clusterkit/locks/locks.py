@@ -24,7 +24,7 @@ from clusterkit.locks.lock import Lock
 from clusterkit.locks.places import SERVER, LockPlace
 from clusterkit.locks.record import LockRecord
 from clusterkit.locks.registers import Versioned
-from clusterkit.runtime import Tasks
+from clusterkit.runtime import Tasks, uninterrupted
 
 MAX_NAME = 256  # bytes
 MAX_SIZE = 1_000
@@ -142,6 +142,7 @@ class Locks:
         if self._is_closed:
             raise UsageError(f"node {self._kernel.id.name} is closing or closed: it takes no locks")
 
+    @uninterrupted  # a thread opens the file of the locks, and a thread cannot be cancelled
     async def _open(self) -> None:
         self._check_open()
         config = self._kernel.config

@@ -154,23 +154,24 @@ class OneMachine:
 
     async def begin(self, session: str) -> None:
         """Lock a file for a session, until it or this process ends."""
-        self._sessions[session] = await self._run(partial(self._lock, session))
+        await self._run(partial(self._lock, session))
 
-    def _lock(self, session: str) -> LockedFile:
+    def _lock(self, session: str) -> None:
         path = self._file_of(session)
         file = LockedFile(path.with_name(f"{path.name}{_NEW}"))
         keep_from_children(file)
         path.with_name(f"{path.name}{_NEW}").rename(path)  # so that others only see it locked
-        return file
+        self._sessions[session] = file  # here, because the caller may have been cancelled
 
     async def end(self, session: str) -> None:
         """Release the file of a session."""
-        if (file := self._sessions.pop(session, None)) is not None:
-            await self._run(partial(self._unlock, session, file))
+        if not self.closed:
+            await self._run(partial(self._unlock, session))
 
-    def _unlock(self, session: str, file: LockedFile) -> None:
-        self._file_of(session).unlink(missing_ok=True)
-        file.close()
+    def _unlock(self, session: str) -> None:
+        if (file := self._sessions.pop(session, None)) is not None:
+            self._file_of(session).unlink(missing_ok=True)
+            file.close()
 
     def _file_of(self, session: str) -> Path:
         return self._folder / "sessions" / session.replace("/", "@")
@@ -206,8 +207,8 @@ class OneMachine:
             self.closed = True
             with no_fork:
                 self._db.close()
-            for session, file in self._sessions.items():
-                self._unlock(session, file)
+            for session in list(self._sessions):
+                self._unlock(session)
 
     def give_up(self) -> None:
         """Become closed in a forked child, without closing sqlite."""

@@ -6,6 +6,7 @@ import socket
 import time
 
 import anyio
+import psutil
 import pytest
 
 from clusterkit import ActorStopped, Config, GenServer, LocalStore, Node, cast
@@ -78,6 +79,19 @@ async def test_a_node_releases_its_port_directory_and_place(tmp_path, monkeypatc
         assert running_nodes("shop") == ([], b"")
         kernel = nodes[-1]._kernel
         assert kernel is None or (kernel.closed and not (kernel.id.port and is_listening(kernel.id.port)))
+
+    await cancel_everywhere(use, check)
+
+
+async def test_a_first_lock_leaves_no_file_open(tmp_path, monkeypatch):
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "groups"))
+
+    async def use():
+        async with Node("shop") as node, node.lock("report"):
+            pass
+
+    def check():
+        assert not [file.path for file in psutil.Process().open_files() if file.path.startswith(str(tmp_path))]
 
     await cancel_everywhere(use, check)
 
