@@ -36,7 +36,7 @@ from clusterkit.kernel.mailbox import Inbox, Mailbox
 from clusterkit.kernel.request import CALL, CALLBACK, SIGNAL, STOP, Caller, Request
 from clusterkit.kernel.telemetry import ACTOR_STOP
 from clusterkit.kernel.turns import AMBIENT, current_turn
-from clusterkit.runtime import Tasks, clock
+from clusterkit.runtime import Tasks, clock, now
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Code
 
@@ -384,8 +384,18 @@ class Process:
         """Whether this request has the turn."""
         return request is self.current
 
+    def awaited_by(self) -> list[str]:
+        """Return the turn whose call is being handled, or that of a supervisor which waits for its child."""
+        current, parent = self.current, self.parent
+        if current is not None and current.chain and current.expects_reply and current.is_awaited(now()):
+            return [current.chain[-1]]
+        step = "terminate" if self.mailbox.closing else "init" if not self.started.done() else None
+        return [parent.turn] if step and parent is not None and parent.handling == step and parent.turn else []
+
     def give_up(self, link: Link | None, number: int, call: Caller | None) -> None:
         """Cancel the handler of a call whose caller gave up, if it is cancellable. No reply is sent."""
+        if link is not None and self.current is not None and self.current.link is link:
+            self.current.forget_caller(number)
         self.side.give_up(link, number, call)
 
     def exited(self, address: Address, reason: str) -> None:

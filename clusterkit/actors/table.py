@@ -1,9 +1,10 @@
 """The actors of one node: started, found by name or reference, suspended and stopped."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from functools import cached_property
+from math import inf
 from typing import Any, TypeVar
 
 from clusterkit.actors.gen_server import GenServer
@@ -18,6 +19,7 @@ from clusterkit.core.identity import check_name
 from clusterkit.errors import ConfigError, NoSuchServer, UsageError
 from clusterkit.kernel.address import missing
 from clusterkit.kernel.mailbox import Inbox
+from clusterkit.kernel.turns import inherited
 from clusterkit.runtime import Shielded, Tasks, now
 
 A = TypeVar("A", bound=GenServer)
@@ -102,11 +104,24 @@ class ActorTable:
     async def started(self, process: Process) -> Ref[Any]:
         """Wait until the ``init`` of an actor has run, and raise what that raised. If cancelled, kill the actor."""
         try:
-            await process.started
+            with self._waiting_for(process):
+                await process.started
         except asyncio.CancelledError:
             process.kill()
             raise
         return process.ref
+
+    @contextmanager
+    def _waiting_for(self, process: Process) -> Iterator[None]:
+        """Tell the deadlock detector that the running handler waits for an actor to start or to end."""
+        deadlocks, turns = self._node.kernel.deadlocks, (inherited(inf)[1] or ())[-1:]
+        for turn in turns:
+            deadlocks.note_wait(turn, process.mailbox, inf)
+        try:
+            yield
+        finally:
+            for turn in turns:
+                deadlocks.note_wait(turn, process.mailbox, 0.0)
 
     def _ended(self, process: Process) -> None:
         serial, kind = process.mailbox.serial, type(process.actor).__name__
@@ -181,7 +196,8 @@ class ActorTable:
         process = self.find(ref)
         process.stop(reason, drain=drain)
         if not process.is_current:  # an actor that stops itself ends after the handler that asked for it
-            await end_in_time(process, timeout)
+            with self._waiting_for(process):
+                await end_in_time(process, timeout)
 
     async def stop_all(self, deadline: float, *, drain: bool) -> None:
         """Stop all actors, those started last first."""

@@ -35,6 +35,7 @@ from clusterkit.errors import (
 )
 from clusterkit.kernel.address import Address, missing
 from clusterkit.kernel.calls import Call, Waiting
+from clusterkit.kernel.deadlocks import WAITERS, DeadlockDetector
 from clusterkit.kernel.events import DeadLetter, NodeEvent
 from clusterkit.kernel.exceptions import pack_exception, pack_text, raised_here
 from clusterkit.kernel.full_outbox import send_when_room, wait_for_room
@@ -91,6 +92,8 @@ _DEAD = (  # codes of dead letters, as docs/telemetry.md explains them
     "too_large",
     "no_caller",
     "unreadable",
+    "alarm_failed",
+    "task_cancelled",
 )
 
 
@@ -130,6 +133,8 @@ class Kernel:
         self._now = clock()
         self._large = LargeSender(self)
         self._inner = InnerCalls(self.loop)
+        self.deadlocks = DeadlockDetector(self)
+        self.inbound.handlers[WAITERS] = self.deadlocks.asked
 
     # -- names
 
@@ -280,9 +285,10 @@ class Kernel:
 
         A chain names turns and not servers: a server that has finished its turn is free, though it was in the chain.
         The call is never let in while a handler waits, or the fields would change under that handler at each ``await``;
-        a handler that allows it is marked ``concurrent=True``.
+        a handler that allows it is marked ``concurrent=True``. A cycle that no chain shows is found later.
         """
         if inbox.holder is None or (turn := inbox.holder.turn) is None or turn not in chain:
+            self.deadlocks.watch(inbox)
             return False
         if handler in inbox.concurrent:
             return False
@@ -508,6 +514,7 @@ class Kernel:
 
     async def aclose(self, reason: Reason, deadline: float) -> None:
         """Say goodbye to all peers, and end the calls that still wait."""
+        await self.deadlocks.aclose()
         await self.links.aclose(reason, deadline)
         self.home.close()
         self._waiting.close(UsageError(f"node {self.id.name} was closed while the call waited"))

@@ -7,7 +7,7 @@ place among them, do not count, and are never dropped.
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from typing import Any, Literal, get_args
 
 from clusterkit.core.dataclass import dataclass
@@ -275,6 +275,12 @@ class Inbox:
             for request in self._user
             if request.expects_reply and request.link is link and request.number in numbers
         ]
+
+    def calls_of_handlers(self, now: float) -> Iterator[Request]:
+        """Iterate over the queued calls for which a handler of another actor waits."""
+        return (
+            request for request in self._user if request.chain and request.expects_reply and request.is_awaited(now)
+        )
 
     def _sweep(self) -> None:
         """Delete the calls that were removed."""

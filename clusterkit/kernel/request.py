@@ -48,6 +48,9 @@ class Holder(Protocol):
     def is_held_by(self, request: "Request") -> bool:
         """Whether that turn handles this request."""
 
+    def awaited_by(self) -> list[str]:
+        """Return the turns that wait for the current one, apart from those whose calls are queued."""
+
     def give_up(self, link: Link | None, number: int, call: Caller | None) -> None:
         """Cancel the handler of a call whose caller gave up: a number on a link, or a call of this node."""
 
@@ -123,6 +126,11 @@ class Request(Outgoing):
     def packed_size(self) -> int:
         """The bytes of its payload; 0 if that is not packed."""
         return len(self.args) + len(self.kwargs or b"") if self.packed else 0
+
+    def forget_caller(self, number: int) -> None:
+        """Note that the call with this number on the request's link was cancelled: no turn waits for it any more."""
+        if self.kind == CALL and self.number == number:
+            self.chain = None
 
     def is_awaited(self, now: float) -> bool:
         """Whether the caller still waits, if this is a call."""

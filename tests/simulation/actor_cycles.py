@@ -5,6 +5,7 @@ work, or leaves the rest to a task of its actor. Some handlers are concurrent. M
 again and stand still, and connections break. `broken_promises` returns one sentence for each rule that was not kept:
 
 - a call to a server that waits, directly or not, for that very call raises `CallCycle` at once, on any node;
+- so may a queued call whose server waits for its caller through the queued calls of other requests;
 - no other does: not where the one who waits has deferred its answer or left the rest to a task, not where the handler
   is concurrent, which starts at once; not because a server had such a turn in an earlier life of its node;
 - `CallCycle.chain` names the server that waits.
@@ -49,6 +50,9 @@ class Made:
     seconds: float
     by_life: str = ""
     """Of the node that ran it."""
+    began: float = FOR_EVER
+    finished: float = FOR_EVER
+    """When its handler began and ended."""
     ended: float = FOR_EVER
     error: str = ""
     chain: tuple[str, ...] = ()
@@ -110,9 +114,18 @@ class Visited(GenServer):
         self.create_task(self.go_on(number, plan))
 
     async def go_on(self, number: int, plan: Plan) -> None:
+        if self.evidence.over:
+            await self.follow(number, plan)
+            return
+        made = self.evidence.made[number]
+        made.by_life, made.began = self.life, now()
+        try:
+            await self.follow(number, plan)
+        finally:
+            made.finished = now()
+
+    async def follow(self, number: int, plan: Plan) -> None:
         *_, seconds, at_once, further = plan
-        if not self.evidence.over:
-            self.evidence.made[number].by_life = self.life
         if seconds:
             await asyncio.sleep(seconds)
         make = partial(self.evidence.make, self.node, self.life, number)
@@ -179,7 +192,7 @@ def broken_promises(evidence: Cycles) -> list[str]:
 
 def wrong_with_a_call(made: Made, evidence: Cycles) -> Iterator[str]:
     cycle, home = closes_a_cycle(made, evidence), node_of(made.life)
-    if made.error == CallCycle.__name__:
+    if made.error == CallCycle.__name__ and not is_in_a_deadlock(made, evidence):
         if cycle is None:
             yield "nobody waits for it"
         elif evidence.crashes.get(cycle.waits.by_life, FOR_EVER) < made.at:
@@ -195,6 +208,30 @@ def wrong_with_a_call(made: Made, evidence: Cycles) -> Iterator[str]:
                 yield from wrong_with_a_cycle(made)
             elif made.is_leaf:
                 yield from wrong_with_a_look(made)
+
+
+def is_in_a_deadlock(refused: Made, evidence: Cycles) -> bool:
+    """Whether a call waited for itself through a queued call of another request, before it was refused."""
+    moments = {at for made in evidence.made for at in (made.at, made.began) if refused.at <= at <= refused.ended}
+    return refused.how != "look" and any(waits_for_itself(refused, evidence, moment) for moment in moments)
+
+
+def waits_for_itself(refused: Made, evidence: Cycles, moment: float) -> bool:
+    open_calls = [made for made in evidence.made if made.at <= moment <= made.ended]
+    holders = [made for made in evidence.made if made.how == "visit" and made.began <= moment < made.finished]
+
+    def ahead_of(made: Made) -> list[Made]:
+        return [holder for holder in holders if (holder.server, holder.to) == (made.server, made.to)]
+
+    reached = [(holder, False) for holder in ahead_of(refused)]
+    for made, has_passed_a_queue in reached:
+        following = []
+        if made.began > moment and made is not refused:
+            following = [(holder, True) for holder in ahead_of(made)]
+        elif made.how != "apart":
+            following = [(child, has_passed_a_queue) for child in open_calls if child.parent == made.number]
+        reached += [step for step in following if step not in reached]
+    return (refused, True) in reached
 
 
 def wrong_with_a_cycle(made: Made) -> Iterator[str]:

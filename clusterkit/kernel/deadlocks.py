@@ -1,0 +1,225 @@
+"""Finds cycles of calls that started independently, and breaks each by refusing one of its calls.
+
+A call's chain shows only the turns that led to it (`clusterkit.kernel.turns`). When Ada pays Bob while Bob pays Ada, no
+chain shows the cycle. So when a call from a handler has been queued behind one turn for a while, its node follows the
+wait-for graph backwards (edge chasing, as in Chandy, Misra and Haas, 1983): it asks who waits for that turn, then who
+waits for those, and so on. If the search comes back to the turn, there is a deadlock.
+
+Every node on the cycle finds it. To refuse only one call, all choose the same: the queued call whose caller's turn has
+the greatest name. Only the node that has that call in a mailbox acts.
+"""
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple, Protocol
+
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import CallError
+from clusterkit.kernel.address import Address
+from clusterkit.kernel.mailbox import Inbox
+from clusterkit.kernel.request import Request
+from clusterkit.kernel.router import Router
+from clusterkit.runtime import Tasks, now
+from clusterkit.transport.links import Links
+from clusterkit.wire.messages import Code
+from clusterkit.wire.payload import PayloadError, decode
+from clusterkit.wire.signatures import UNTYPED
+
+WAITERS = "clusterkit.waiters"
+"""The name under which a kernel says who waits for its turns."""
+
+_INTERVAL = 0.05  # seconds between two looks at the mailboxes in which handlers' calls are queued
+_LONGEST_PAUSE = 0.4  # seconds between two searches from a turn that is only slow
+_QUESTION_TIMEOUT = 0.5  # seconds; a silent node ends its part of the search
+_MAX_TURNS = 4_096  # that one search visits
+
+
+class Wait(NamedTuple):
+    """An edge of the wait-for graph: a turn that waits, and whether its call is queued, so that it can be refused."""
+
+    turn: str
+    is_queued: bool
+
+
+def find_cycle(graph: Mapping[str, Iterable[Wait]], blocked: str, caller: str) -> list[str] | None:
+    """Return the turns through which ``blocked`` waits for ``caller``, if the queued call of ``caller`` is to be refused.
+
+    ``graph`` has the turns that wait for each turn.
+
+    >>> graph = {"a": [Wait("b", True)], "b": [Wait("a", True)]}
+    >>> find_cycle(graph, "a", "b"), find_cycle(graph, "b", "a")
+    (['a', 'b'], None)
+    """
+    paths = {caller: [caller]}
+    reached = [caller]
+    for turn in reached:
+        if turn == blocked:
+            return paths[turn]
+        for wait in graph.get(turn, ()):
+            if wait.turn not in paths and not (wait.is_queued and wait.turn > caller):
+                paths[wait.turn] = [wait.turn, *paths[turn]]
+                reached.append(wait.turn)
+    return None
+
+
+class DeadlockRouter(Router, Protocol):
+    """A kernel, for its deadlock detector."""
+
+    links: Links
+
+    async def call(
+        self, address: Address, handler: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: float
+    ) -> Any:
+        """Call an actor, or ask another kernel."""
+
+    def reply(self, request: Request, value: Any) -> None:
+        """Answer a call."""
+
+    def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
+        """End a call with an error."""
+
+
+class Stall:
+    """A turn behind which calls of other handlers are queued, and when to search from it next."""
+
+    def __init__(self, turn: str | None) -> None:
+        self.turn = turn
+        self.pause = _INTERVAL
+        self.search_at = 0.0
+
+
+class DeadlockDetector:
+    """Watches the mailboxes of one node. It costs nothing while no handler's call is queued."""
+
+    def __init__(self, kernel: DeadlockRouter) -> None:
+        self._kernel = kernel
+        self._tasks = Tasks(f"deadlocks/{kernel.id.name}")
+        self._watched: dict[Inbox, Stall | None] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._awaited: dict[int, tuple[Inbox, dict[str, float]]] = {}  # by serial number; see `note_wait`
+        self._is_closed = False
+
+    def watch(self, inbox: Inbox) -> None:
+        """Look at a mailbox soon, because a handler has sent a call to it."""
+        if inbox not in self._watched:
+            self._watched[inbox] = None
+            self._arm()
+
+    def note_wait(self, turn: str, inbox: Inbox, seconds: float) -> None:
+        """Note that a turn waits for the start or the end of an actor, for ``seconds`` or until it is noted with 0."""
+        waits = self._awaited.setdefault(inbox.serial, (inbox, {}))[1]
+        waits[turn] = now() + seconds
+        self._arm()
+
+    def _arm(self) -> None:
+        if self._timer is None and not self._is_closed:
+            self._timer = self._kernel.loop.call_later(_INTERVAL, self._look)
+
+    def _look(self) -> None:
+        self._timer, time = None, now()
+        self._awaited = {serial: noted for serial, noted in self._awaited.items() if max(noted[1].values()) > time}
+        for inbox, stall in list(self._watched.items()):
+            turn = inbox.holder.turn if inbox.holder is not None else None
+            if next(inbox.calls_of_handlers(time), None) is None:
+                del self._watched[inbox]
+            elif stall is None or stall.turn != turn:
+                self._watched[inbox] = Stall(turn)
+            elif turn is not None and stall.search_at <= time:
+                stall.search_at = float("inf")
+                self._tasks.spawn(self._search(inbox, turn, stall), inbox.shown)
+        if self._watched or self._awaited:
+            self._arm()
+
+    # -- searching
+
+    async def _search(self, inbox: Inbox, blocked: str, stall: Stall) -> None:
+        graph: dict[str, list[Wait]] = {}
+        try:
+            turns = [blocked]
+            while turns and len(graph) < _MAX_TURNS:
+                found = await self._waiters_anywhere(turns[:_MAX_TURNS])
+                graph |= {turn: found.get(turn, []) for turn in turns}
+                turns = sorted({wait.turn for waits in found.values() for wait in waits} - graph.keys())
+        finally:
+            stall.pause = min(2 * stall.pause, _LONGEST_PAUSE)
+            stall.search_at = now() + stall.pause
+        if inbox.holder is not None and inbox.holder.turn == blocked:
+            self._break(inbox, blocked, graph)
+
+    async def _waiters_anywhere(self, turns: list[str]) -> dict[str, list[Wait]]:
+        by_node: dict[str, list[str]] = {}
+        for turn in turns:
+            by_node.setdefault(turn.partition("/")[0], []).append(turn)
+        found = {turn: self._waiters(turn) for turn in by_node.pop(self._kernel.id.name, ())}
+        links = {name: link for name in by_node if (link := self._kernel.links.get(name)) is not None}
+        for answer in await asyncio.gather(*(self._ask(link.peer, by_node[name]) for name, link in links.items())):
+            found |= answer
+        return found
+
+    async def _ask(self, node: NodeId, turns: list[str]) -> dict[str, list[Wait]]:
+        with suppress(CallError, TypeError, ValueError):  # a node of an earlier release has no such server
+            answer = await self._kernel.call(Address(node, WAITERS), "", (turns,), {}, _QUESTION_TIMEOUT)
+            return {
+                turn: [Wait(str(waiter), bool(is_queued)) for waiter, is_queued in waits]
+                for turn, waits in zip(turns, answer, strict=True)
+            }
+        return {}
+
+    def _break(self, inbox: Inbox, blocked: str, graph: Mapping[str, list[Wait]]) -> None:
+        """Refuse the queued calls that close a cycle. One for a concurrent handler is let in instead."""
+        if not any(wait.turn == blocked for waits in graph.values() for wait in waits):
+            return
+        for request in list(inbox.calls_of_handlers(now())):
+            assert request.chain
+            if (cycle := find_cycle(graph, blocked, request.chain[-1])) is None:
+                continue
+            if request.handler in inbox.concurrent:
+                request.chain = (blocked, *request.chain)
+                inbox.wake()
+            elif inbox.remove(request):
+                self._kernel.counters["cycles"] += 1
+                request.expects_reply = True
+                text = f"{inbox.shown} waits for this very call: {' -> '.join([*cycle, inbox.shown])}"
+                self._kernel.fail(request, Code.CYCLE, text, maybe=False)
+
+    # -- answering
+
+    def asked(self, request: Request, _woken: object) -> None:
+        """Tell another node who waits for some turns of this one."""
+        try:
+            arguments = decode(request.args)
+        except PayloadError:
+            arguments = None
+        match arguments:
+            case [list(turns)] if len(turns) <= _MAX_TURNS and all(type(turn) is str for turn in turns):
+                request.result = UNTYPED.result
+                with suppress(CallError):  # too large: the question ends at its timeout
+                    self._kernel.reply(request, [self._waiters(turn) for turn in turns])
+            case _:
+                self._kernel.fail(request, Code.BAD_ARGUMENTS, "expected a list of turns", maybe=False)
+
+    def _waiters(self, turn: str) -> list[Wait]:
+        """Return who waits for a turn of this node; nobody if it is over."""
+        try:
+            serial = int(turn.split("/", 3)[2].partition(":")[0])
+        except (IndexError, ValueError):
+            return []
+        noted, waits = self._awaited.get(serial, (None, {}))
+        inbox, time = self._kernel.find(serial), now()
+        if inbox is None:  # an actor that is ending may have given up its name already
+            inbox = noted
+        if inbox is None or inbox.holder is None or inbox.holder.turn != turn:
+            return []
+        queued = dict.fromkeys(request.chain[-1] for request in inbox.calls_of_handlers(time) if request.chain)
+        others = [*inbox.holder.awaited_by(), *(waiter for waiter, until in waits.items() if until > time)]
+        return [Wait(waiter, is_queued=False) for waiter in others] + [
+            Wait(waiter, is_queued=True) for waiter in queued
+        ]
+
+    async def aclose(self) -> None:
+        """Stop watching and searching."""
+        self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+        await self._tasks.aclose()
