@@ -5,7 +5,8 @@ Errors that programs catch have plain names, and a second base class where users
 
     ClusterError
     ├─ UsageError (RuntimeError)          you: called at the wrong moment, on the wrong loop, or on a closed node
-    │  └─ NameInUse                       you: an actor of this name is running already
+    │  ├─ NameInUse                       you: an actor of this name is running already
+    │  └─ ValueUnreadable                 you: this program lacks the classes of a stored value; has .key
     ├─ ConfigError (ValueError)           you: an invalid option, name or cookie
     │  └─ AddressError                    you: an invalid address
     ├─ ListenError (OSError)              the machine: the port is not available
@@ -81,6 +82,20 @@ class UsageError(ClusterError, RuntimeError):
 
 class NameInUse(UsageError):
     """An actor with this name runs on this node already. Nothing was started: choose another name, or stop that actor."""
+
+
+class ValueUnreadable(UsageError):
+    """This program cannot read the stored value of ``key``: a class in it is unknown here, or has changed.
+
+    The value stays as it is, and other keys can be read: ``items(after=error.key)`` continues a listing, and a watch
+    continues with its next change.
+    """
+
+    key: str = ""
+
+    def __init__(self, message: str, *, key: str = "") -> None:
+        super().__init__(message)
+        self.key = key
 
 
 class ConfigError(ClusterError, ValueError):

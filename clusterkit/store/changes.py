@@ -53,7 +53,7 @@ SYNCED = TableChange("", None, None)  # stands for `Synced` in the queue: no key
 def event_of(change: TableChange) -> StoreEvent:
     """Return what programs get for a change."""
     if change.after is not None:
-        return KeyPut(change.key, unpack(change.after.packed), version_of(change.after))
+        return KeyPut(change.key, unpack(change.after.packed, change.key), version_of(change.after))
     return Synced() if change == SYNCED else KeyDeleted(change.key, change.expired)
 
 

@@ -3,7 +3,7 @@
 from math import isfinite
 from typing import Any
 
-from clusterkit.errors import ConfigError, MessageTooLarge, UsageError
+from clusterkit.errors import ConfigError, MessageTooLarge, ValueUnreadable
 from clusterkit.wire.payload import PayloadError, decode, encode
 from clusterkit.wire.signatures import UNTYPED
 
@@ -65,9 +65,10 @@ def pack(value: Any, maximum: int = MAX_VALUE) -> bytes:
     return packed
 
 
-def unpack(packed: bytes) -> Any:
-    """Unpack a value, a new object each time; raises `UsageError` if its classes are unknown here or have changed."""
+def unpack(packed: bytes, key: str = "") -> Any:
+    """Unpack a key's value, a new object each time; raises `ValueUnreadable` if its classes are unknown or changed."""
     try:
         return decode(packed, "value", UNTYPED.result)
     except PayloadError as error:
-        raise UsageError(f"this program cannot read the stored value: {error}; import its classes first") from error
+        text = f"this program cannot read the stored value of {key!r:.200}: {error}; import its classes first"
+        raise ValueUnreadable(text, key=key) from error

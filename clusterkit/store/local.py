@@ -120,18 +120,19 @@ class LocalStore:
         """Return what `get` does, to a function that cannot wait."""
         self._check()
         record = self._table.get(check_key(key))
-        return default if record is None else unpack(record.packed)
+        return default if record is None else unpack(record.packed, key)
 
     async def item(self, key: str) -> Item:
         """Return the value of a key with its version and ttl. For a missing key ``exists`` is False."""
         self._check()
-        return item_of(self._table.get(check_key(key)), self._clock())
+        return item_of(self._table.get(check_key(key)), self._clock(), key)
 
     def items(self, prefix: str = "", *, after: str = "") -> AsyncIterator[tuple[str, Any]]:
         """Iterate over the keys that begin with ``prefix`` and their values, in the order of the keys.
 
         With ``after``, the last key that you have, it goes on behind that one. Keys that are written or deleted in the
-        meantime may be missing or not; all others come once.
+        meantime may be missing or not; all others come once. Raises `ValueUnreadable`, whose ``key`` can be given as
+        ``after``.
         """
         self._check()
         return self._items(check_prefix(prefix), check_prefix(after))
@@ -140,7 +141,7 @@ class LocalStore:
         count = 0
         while (found := self._table.following(prefix, key)) is not None:
             key, record = found
-            yield key, unpack(record.packed)
+            yield key, unpack(record.packed, key)
             count += 1
             if count % 100 == 0:
                 await asyncio.sleep(0)  # a long iteration must not block the loop

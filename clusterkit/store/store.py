@@ -50,7 +50,7 @@ class Store:
         *,
         updates: Updates,
         check: CopiesCheck,
-        unpack: Callable[[bytes], Any] = unpack,
+        unpack: Callable[[bytes, str], Any] = unpack,
         timeout: float | None = None,
     ) -> None:
         self.name = name
@@ -88,7 +88,7 @@ class Store:
             outcome = await self._backend.stale(part, whole)
             if outcome[1] is None:
                 return default
-            return self._unpack(outcome[1]) if not outcome[4] else self._item(outcome).value
+            return self._unpack(outcome[1], key) if not outcome[4] else self._item(key, outcome).value
         item = await self.item(key)
         return item.value if item.exists else default
 
@@ -96,7 +96,7 @@ class Store:
         """Return the value of a key with its version, ttl and siblings. For a missing key ``exists`` is False."""
         operation = self._operation("get", key)
         timeout = self._timeout if self._check.has_passed else await self._confirm(key)
-        return self._item(await self._backend.do(operation, timeout))
+        return self._item(key, await self._backend.do(operation, timeout))
 
     async def _confirm(self, key: str = _ANY_KEY) -> float | None:
         """Raise `ConfigError` if this store has its data under another ``copies``. Return what is left of the timeout."""
@@ -104,15 +104,15 @@ class Store:
             return self._timeout
         return await self._check.confirm(self._operation("get", key), self._timeout)
 
-    def _item(self, outcome: Outcome) -> Item:
-        return item_of(outcome, self._unpack, self._merge)
+    def _item(self, key: str, outcome: Outcome) -> Item:
+        return item_of(outcome, lambda packed: self._unpack(packed, key), self._merge)
 
     def items(self, prefix: str = "", *, after: str = "") -> AsyncIterator[tuple[str, Any]]:
         """Iterate over the keys that begin with ``prefix`` and their values, in the order of the keys.
 
         With ``after``, the last key that you have, it goes on behind that one. They are read in pages, each from a majority:
         it has every write that returned before the page was asked for. Keys that are written or deleted in the meantime may be
-        missing or not; all others come once. Raises `NoQuorum`.
+        missing or not; all others come once. Raises `NoQuorum`, and `ValueUnreadable`, whose ``key`` can be given as ``after``.
         """
         return self._items(self._scope(prefix), check_prefix(after) and self._prefix + after)
 
@@ -129,7 +129,7 @@ class Store:
             page = await self._backend.page(scope, page.last, self._timeout)
 
     def _item_of(self, update: KeyUpdate) -> Item:
-        return self._item((OK, update.packed, update.version, None, update.siblings))
+        return self._item(update.key[len(self._prefix) :], (OK, update.packed, update.version, None, update.siblings))
 
     def watch(self, prefix: str = "") -> RingWatch:
         """Watch the keys that begin with ``prefix``: what is there, `Synced`, then each change.
@@ -216,7 +216,7 @@ class Store:
             raise UsageError("update needs a plain function, not an async one: await what it needs before")
         read, ttl = self._operation("get", key), check_ttl(ttl)
         await self._confirm(key)
-        access = Access(self._item, partial(self._write, timeout=self._timeout), self._timeout)
+        access = Access(partial(self._item, key), partial(self._write, timeout=self._timeout), self._timeout)
         return await self._updates.update(read, access, function, ttl, fence)
 
     def _write(
@@ -245,7 +245,7 @@ class Store:
 
     def _written(self, key: str, outcome: Outcome) -> str:
         if outcome[0] == CONFLICT:
-            item = self._item(outcome)
+            item = self._item(key, outcome)
             state = f"has version {item.version}" if item.exists else "does not exist"
             raise Conflict(f"{key!r:.80} {state}, and the write was for another one: read it again", item)
         return outcome[2]

@@ -63,7 +63,13 @@ class Stores:
         _check(name, copies)
         check = self._check_of(name, copies)
         return Store(
-            self.backend, name, copies, updates=self._updates, check=check, unpack=decode_plain, timeout=timeout
+            self.backend,
+            name,
+            copies,
+            updates=self._updates,
+            check=check,
+            unpack=lambda packed, _: decode_plain(packed),
+            timeout=timeout,
         )
 
     def _check_of(self, name: str, copies: int) -> CopiesCheck:

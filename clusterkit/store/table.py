@@ -66,12 +66,12 @@ def version_of(record: Record | None) -> str:
     return str(record.revision) if record else ""
 
 
-def item_of(record: Record | None, now: float) -> Item:
+def item_of(record: Record | None, now: float, key: str = "") -> Item:
     """Return what a key has, for programs."""
     if record is None:
         return Item(None, "", exists=False)
     ttl = None if record.expires is None else max(0.0, record.expires - now)
-    return Item(unpack(record.packed), version_of(record), ttl)
+    return Item(unpack(record.packed, key), version_of(record), ttl)
 
 
 class Batch:
@@ -122,7 +122,7 @@ class Batch:
         Without a ``ttl`` the value expires when the former one would have.
         """
         record = self.get(key)
-        value = function(unpack(record.packed) if record else None)
+        value = function(unpack(record.packed, key) if record else None)
         expires = record.expires if record else None
         self._put(key, pack(value), expires if ttl is None else self.now + ttl)
         return value
@@ -142,7 +142,7 @@ class Batch:
             state = f"has version {version_of(current)}" if current else "does not exist"
             expected = f"version {version}" if version else "a missing key"
             raise Conflict(
-                f"{key!r:.80} {state}, and the write was for {expected}: read it again", item_of(current, self.now)
+                f"{key!r:.80} {state}, and the write was for {expected}: read it again", item_of(current, self.now, key)
             )
 
     def _put(self, key: str, packed: bytes, expires: float | None) -> str:
