@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from clusterkit.actors.inspection import ActorInfo as ActorInfo
     from clusterkit.actors.multicall import Replies as Replies
     from clusterkit.actors.ref import Ref as Ref
+    from clusterkit.actors.signals import AlarmInfo as AlarmInfo
     from clusterkit.actors.signals import Down as Down
     from clusterkit.actors.signals import Exit as Exit
     from clusterkit.actors.signals import TimerFired as TimerFired
@@ -97,6 +98,7 @@ if TYPE_CHECKING:
     from clusterkit.errors import UnknownNode as UnknownNode
     from clusterkit.errors import UnsupportedPayload as UnsupportedPayload
     from clusterkit.errors import UsageError as UsageError
+    from clusterkit.errors import ValueUnreadable as ValueUnreadable
     from clusterkit.errors import VersionMismatch as VersionMismatch
     from clusterkit.errors import WrongCertificate as WrongCertificate
     from clusterkit.errors import WrongNode as WrongNode
@@ -168,6 +170,7 @@ __all__ = [
     "ActorStopped",
     "Actors",
     "AddressError",
+    "AlarmInfo",
     "AlreadyInRing",
     "AuthFailed",
     "BoundedLoad",
@@ -292,6 +295,7 @@ __all__ = [
     "UnknownNode",
     "UnsupportedPayload",
     "UsageError",
+    "ValueUnreadable",
     "VectorClock",
     "VersionMismatch",
     "WrongCertificate",
@@ -314,7 +318,7 @@ _HOMES = {
     "clusterkit.actors.inspection": ("ActorInfo",),
     "clusterkit.actors.multicall": ("Replies",),
     "clusterkit.actors.ref": ("Ref",),
-    "clusterkit.actors.signals": ("Down", "Exit", "TimerFired"),
+    "clusterkit.actors.signals": ("AlarmInfo", "Down", "Exit", "TimerFired"),
     "clusterkit.actors.supervisor": ("Supervisor",),
     "clusterkit.actors.threads": ("on_loop",),
     "clusterkit.actors.timers": ("Timer",),
@@ -398,6 +402,7 @@ _HOMES = {
         "UnknownNode",
         "UnsupportedPayload",
         "UsageError",
+        "ValueUnreadable",
         "VersionMismatch",
         "WrongCertificate",
         "WrongNode",

@@ -45,6 +45,12 @@ class BackgroundTasks:
         else:
             self._process.mailbox.wake()
 
+    def unattended(self) -> list[str]:
+        """Return the names of the running tasks that answer no call, and that nobody has cancelled."""
+        answering = set(self.running.values())
+        tasks = (task for task in self.tasks if not (task in answering or task.done() or task.cancelling()))
+        return [task.get_name().rpartition("/")[2] for task in tasks]
+
     # -- tasks that answer a call
 
     def hold(self, request: Request, task: asyncio.Task[Any], *, cancellable: bool) -> None:

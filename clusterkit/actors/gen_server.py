@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, TypeVar, cast
 
 from clusterkit.actors.handlers import Handler, Target, check_timeout, table_of, targets_of
 from clusterkit.actors.ref import UNKNOWN, Ref
+from clusterkit.actors.signals import AlarmInfo
 from clusterkit.actors.timers import Timer
 from clusterkit.errors import UsageError
 from clusterkit.kernel.exceptions import ControlFlow
@@ -156,7 +157,8 @@ class GenServer:
     def create_task(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
         """Run a coroutine beside the handlers, and return its task.
 
-        The task is cancelled before ``terminate`` runs. If it fails, the actor stops.
+        The task is cancelled before ``terminate`` runs. If it fails, the actor stops. In an actor by key it is also
+        cancelled when the key moves, which is reported as a `DeadLetter`: use an alarm for work that must be finished.
         """
         task: asyncio.Task[R] = on_its_loop(self).side.spawn(work, getattr(work, "__name__", "task"))
         return task
@@ -197,8 +199,9 @@ class GenServer:
         """Pass ``TimerFired(tag)`` to ``handle_info`` at a time, and start the actor for it if necessary.
 
         ``when`` is a datetime with a time zone, a timedelta from now, or Unix time. The alarm is saved with the state,
-        and replaces one with the same tag. Raises `ConfigError` for invalid arguments, and `UsageError` in an actor
-        that is not one of ``node.actors``.
+        and replaces one with the same tag, except that `init` never replaces one that is due. If its handler fails, it
+        is tried again later. Raises `ConfigError` for invalid arguments, and `UsageError` in an actor that is not one
+        of ``node.actors``.
         """
         _by_key(self).remind(tag, when, None)
 
@@ -212,7 +215,12 @@ class GenServer:
 
     def cancel_reminder(self, tag: str) -> bool:
         """Remove an alarm. Returns False if there is none with this tag."""
-        return _by_key(self).state.alarms.pop(tag, None) is not None
+        return _by_key(self).alarms.pop(tag, None) is not None
+
+    def list_alarms(self) -> dict[str, AlarmInfo]:
+        """Return the alarms of this actor by their tags, the next one first. One that is being handled is included."""
+        alarms: dict[str, AlarmInfo] = _by_key(self).list_alarms()
+        return alarms
 
     def delete_state(self) -> None:
         """End this actor by key after the current handler, and delete its saved state and alarms."""
@@ -330,5 +338,6 @@ class _NotHandled(ControlFlow):
     """Raised by the default callbacks: there is no handler for this message."""
 
 
-_BY_KEY = {"remind_at", "remind_every", "cancel_reminder", "delete_state"}  # programs may export these names
+# Programs may export handlers with these names.
+_BY_KEY = {"remind_at", "remind_every", "cancel_reminder", "list_alarms", "delete_state"}
 _RESERVED = frozenset(name for name in dir(GenServer) if not name.startswith("__")) - _BY_KEY

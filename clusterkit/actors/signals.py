@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from clusterkit.core.dataclass import dataclass
 from clusterkit.core.foreign_errors import name_of, text_of
@@ -46,6 +47,17 @@ class TimerFired:
     """
 
     tag: object
+
+
+class AlarmInfo(NamedTuple):
+    """An alarm of an actor by key, as `GenServer.list_alarms` and `Actors.alarms` describe it."""
+
+    at: datetime
+    """When it is delivered next, in UTC."""
+    period: float | None
+    """The seconds between two times, if it repeats."""
+    failures: int
+    """How often its handler has failed since it was due."""
 
 
 def reason_text(reason: object) -> str:

@@ -1,42 +1,50 @@
 """One run of the actor of a key: it loads the state, handles messages as any actor does, saves, and ends.
 
 Rules: once a run has refused a message, it refuses all later ones, so senders can repeat theirs in order
-(`clusterkit.keyed.sender`). After a crash nothing is saved that the failed handler has changed.
+(`clusterkit.keyed.sender`). After a crash or a failed alarm nothing is saved that the failed handler has changed. What
+was answered is saved before ``terminate`` runs, which may hang.
 """
 
 import asyncio
-import inspect
 import logging
+from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from clusterkit.actors.gen_server import GenServer, Stop
+from clusterkit.actors.dispatch import Dispatcher
+from clusterkit.actors.ending import ENDS_ALL
+from clusterkit.actors.gen_server import Stop
 from clusterkit.actors.process import Process
-from clusterkit.actors.signals import NORMAL, SHUTDOWN, TimerFired
+from clusterkit.actors.signals import NORMAL, SHUTDOWN, AlarmInfo, TimerFired, reason_text
+from clusterkit.core.foreign_errors import printable
 from clusterkit.core.text import one_line
-from clusterkit.errors import ClusterError, ConfigError, NotSaved, UsageError
+from clusterkit.errors import ClusterError, NotSaved, UsageError
 from clusterkit.kernel.request import SIGNAL, Request
-from clusterkit.keyed.alarms import AlarmClock
+from clusterkit.keyed.alarms import AlarmClock, check_alarm, describe_alarms, due_alarm, end_alarm, set_alarm
 from clusterkit.keyed.dispatch import ALARM, KeyedDispatcher
 from clusterkit.keyed.handover import KeyHandover
-from clusterkit.keyed.options import Save
-from clusterkit.keyed.snapshot import Alarm, first_due, unix_time
+from clusterkit.keyed.options import ActorOptions
+from clusterkit.keyed.snapshot import Alarm, first_due
 from clusterkit.keyed.state import ActorState, Persistence
-from clusterkit.runtime import wall_time
+from clusterkit.runtime import now, until, wall_time
 
 logger = logging.getLogger("clusterkit.actors")
 
 _SAVE_AFTER = 0.5  # seconds from a change to its write, with save="after"
+_CAPTURE_BUDGET = 64 << 10  # bytes that are packed between two such writes: a busy, large state is not packed each time
 _GRACE = 2.0  # seconds for concurrent handlers and deferred replies to finish, when the actor is to end
+_HEAD_START = 1.0  # seconds that ``terminate`` waits for the write of what was answered
 
 
 class ClassContext(NamedTuple):
     """What the activations of one class share."""
 
-    save: Save
+    options: ActorOptions
     persistence: Persistence
     handover: KeyHandover
     alarm_clock: AlarmClock
+    cancelled_tasks: set[str]
+    """The names of the tasks whose cancellation has been logged."""
 
 
 class Activation(Process):
@@ -49,11 +57,17 @@ class Activation(Process):
         self.key = key
         self.state = ActorState(context.persistence, self.actor, key, shown, self._written)
         self.start_error: Exception | None = None
+        self.alarm_error: BaseException | None = None
+        """The error of a failed alarm, if that ends this run."""
         self._context = context
+        self._shown = shown
         self._epoch = -1  # in which the state was last compared with the store
         self._save_timer: asyncio.TimerHandle | None = None
         self._grace_timer: asyncio.TimerHandle | None = None
-        self._is_alarm_queued = self._is_save_overdue = False
+        self._is_alarm_queued = self._is_save_overdue = self._has_gone_on = False
+        self._captured_bytes = 0  # since the last write, with save="after"
+        self._has_uncaptured = False  # whether a handler has ended since the state was last packed
+        self._is_interrupted = False  # whether it ends for a reason that the actor has not chosen
 
     # -- start and end
 
@@ -72,9 +86,9 @@ class Activation(Process):
 
     async def _load(self) -> None:
         self._epoch = await self._wait_for_handover()
-        if self._context.save != "never" and not self.mailbox.closing:
+        if self._context.options.save != "never" and not self.mailbox.closing:
             await self.state.load()
-            self._set_alarm_clock()
+            self.set_alarm_clock()
 
     async def _wait_for_handover(self) -> int:
         """Wait until other members have released this key; return the epoch in which they were asked."""
@@ -84,19 +98,48 @@ class Activation(Process):
 
     async def _go_on(self) -> None:
         await super()._go_on()
+        if not self._has_gone_on:
+            self._has_gone_on = True
+            self._keep_due_alarms()
         self.commit()
 
     async def _terminate(self, reason: object) -> None:
+        self.mailbox.shut()
+        self._cancel_timers()
+        saves = self._context.options.save != "never" and not isinstance(reason, BaseException)
+        self.state.save_captured()
+        await self._end_tasks()
+        if saves:
+            self._save_now()
+        if self.state.is_saving:
+            with suppress(TimeoutError):
+                await until(now() + _HEAD_START, self.state.flush())
         await super()._terminate(reason)
         self._cancel_timers()
-        if self._context.save != "never" and not isinstance(reason, BaseException):
-            self.state.save()
+        if saves:
+            self._save_now()
         await self.state.flush()
+
+    async def _end_tasks(self) -> None:
+        if self._side is not None and self._is_interrupted:
+            self._is_interrupted = False
+            for name in self._side.unattended():
+                self._report_cancelled(name)
+        await super()._end_tasks()
+
+    def _report_cancelled(self, task: str) -> None:
+        text = "the task was cancelled, because its key moves or restarts: use an alarm for work that must be finished"
+        self.kernel.dead(self.kernel.id, f"{self._shown}.{task}", text, "maybe", "task_cancelled")
+        if task not in self._context.cancelled_tasks:  # thousands of keys may move at once
+            self._context.cancelled_tasks.add(task)
+            logger.warning("%s.%s: %s", self._shown, one_line(task), text)
 
     def retire(self, reason: str = SHUTDOWN) -> None:
         """End after the handlers that are running. Queued messages go back to their senders."""
         if self.mailbox.closing:
             return
+        self._is_interrupted = reason == SHUTDOWN
+        self.state.save_captured()  # the running handler may not finish in time
         if self.mailbox.has_system:  # such as the failure of a task, which must not be dropped with the queue
             self.stop(reason, drain=False)
             return
@@ -106,6 +149,9 @@ class Activation(Process):
             self._grace_timer = self.kernel.loop.call_later(_GRACE, lambda: self.stop(reason, drain=False))
 
     def _close(self, reason: object) -> None:
+        if self._has_uncaptured and self.state.failure is None:
+            text = 'the last changes of %s may be lost: it ended (%s) before they were saved, and has save="after"'
+            logger.warning(text, self._shown, one_line(reason_text(reason)))
         if self.state.is_saving:
             text = (
                 f"{self.mailbox.shown} was stopped before a majority had confirmed a change: it may or may not be saved"
@@ -140,7 +186,7 @@ class Activation(Process):
         epoch = await self._wait_for_handover()
         is_current = False
         try:
-            is_current = self._context.save == "never" or await self.state.is_current()
+            is_current = self._context.options.save == "never" or await self.state.is_current()
         finally:
             if not is_current:
                 self.retire()
@@ -151,27 +197,37 @@ class Activation(Process):
 
     def commit(self) -> bool:
         """Save what has changed, as the option ``save`` says; return whether a reply may leave at once."""
-        save = self._context.save
+        save = self._context.options.save
         if save == "before":
             return self.state.save()
-        if save == "after" and self._save_timer is None:
-            self._save_timer = self.kernel.loop.call_later(_SAVE_AFTER, self._save_between_turns)
-        elif self._is_save_overdue:
+        if save == "never":
+            return True
+        if self._is_save_overdue:
             self._save_now()
-        return True
+            return self.state.failure is None
+        if self._save_timer is None:
+            self._save_timer = self.kernel.loop.call_later(_SAVE_AFTER, self._save_between_turns)
+        self._has_uncaptured = self._captured_bytes >= _CAPTURE_BUDGET
+        if not self._has_uncaptured:  # the next handler may crash or hang in the middle of a change
+            self._captured_bytes += self.state.capture()
+        return self.state.failure is None
 
     def _save_between_turns(self) -> None:
-        self._is_save_overdue = True
-        if self.current is None and not self.mailbox.closing:  # else a handler may be in the middle of a change
+        self._save_timer = None
+        if self.current is None and not self.mailbox.closing:
             self._save_now()
+        else:  # a handler may be in the middle of a change
+            self._is_save_overdue, self._captured_bytes = self._has_uncaptured, 0
+            self.state.save_captured()
 
     def _save_now(self) -> None:
-        self._save_timer, self._is_save_overdue = None, False
+        self._is_save_overdue = self._has_uncaptured = False
+        self._captured_bytes = 0
         self.state.save()
 
     def _written(self, failure: NotSaved | None) -> None:
         if failure is None:
-            self._set_alarm_clock()
+            self.set_alarm_clock()
         else:
             logger.warning("%s", one_line(str(failure)))
             self.retire()
@@ -184,22 +240,33 @@ class Activation(Process):
 
     # -- alarms
 
+    @property
+    def alarms(self) -> dict[str, Alarm]:
+        """The alarms by their tags."""
+        return self.state.alarms
+
+    def list_alarms(self) -> dict[str, AlarmInfo]:
+        """Describe the alarms."""
+        return describe_alarms(self.alarms)
+
     def remind(self, tag: str, when: datetime | timedelta | float, period: float | None) -> None:
-        """Set an alarm. One that repeats with the same period already keeps its time."""
+        """Set an alarm."""
         cls = type(self.actor)
-        if not isinstance(tag, str):
-            raise ConfigError(f"the tag of an alarm is a str, not {tag!r:.80}")
-        if self._context.save == "never":
+        check_alarm(cls, tag)
+        if self._context.options.save == "never":
             raise UsageError(f'alarms are saved with the state, and {cls.__name__} has save="never": use send_after')
-        if not takes_alarms(cls):
-            raise UsageError(f"{cls.__name__} needs a method handle_info, which gets TimerFired({tag!r})")
         if self.state.is_deleted:
             raise UsageError("an actor cannot set an alarm after delete_state()")
-        former = self.state.alarms.get(tag)
-        if period is None or former is None or former.period != period:
-            self.state.alarms[tag] = Alarm(unix_time(when, wall_time()), period)
+        set_alarm(self.alarms, tag, when, period)
 
-    def _set_alarm_clock(self) -> None:
+    def _keep_due_alarms(self) -> None:
+        """Undo what ``init`` did to the times of due alarms: one of them may be the very reason for this start."""
+        for tag, saved in self.state.saved.alarms.items():
+            if tag in self.alarms and (saved.failures or saved.at <= wall_time()):
+                self.alarms[tag] = saved._replace(period=self.alarms[tag].period)
+
+    def set_alarm_clock(self) -> None:
+        """Let the clock wake this key for the first of its saved alarms."""
         self._context.alarm_clock.set(self.key, first_due(self.state.saved.alarms))
 
     def wake(self) -> None:
@@ -211,30 +278,51 @@ class Activation(Process):
     async def handle_alarm(self) -> None:
         """Handle the alarm that has been due for the longest time. It stays set until its handler has ended."""
         self._is_alarm_queued = False
-        alarms = self.state.alarms
-        tag = min(alarms, key=lambda each: alarms[each].at, default=None)
-        if tag is None or (alarm := alarms[tag]).at > wall_time():
-            if alarms == self.state.saved.alarms:  # else the next write sets the clock
-                self._set_alarm_clock()
+        if (tag := due_alarm(self.alarms)) is None:
+            if self.alarms == self.state.saved.alarms:  # else the next write sets the clock
+                self.set_alarm_clock()
             return
+        self._save_now()  # what a failed handler falls back to
+        if self.state.failure is not None:
+            return
+        alarm = self.alarms[tag]
         try:
-            if inspect.isawaitable(done := self.actor.handle_info(TimerFired(tag))):
-                await done
-        except Stop:
-            self._end_alarm(tag, alarm)
+            stop = await self._deliver(tag)
+            self.state.check()
+        except ENDS_ALL:
             raise
-        self._end_alarm(tag, alarm)
-        if self._context.save == "after":  # only a write sets the clock for the next alarm
-            self.state.save()
+        except BaseException as error:
+            if not self._retry_later(tag, alarm, error):
+                self.alarm_error, self._is_interrupted = error, True
+                raise
+            return
+        end_alarm(self.alarms, tag, alarm)
+        self._save_now()  # also with save="after": only a write sets the clock for the next alarm
+        if stop is not None:
+            raise stop
 
-    def _end_alarm(self, tag: str, alarm: Alarm) -> None:
-        alarms = self.state.alarms
-        if alarms.get(tag) is alarm:  # else its handler has set it again, or cancelled it
-            del alarms[tag]
-            if (following := alarm.after(wall_time())) is not None:
-                alarms[tag] = following
+    async def _deliver(self, tag: str) -> Stop | None:
+        request = Request(SIGNAL, TimerFired.__name__, (TimerFired(tag),), None, self.kernel.id)
+        request.is_wanted = None
+        try:
+            await Dispatcher.other(self.handlers, request)
+        except Stop as stop:
+            return stop
+        return None
 
-
-def takes_alarms(cls: type[GenServer]) -> bool:
-    """Return whether a class has a handler for alarms."""
-    return cls.handle_info is not GenServer.handle_info
+    def _retry_later(self, tag: str, alarm: Alarm, error: BaseException) -> bool:
+        """Schedule the next attempt of a failed alarm, or give it up. Return whether this run may go on."""
+        options, attempts = self._context.options, alarm.failures + 1
+        following: Alarm | None = alarm.retried(wall_time(), options.alarm_backoff)
+        outcome = "it will be tried again"
+        if attempts >= options.alarm_attempts:
+            following, outcome = alarm.after(wall_time()), "it is given up"
+            reason = f"the alarm {tag!r:.80} has failed {attempts} times: {reason_text(error)}"
+            self.kernel.dead(self.kernel.id, f"{self._shown}.handle_info", reason, "maybe", "alarm_failed")
+        goes_on = self.state.replace_alarm(tag, alarm, following) and not issubclass(type(error), self.actor.crash_on)
+        logger.error(
+            "the alarm %.80r of %s failed (attempt %d of %d), and %s: %s",
+            *(tag, self._shown, attempts, options.alarm_attempts, outcome, one_line(reason_text(error))),
+            exc_info=printable(error) if goes_on else None,  # else the crash is logged with it
+        )
+        return goes_on

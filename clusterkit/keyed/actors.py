@@ -1,15 +1,19 @@
 """`Actors`: the actors of one class by key, as callers see them."""
 
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import check_timeout
+from clusterkit.actors.signals import AlarmInfo
 from clusterkit.core.identity import NodeId
+from clusterkit.errors import StateUnreadable
+from clusterkit.keyed.alarms import describe_alarms
 from clusterkit.keyed.casts import CastOutbox
 from clusterkit.keyed.holder import shown_key
 from clusterkit.keyed.owners import ActorOwners
 from clusterkit.keyed.sender import KeySender
+from clusterkit.keyed.storage import SnapshotStore
 from clusterkit.store.limits import check_key
 from clusterkit.wire.signatures import Signature
 
@@ -58,9 +62,12 @@ class Actors(Generic[A]):
 
     __iter__ = None  # every key has an actor: Python would try 0, 1, 2, ...
 
-    def __init__(self, proxy: Callable[..., Any], owners: ActorOwners, timeout: float | None = None) -> None:
+    def __init__(
+        self, proxy: Callable[..., Any], owners: ActorOwners, store: SnapshotStore, timeout: float | None = None
+    ) -> None:
         self._proxy = proxy
         self._owners = owners
+        self._store = store
         self._timeout = timeout
 
     def __getitem__(self, key: str) -> A:
@@ -73,8 +80,27 @@ class Actors(Generic[A]):
 
     def with_(self, *, timeout: float) -> "Actors[A]":
         """Return the same actors with another timeout, in seconds. Raises `ConfigError` for an invalid one."""
-        return Actors(self._proxy, self._owners, check_timeout(timeout))
+        return Actors(self._proxy, self._owners, self._store, check_timeout(timeout))
 
     def owner(self, key: str) -> NodeId | None:
         """Return the member on which the actor of a key runs, or would start; None if no member holds the class."""
         return self._owners.find(key)
+
+    def keys(self, prefix: str = "", *, after: str = "") -> AsyncIterator[str]:
+        """Iterate in order over the keys that have a saved state or an alarm. No actor is started.
+
+        Only keys that begin with ``prefix`` and come after ``after`` are listed. Raises `NoQuorum`.
+        """
+        return self._store.keys(prefix, after)
+
+    async def alarms(self, key: str) -> dict[str, AlarmInfo]:
+        """Return the saved alarms of a key by their tags, the next one first. Its actor is not started.
+
+        Raises `NoQuorum` and `StateUnreadable`.
+        """
+        check_key(key)
+        try:
+            snapshot, _ = await self._store.read(key)
+        except ValueError as error:
+            raise StateUnreadable(f"the saved state of the key {key!r:.80} cannot be read: {error}") from None
+        return describe_alarms(snapshot.alarms) if snapshot else {}

@@ -1,4 +1,4 @@
-"""Wakes the actors of this node's keys when their alarms are due, whether they run or not.
+"""The alarms of one actor, and the clock that wakes this node's keys when theirs are due, whether they run or not.
 
 An actor that runs sets its own time here, after each save. The times of the others are read from the store whenever the
 holders change. A key is woken again each second until a snapshot with a later time is saved.
@@ -6,12 +6,15 @@ holders change. A key is woken again each second until a snapshot with a later t
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 
-from clusterkit.errors import ClusterError
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.signals import AlarmInfo
+from clusterkit.errors import ClusterError, ConfigError, UsageError
 from clusterkit.keyed.owners import ActorOwners
-from clusterkit.keyed.snapshot import first_due
+from clusterkit.keyed.snapshot import Alarm, first_due, unix_time
 from clusterkit.keyed.storage import SnapshotStore
 from clusterkit.runtime import now, until, wall_time
 
@@ -20,6 +23,49 @@ logger = logging.getLogger("clusterkit.actors")
 _RETRY = 1.0  # seconds
 _RECHECK = 60.0  # seconds after which a jump of the clock is noticed, or an alarm that a dying member has saved
 _BATCH = 256  # snapshots that are read at once
+_LAST_TIME = datetime(9999, 12, 31, tzinfo=UTC).timestamp()
+
+
+def takes_alarms(cls: type[GenServer]) -> bool:
+    """Return whether a class has a handler for alarms."""
+    return cls.handle_info is not GenServer.handle_info
+
+
+def check_alarm(cls: type[GenServer], tag: str) -> None:
+    """Raise an error unless an actor of ``cls`` can get an alarm with this tag."""
+    if not isinstance(tag, str):
+        raise ConfigError(f"the tag of an alarm is a str, not {tag!r:.80}")
+    if not takes_alarms(cls):
+        raise UsageError(f"{cls.__name__} needs a method handle_info, which gets TimerFired({tag!r})")
+
+
+def set_alarm(alarms: dict[str, Alarm], tag: str, when: datetime | timedelta | float, period: float | None) -> None:
+    """Set an alarm. One that already repeats with the same period keeps its time."""
+    former = alarms.get(tag)
+    if period is None or former is None or former.period != period:
+        alarms[tag] = Alarm(unix_time(when, wall_time()), period)
+
+
+def due_alarm(alarms: Mapping[str, Alarm]) -> str | None:
+    """Return the tag of the alarm that has been due for the longest time; None if none is due."""
+    tag = min(alarms, key=lambda tag: alarms[tag].at, default=None)
+    return tag if tag is not None and alarms[tag].at <= wall_time() else None
+
+
+def end_alarm(alarms: dict[str, Alarm], tag: str, alarm: Alarm) -> None:
+    """Remove an alarm that was handled, or set its next time."""
+    if alarms.get(tag) is alarm:  # else its handler has set it again, or cancelled it
+        del alarms[tag]
+        if (following := alarm.after(wall_time())) is not None:
+            alarms[tag] = following
+
+
+def describe_alarms(alarms: Mapping[str, Alarm]) -> dict[str, AlarmInfo]:
+    """Return alarms as users see them, the next one first."""
+    return {
+        tag: AlarmInfo(datetime.fromtimestamp(min(max(alarm.at, 0), _LAST_TIME), UTC), alarm.period, alarm.failures)
+        for tag, alarm in sorted(alarms.items(), key=lambda item: item[1].at)
+    }
 
 
 class AlarmClock:

@@ -10,9 +10,10 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.host import Host
 from clusterkit.actors.parameters import signature_of
+from clusterkit.core.text import one_line
 from clusterkit.errors import ConfigError, UsageError
-from clusterkit.keyed.activation import takes_alarms
 from clusterkit.keyed.actors import Actors, proxy_class
+from clusterkit.keyed.alarms import takes_alarms
 from clusterkit.keyed.casts import CastOutbox
 from clusterkit.keyed.holder import ClassHolder
 from clusterkit.keyed.options import ActorOptions, Save
@@ -27,7 +28,8 @@ from clusterkit.store.stores import Stores
 logger = logging.getLogger("clusterkit.actors")
 
 A = TypeVar("A", bound=GenServer)
-_NOT_STATE = frozenset((*dir(GenServer), "key"))
+NOT_STATE = frozenset((*dir(GenServer), "key"))
+"""The attributes of an actor that are never saved."""
 
 
 class StoreHost(Host, Protocol):
@@ -43,6 +45,7 @@ class ClassParts(NamedTuple):
     options: ActorOptions
     actors: Actors[Any]
     owners: ActorOwners
+    sender: KeySender
     casts: CastOutbox
     holder: ClassHolder | None
 
@@ -63,7 +66,7 @@ class ActorClasses:
         node.ring.presence.follow(self._look)
         node.ring.presence.before_leave(self._leave)
 
-    def __call__(
+    def __call__(  # noqa: PLR0913 - keyword options
         self,
         cls: type[A],
         *,
@@ -74,6 +77,8 @@ class ActorClasses:
         max_actors: int | None = None,
         max_memory: int | None = None,
         factory: Callable[[], A] | None = None,
+        alarm_attempts: int | None = None,
+        alarm_backoff: float | None = None,
     ) -> Actors[A]:
         """Return the actors of a class by key, and let this member run its share of them.
 
@@ -84,6 +89,8 @@ class ActorClasses:
         - ``idle_timeout``: the seconds without a message after which an actor ends (120).
         - ``max_actors`` (100,000) and ``max_memory`` (bytes, no limit): above these, idle actors end earlier.
         - ``factory``: makes an actor, for a class that takes arguments.
+        - ``alarm_attempts`` (10): how often a failing alarm is tried before it is reported as a `DeadLetter`.
+        - ``alarm_backoff`` (1): the seconds before the second attempt. They double each time, up to five minutes.
 
         The first call on a node sets the options; later ones return the same actors. Raises `ConfigError` for invalid
         or other options, and for a class whose fields cannot be saved.
@@ -91,7 +98,8 @@ class ActorClasses:
         if not isinstance(cls, type) or not issubclass(cls, GenServer):
             raise ConfigError(f"node.actors takes a class that is derived from GenServer, not {cls!r:.80}")
         limits = {"idle_timeout": idle_timeout, "max_actors": max_actors, "max_memory": max_memory}
-        options: dict[str, Any] = {"hold": hold, "save": save, "factory": factory, **limits}
+        alarms = {"alarm_attempts": alarm_attempts, "alarm_backoff": alarm_backoff}
+        options: dict[str, Any] = {"hold": hold, "save": save, "factory": factory, **limits, **alarms}
         given = {option: value for option, value in options.items() if value is not None}
         if name is None:
             name = next((known for known, parts in self._classes.items() if parts.cls is cls), cls.__name__)
@@ -104,6 +112,10 @@ class ActorClasses:
                 f"node.actors({name}) was called with another {changed[0]} before: the first call sets it"
             )
         return parts.actors
+
+    def parts_of(self, cls: type[GenServer]) -> ClassParts:
+        """Return what this node has for a class that it was called with. For the testing tools."""
+        return next(parts for parts in self._classes.values() if parts.cls is cls)
 
     def _add(self, cls: type[GenServer], name: str, options: ActorOptions) -> ClassParts:
         node, kernel = self._node, self._node.kernel
@@ -120,16 +132,15 @@ class ActorClasses:
             node.spawn(holder, owners.server)
         sender = KeySender(node, name, owners)
         casts = CastOutbox(kernel, sender, Tasks(f"casts/{kernel.id.name}", self._tasks, logged=False))
-        actors = Actors[Any](proxy_class(cls, sender, casts, kernel.config.call_timeout), owners)
-        return ClassParts(cls, options, actors, owners, casts, holder)
+        actors = Actors[Any](proxy_class(cls, sender, casts, kernel.config.call_timeout), owners, store)
+        return ClassParts(cls, options, actors, owners, sender, casts, holder)
 
     def _persistence(self, cls: type[GenServer], options: ActorOptions, store: SnapshotStore) -> Persistence:
         _check_class(cls, options.factory or cls)
-        schema = Schema(cls, options.factory or cls, _NOT_STATE)
+        schema = Schema(cls, options.factory or cls, NOT_STATE)
         defaults = b"" if options.save == "never" else schema.pack_defaults()
-        for name, kind in schema.flattened().items() if defaults else ():
-            text = "%s.%s will be loaded as a plain value: annotate it in the class as %s"
-            logger.warning(text, cls.__name__, name, kind.__name__)
+        for warning in schema.take_warnings() if defaults else ():
+            logger.warning("%s", one_line(warning))
         return Persistence(
             schema, defaults, store, Tasks(f"actors/{self._node.kernel.id.name}", self._tasks, logged=False)
         )

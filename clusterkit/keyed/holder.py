@@ -19,8 +19,9 @@ from clusterkit.actors.process import Process
 from clusterkit.actors.signals import NORMAL, SHUTDOWN, reason_text
 from clusterkit.core.foreign_errors import printable
 from clusterkit.core.text import one_line
-from clusterkit.errors import GivenUp, NoQuorum, StateUnreadable
+from clusterkit.errors import CallCycle, GivenUp, NoQuorum, StateUnreadable
 from clusterkit.kernel.mailbox import Mailbox
+from clusterkit.kernel.turns import cycle_text
 from clusterkit.keyed.activation import Activation, ClassContext
 from clusterkit.keyed.alarms import AlarmClock
 from clusterkit.keyed.crashes import CrashHistory
@@ -38,6 +39,7 @@ Location = tuple[Literal["here", "elsewhere", "ending", "full"], str]
 
 _SWEEP = 5.0  # seconds between two searches for idle actors, at most
 _BATCH = 200
+_ASKS_AGAIN = 0.25  # seconds within which a sender that still waits for a key asks again
 _YOUNG = 1.0  # seconds that a new actor is kept for its first message
 _SPARE = 0.05  # of a limit is freed at once, because the search for the oldest actors reads all of them
 
@@ -74,11 +76,12 @@ class ClassHolder(GenServer):
         self._alarm_clock = AlarmClock(persistence.store, owners, self._wake)
         self._tasks = Tasks(f"handover/{node.kernel.id.name}", persistence.writers)
         self._handover = KeyHandover(node, owners, self._tasks, self._alarm_clock.reload)
-        self._context = ClassContext(options.save, persistence, self._handover, self._alarm_clock)
+        self._context = ClassContext(options, persistence, self._handover, self._alarm_clock, set())
         self._running: dict[str, Activation] = {}
         self._moving: set[str] = set()  # keys that run here and have another owner
         self._evicted: set[str] = set()  # keys that end to make room
         self._runs = count(1)
+        self._is_closed = False
         self._crashes = CrashHistory()
         self._start_errors: dict[str, tuple[float, Exception]] = {}  # by key, with their times
         self._usage = Usage(self._running)
@@ -106,7 +109,13 @@ class ClassHolder(GenServer):
             return "elsewhere", owner.name if owner else ""
         if (activation := self._activate(key)) is None:
             return "full", ""
-        return ("ending", "") if activation.mailbox.closing else ("here", activation.mailbox.shown)
+        if not activation.mailbox.closing:
+            return "here", activation.mailbox.shown
+        if chain := self.caller.chain:  # the asking handler waits for the end of that run
+            if activation.turn in chain:
+                raise CallCycle(cycle_text(activation.mailbox, chain), target=activation.mailbox.shown, chain=chain)
+            self._host.kernel.deadlocks.note_wait(chain[-1], activation.mailbox, _ASKS_AGAIN)
+        return "ending", ""
 
     @call
     async def has_released(self, key: str) -> bool:
@@ -207,7 +216,12 @@ class ClassHolder(GenServer):
         self._moving.discard(process.key)
         self._evicted.discard(process.key)
         fault = self._fault(process, reason)
-        process.release(restarted=fault is not None and self._count_crash(process.key, fault))
+        if fault is None or fault is not process.alarm_error:
+            process.release(restarted=fault is not None and self._count_crash(process.key, fault))
+            return True
+        process.release(restarted=True)  # the alarm has its own backoff, so its key is never given up for it
+        if process.state.failure is None and not self._is_closed:
+            process.set_alarm_clock()  # it may have rung for another alarm while this run was ending
         return True
 
     def _fault(self, activation: Activation, reason: object) -> BaseException | None:
@@ -237,6 +251,7 @@ class ClassHolder(GenServer):
 
     async def aclose(self) -> None:
         """Cancel the actors that still run, and all that works for them."""
+        self._is_closed = True
         self._owners.on_change.remove(self._holders_changed)
         for activation in self._running.values():
             activation.kill()

@@ -24,6 +24,8 @@ class ActorOptions:
     max_actors: int = 100_000
     max_memory: int | None = None
     factory: Callable[[], Any] | None = None
+    alarm_attempts: int = 10
+    alarm_backoff: float = 1.0
 
     def __post_init__(self) -> None:
         self._require("hold", type(self.hold) is bool, "True or False")
@@ -32,6 +34,8 @@ class ActorOptions:
         self._require("max_actors", _is_positive(self.max_actors, int), "a positive int")
         self._require("max_memory", self.max_memory is None or _is_positive(self.max_memory, int), "a number of bytes")
         self._require("factory", self.factory is None or callable(self.factory), "a function that makes an actor")
+        self._require("alarm_attempts", _is_positive(self.alarm_attempts, int), "a positive int")
+        self._require("alarm_backoff", _is_positive(self.alarm_backoff, int, float), "a positive number of seconds")
 
     def _require(self, name: str, is_valid: bool, wanted: str) -> None:
         if not is_valid:

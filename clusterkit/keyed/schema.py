@@ -2,16 +2,22 @@
 
 The *fields* are the attributes that the class annotates or ``__init__`` sets, unless their names begin with ``_``.
 
-Rules: a field that the saved state lacks keeps its default. A saved field that the class lacks is saved again as it is,
-because a later version of the program may have written it. A value is checked against its annotation only when that has
-changed: what one version of a program has saved, the same version can read.
+These rules hold for them, and for the fields of the dataclasses and pydantic models inside them:
+
+- A field that the saved state lacks gets its default.
+- A saved field that the class lacks is saved again as it is, because a later version of the program may have written it.
+- A value is checked against its annotation only when that has changed: what one version of a program has saved, the same
+  version can read.
+- If the actor has a method ``migrate``, it is called for unknown fields and for values that do not fit.
 """
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from copy import deepcopy
 from dataclasses import Field
-from functools import cached_property, partial
+from functools import partial
+from inspect import isfunction
 from types import UnionType
 from typing import Any, ClassVar, Final, Union, get_args, get_origin
 from zlib import crc32
@@ -19,31 +25,20 @@ from zlib import crc32
 import msgpack
 
 from clusterkit.errors import ConfigError, UnsupportedPayload
+from clusterkit.keyed.loading import FieldLoader
+from clusterkit.keyed.migration import tree_of
+from clusterkit.keyed.saved_values import FieldPacker, checksum, is_same, parse, plain, shapes_of
+from clusterkit.keyed.unknown_fields import UnknownFields
 from clusterkit.wire.annotations import codec_of, hints_of, names_in, written_annotations
-from clusterkit.wire.codec import PLAIN, Codec, all_parts
+from clusterkit.wire.codec import PLAIN
 from clusterkit.wire.codec_containers import TypedDictCodec
-from clusterkit.wire.codec_objects import DataclassCodec, ModelCodec
 from clusterkit.wire.field_checks import Mismatch
-from clusterkit.wire.payload import PayloadError, decode, decode_plain, encode
-from clusterkit.wire.payload_checks import is_plain
+from clusterkit.wire.payload import convert, encode
+from clusterkit.wire.payload_checks import is_plain, misfit
 from clusterkit.wire.signatures import LazyCodec
 
 _HINT = "if it is not state, begin its name with _"
-
-
-class StrictCodec(Codec):
-    """Refuses an arrived value that does not have the type of its annotation."""
-
-    unpacks = True
-
-    def __init__(self, codec: Codec) -> None:
-        self.parts = (codec,)
-
-    def unpack(self, value: Any) -> Any:
-        """Convert an arrived value back; raises `Mismatch`."""
-        if not self.parts[0].matches(value):
-            raise Mismatch("the saved value does not have the type of the annotation")
-        return self.parts[0].unpack(value)
+_OWN = ""  # the name of the actor's own class among the shapes
 
 
 class Schema:
@@ -72,10 +67,19 @@ class Schema:
         self._defaults = {name: _default(cls, name, hints[name]) for name in self._names if name not in vars(sample)}
         self._codecs = {name: codec_of(hints[name]) if name in hints else PLAIN for name in self._names}
         self._codec = LazyCodec(partial(TypedDictCodec, self._codecs))
-        self._packer = msgpack.Packer(datetime=True)
+        self._packer = msgpack.Packer()
         self.types = {name: crc32(repr(hints.get(name)).encode()) for name in self._names}
         """A checksum of each field's annotation."""
+        self._shape = {name: deep for name in self._names if (deep := checksum(hints.get(name))) != self.types[name]}
         self._sample = self._with_defaults(sample)
+        self._invalid_defaults: dict[str, bytes] = {}  # they could not be loaded, so they are not saved
+        self._tried: set[tuple[str, type]] = set()
+        self._warned: set[str] = set()
+        self._warnings: list[str] = []
+        for name in dict.fromkeys([*annotated, *vars(sample)]):
+            is_method = any(isfunction(vars(base).get(name)) for base in cls.__mro__)
+            if is_method and name in reserved and not name.startswith("_"):
+                self._warn(name, f"{cls.__name__}.{name} is not saved, because actors have a method of this name")
 
     def new(self) -> Any:
         """Make an actor whose fields have their defaults."""
@@ -92,22 +96,60 @@ class Schema:
         self._seen.update(strays)
         return strays
 
+    def take_warnings(self) -> list[str]:
+        """Return what the author of the class should be told; each cause only once."""
+        warnings = self._warnings
+        if warnings:
+            self._warnings = []
+        return warnings
+
+    def _warn(self, cause: str, text: str) -> None:
+        if cause not in self._warned:
+            self._warned.add(cause)
+            self._warnings.append(text)
+
+    # -- saving
+
     def pack_defaults(self) -> bytes:
         """Pack the fields of a new actor. Raises `ConfigError` if they cannot be saved."""
+        owner = type(self._sample).__name__
         try:
+            for name in self._names:
+                packed = self._pack_field(name, getattr(self._sample, name))
+                try:
+                    self._read_back(packed)
+                except UnsupportedPayload as error:
+                    self._invalid_defaults[name] = packed
+                    self._warn(name, f"the default of {owner}.{name} is not valid: {error}")
+            for name, kind in self.flattened().items():
+                self._warn_of_flattening(name, kind)
             return self.pack(self._sample, {})
         except UnsupportedPayload as error:
-            raise ConfigError(f"{type(self._sample).__name__} cannot be saved: {error}; {_HINT}") from None
+            raise ConfigError(f"{owner} cannot be saved: {error}; {_HINT}") from None
 
     def flattened(self) -> dict[str, type]:
         """Return the fields whose defaults would be loaded as plain values, each with the type that it loses."""
-        given = {name: type(getattr(self._sample, name)) for name in self._names}
-        loaded = self._read_back(self.pack_defaults())
-        return {
-            name: kind for name, kind in given.items() if type(loaded[name]).__module__ == "builtins" != kind.__module__
-        }
+        given = {name: getattr(self._sample, name) for name in self._names if name not in self._invalid_defaults}
+        return {name: type(value) for name, value in given.items() if self._is_flattened(name, value)}
 
-    def pack(self, actor: Any, unknown: Mapping[str, bytes], last: bytes = b"") -> bytes:
+    def _is_flattened(self, name: str, value: Any) -> bool:
+        kind = type(self._read_back(self._pack_field(name, value))[name])
+        return kind is not type(value) and kind.__module__ == "builtins"
+
+    def _check_types(self, values: Mapping[str, Any]) -> None:
+        """Warn of fields that hold a type which they would lose. Each type of each field is tried once."""
+        for name, value in values.items():
+            if (name, type(value)) not in self._tried:
+                self._tried.add((name, type(value)))
+                if self._is_flattened(name, value):
+                    self._warn_of_flattening(name, type(value))
+
+    def _warn_of_flattening(self, name: str, kind: type) -> None:
+        field = f"{type(self._sample).__name__}.{name}"
+        text = f"{field} will be loaded as a plain value: annotate it in the class as {kind.__name__}"
+        self._warn(text, text)
+
+    def pack(self, actor: Any, unknown: Mapping[str, Any], last: bytes = b"") -> bytes:
         """Pack the fields of an actor, and the ``unknown`` ones that `restore` returned. Raises `UnsupportedPayload`.
 
         This runs after each message. Plain values are packed once, and not checked if they equal the ``last`` result.
@@ -115,65 +157,139 @@ class Schema:
         values = {name: getattr(actor, name) for name in self._names}
         try:
             packed: bytes = self._packer.pack(values)
-            if packed == last or (not unknown and not self._codec.packs and is_plain(values, len(packed))):
+            if packed == last:
+                return last
+            if not (unknown or self._shape or self._codec.packs) and is_plain(values, len(packed)):
                 return packed
         except (TypeError, ValueError, OverflowError):
             pass
-        packed = encode(values, "state", self._codec)
-        whole = _join({**_split(packed), **unknown}) if unknown else packed
-        if whole != last and self._has_objects:
-            self._read_back(packed)
-        return whole
+        for name, default in self._invalid_defaults.items():
+            if is_same(self._pack_field(name, values[name]), default):
+                del values[name]
+        packed = self._pack_values(values, unknown)
+        if shapes_of(packed).keys() - {_OWN} and not is_same(packed, last):
+            self._read_back(packed)  # loading runs validators, which have not seen what a handler has assigned
+        self._check_types(values)
+        return packed
 
-    @cached_property
-    def _has_objects(self) -> bool:
-        """Whether loading runs validators, which have not seen what a handler assigned to an attribute."""
-        return any(isinstance(each, DataclassCodec | ModelCodec) for each in all_parts(self._codec.inner))
+    def _pack_field(self, name: str, value: Any) -> bytes:
+        return self._pack_values({name: value}, {})
 
-    def _read_back(self, packed: bytes) -> Any:
+    def _pack_values(self, values: dict[str, Any], unknown: Mapping[str, Any]) -> bytes:
+        converted = convert(values, "state", self._codec)
+        packer = FieldPacker()
+        if isinstance(unknown, UnknownFields):
+            packer = FieldPacker(unknown.extras_in(converted), unknown.shapes)
+        if self._shape:
+            packer.shapes[_OWN] = self._shape
         try:
-            return decode(packed, "state", self._codec)
-        except PayloadError as error:
-            raise UnsupportedPayload(str(error), path=error.path) from None
+            packed = packer.pack({**converted, **unknown})
+        except (TypeError, ValueError, OverflowError):
+            encode(values, "state", self._codec)  # raises the error with its path
+            raise  # pragma: no cover
+        for kind in packer.lost_zones:
+            text = f"{type(self._sample).__name__} has a datetime whose zone is a {kind}, of which only the UTC offset"
+            self._warn(kind, f"{text} is saved: use ZoneInfo with the name of the zone")
+        return packed
 
-    def restore(self, actor: Any, packed: bytes, types: Mapping[str, int]) -> dict[str, bytes]:
-        """Give an actor its saved fields, and return those that its class lacks.
+    def _read_back(self, packed: bytes) -> dict[str, Any]:
+        loader, values = FieldLoader(UnknownFields({})), {}
+        for name, tree in parse(packed).items():
+            if name in self._codecs:
+                try:
+                    values[name] = loader.load(tree, self._codecs[name], is_strict=False)
+                except Mismatch as error:
+                    raise misfit(error, f"state[{name!r}]") from None
+        for tag, reason in loader.invalid_defaults.items():
+            self._warn(tag, f"a default of {tag} is not valid: {reason}")
+        return values
+
+    # -- loading
+
+    def restore(self, actor: Any, packed: bytes, types: Mapping[str, int]) -> UnknownFields:
+        """Give an actor its saved fields, and return those that the classes lack.
 
         Raises `ValueError`, or what the actor's ``migrate`` raised.
         """
-        values: dict[str, Any] = {}
-        misfits: dict[str, bytes] = {}
+        trees, unknown = parse(packed), UnknownFields(shapes_of(packed))
+        loader, own_shape = FieldLoader(unknown), unknown.shapes.get(_OWN, {})
         migrate = getattr(actor, "migrate", None)
-        for name, value in _split(packed).items():
-            try:
-                values[name] = self._read(name, value, is_strict=types.get(name) != self.types.get(name))
-            except PayloadError as error:
-                if migrate is None and name in self._codecs:
-                    raise ValueError(f"{error}: convert it in a method migrate(self, old)") from None
-                misfits[name] = value
-        if misfits and migrate is not None:
-            values = migrate(values | {name: decode_plain(value) for name, value in misfits.items()})
-            self._check_migrated(values, misfits)
-            misfits = {name: value for name, value in misfits.items() if name in values and name not in self._codecs}
+        values: dict[str, Any] = {}
+        outdated: list[str] = []
+        for name, tree in trees.items():
+            objects = unknown.objects
+            if name in self._codecs:
+                is_changed = types.get(name) != self.types[name] or own_shape.get(name) not in (
+                    None,
+                    self._shape.get(name),
+                )
+                try:
+                    values[name] = loader.load(tree, self._codecs[name], is_strict=is_changed)
+                except Mismatch as error:
+                    if migrate is None:
+                        raise ValueError(f"{misfit(error, name)}: convert it in a method migrate(self, old)") from None
+            if name not in values or unknown.objects > objects:
+                outdated.append(name)
+        if outdated and migrate is not None:
+            values = self._migrate(migrate, values, {name: trees[name] for name in outdated}, unknown)
+            outdated = [name for name in outdated if name in values]
+        unknown.update((name, trees[name]) for name in outdated if name not in self._codecs)
+        unknown.types = {name: types[name] for name in unknown if name in types}
         for name in self._names:
             if name in values:
                 setattr(actor, name, values[name])
-        return misfits
+        return unknown
 
-    def _read(self, name: str, packed: bytes, *, is_strict: bool) -> Any:
-        if (codec := self._codecs.get(name)) is None:
-            raise PayloadError("the class has no such field", name)
-        return decode(packed, name, LazyCodec(lambda: StrictCodec(codec) if is_strict else codec))
-
-    def _check_migrated(self, values: Any, misfits: Collection[str]) -> None:
-        """Refuse a result of ``migrate`` that would replace the saved state by a wrong one."""
+    def _migrate(
+        self, migrate: Callable[[Any], Any], loaded: dict[str, Any], outdated: dict[str, Any], unknown: UnknownFields
+    ) -> dict[str, Any]:
+        """Call ``migrate``, and refuse a result that would replace the saved state by a wrong one."""
+        values = migrate(loaded | plain(outdated))
         if not isinstance(values, dict):
             raise ValueError(f"migrate returned {values!r:.80}: it must return the fields as a dict")  # noqa: TRY004
-        if invented := [name for name in values if name not in self._codecs and name not in misfits]:
+        if invented := [name for name in values if name not in self._codecs and name not in outdated]:
             raise ValueError(f"migrate returned {invented[0]!r}, and the class has no such field")
-        converted = {name: values[name] for name in self._names if name in values and name in misfits}
-        for name, packed in _split(encode(converted, "state", self._codec)).items():
-            self._read(name, packed, is_strict=True)
+        unknown.is_exact = False
+        values = dict(values)
+        for name in [name for name in self._names if name in values and (name in outdated or name not in loaded)]:
+            is_untouched = name in outdated and _is_plain_form(values[name], outdated[name])
+            if is_untouched and name in loaded:  # only its objects have unknown fields, and they keep them
+                values[name] = loaded[name]
+                continue
+            try:
+                values[name] = self._migrated(name, values[name], unknown, may_convert=not is_untouched)
+            except Mismatch as error:
+                if name in outdated or values[name] is not None:
+                    raise ValueError(f"after migrate, {misfit(error, name)}") from None
+        return values
+
+    def _migrated(self, name: str, value: Any, unknown: UnknownFields, *, may_convert: bool) -> Any:
+        """Check a value that ``migrate`` returned. It may have dicts in place of objects. Raises `Mismatch`."""
+        codec = self._codecs[name]
+        try:
+            FieldLoader(UnknownFields({})).load(parse(self._pack_field(name, value))[name], codec, is_strict=True)
+        except (Mismatch, UnsupportedPayload):
+            if not may_convert:
+                raise
+            tree = parse(FieldPacker().pack(tree_of(value, codec)))
+            return FieldLoader(unknown, checks_all=True).load(tree, codec, is_strict=True)
+        return value
+
+
+def _is_plain_form(value: Any, tree: Any) -> bool:
+    with suppress(TypeError, ValueError, OverflowError):
+        return is_same(FieldPacker().pack(value), FieldPacker().pack(plain(tree)))
+    return False
+
+
+def missing_defaults(actor: Any, reserved: Collection[str]) -> dict[str, Any]:
+    """Return the first value of each annotated field that an object lacks, where the annotation gives one."""
+    cls, defaults = type(actor), {}
+    for name, hint in hints_of(cls, names_in(cls)).items():
+        if not (name.startswith("_") or name in reserved or _is_constant(hint) or hasattr(actor, name)):
+            with suppress(ConfigError):
+                defaults[name] = _default(cls, name, hint)()
+    return defaults
 
 
 def _is_constant(hint: Any) -> bool:
@@ -187,7 +303,7 @@ def _default(cls: type, name: str, hint: Any) -> Callable[[], Any]:
     if hasattr(cls, name):
         return partial(deepcopy, getattr(cls, name))
     kind = get_origin(hint) or hint
-    if kind in (Union, UnionType) and type(None) in get_args(hint):
+    if kind is Any or (kind in (Union, UnionType) and type(None) in get_args(hint)):
         return type(None)
     make: Callable[[], Any] = partial(codec_of(hint).unpack, {}) if kind is defaultdict else kind
     try:
@@ -195,13 +311,3 @@ def _default(cls: type, name: str, hint: Any) -> Callable[[], Any]:
     except Exception:  # noqa: BLE001 - any class may be annotated
         raise ConfigError(f"{cls.__name__}.{name} needs a default value; {_HINT}") from None
     return make
-
-
-def _split(packed: bytes) -> dict[str, bytes]:
-    """Return each value of a packed map as a payload of its own, without building objects."""
-    return {name: msgpack.packb(value) for name, value in msgpack.unpackb(packed).items()}
-
-
-def _join(values: Mapping[str, bytes]) -> bytes:
-    packed: bytes = msgpack.packb({name: msgpack.unpackb(value) for name, value in values.items()})
-    return packed

@@ -117,7 +117,7 @@ class KeySender:
             except TimeoutError:
                 raise self._not_found(key, "ending") from None
             if route.address is None:
-                route.address = await self._locate(key, deadline, since)
+                route.address = await self.locate(key, deadline, since)
             return route.address
         except CallError as error:
             error.executed = "no"
@@ -125,7 +125,8 @@ class KeySender:
         finally:
             route.dequeue(ticket)
 
-    async def _locate(self, key: str, deadline: float, since: float) -> Address:
+    async def locate(self, key: str, deadline: float, since: float) -> Address:
+        """Return the address of a key's run, and start it if necessary. Raises the error of a start ``since`` that time."""
         delays = pauses()
         while True:
             member = await self.owner(key, deadline)

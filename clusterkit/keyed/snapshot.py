@@ -1,7 +1,15 @@
 """What the store has for one key. Pure.
 
-Format 1 is bytes: the msgpack of ``[1, saves, fields, types, alarms]``: the fields of `ActorSnapshot`, with each alarm as ``[at, period]``.
-Alarms are saved with the fields, so that the changes of an alarm's handler and the end of that alarm are one write.
+Format 1 is bytes: the msgpack of ``[1, saves, fields, types, alarms]``: the fields of `ActorSnapshot`, with each alarm
+as ``[at, period]``. Alarms are saved with the fields, so that the changes of an alarm's handler and the end of that alarm
+are one write.
+
+``types`` may have three more entries. No field's name begins with ``_``, so a release that does not know them ignores
+them, and leaves them out when it saves:
+
+- ``_zones``: ``[key, offset, fold, positions]`` for each time zone (`clusterkit.keyed.saved_values.DetailedFields`);
+- ``_shapes``: the checksums of the fields of nested classes;
+- ``_retries``: ``[failures, due]`` by the tag of each alarm whose handler has failed.
 """
 
 from collections.abc import Mapping
@@ -12,9 +20,11 @@ from typing import Any, NamedTuple
 import msgpack
 
 from clusterkit.errors import ConfigError
+from clusterkit.keyed.saved_values import DetailedFields, SavedZone, shapes_of, zones_of
 
 FORMAT = 1
 _EARLIEST = 100_000_000  # 1973: a smaller number is a delay that was mistaken for a time
+_LONGEST_BACKOFF = 300.0  # seconds
 
 
 class Alarm(NamedTuple):
@@ -22,17 +32,31 @@ class Alarm(NamedTuple):
 
     at: float
     period: float | None = None
+    failures: int = 0
+    """How often its handler has failed. Then ``at`` is the time of the next attempt."""
+    due: float | None = None
+    """When it was due first, if its handler has failed."""
+
+    def retried(self, now: float, backoff: float) -> "Alarm":
+        """Return the next attempt after a failure. The delay doubles each time, from ``backoff`` seconds.
+
+        >>> Alarm(100.0).retried(100.0, 1.0).retried(101.0, 1.0)
+        Alarm(at=103.0, period=None, failures=2, due=100.0)
+        """
+        delay = min(backoff * 2 ** min(self.failures, 64), max(backoff, _LONGEST_BACKOFF))
+        return Alarm(now + delay, self.period, self.failures + 1, self.due or self.at)
 
     def after(self, now: float) -> "Alarm | None":
         """Return the next time of an alarm that was handled. Periods that have passed are skipped.
 
-        >>> Alarm(100.0, 10.0).after(135.0), Alarm(100.0).after(135.0)
-        (Alarm(at=140.0, period=10.0), None)
+        >>> Alarm(100.0, 10.0).after(135.0).at, Alarm(100.0).after(135.0)
+        (140.0, None)
         """
         if self.period is None:
             return None
-        missed = max(0.0, now - self.at) // self.period
-        return Alarm(self.at + (missed + 1) * self.period, self.period)
+        due = self.due or self.at
+        missed = max(0.0, now - due) // self.period
+        return Alarm(due + (missed + 1) * self.period, self.period)
 
 
 class ActorSnapshot(NamedTuple):
@@ -70,22 +94,38 @@ def first_due(alarms: Mapping[str, Alarm]) -> float | None:
 
 def pack_snapshot(snapshot: ActorSnapshot) -> bytes:
     """Return a snapshot as a value of a store."""
-    packed: bytes = msgpack.packb((FORMAT, *snapshot), buf_size=256)  # by default it reserves 256 KiB
+    saves, fields, types, alarms = snapshot
+    if alarms or type(fields) is DetailedFields:
+        types = {**types, **_details(snapshot)}
+    times = {tag: alarm[:2] for tag, alarm in alarms.items()}
+    packed: bytes = msgpack.packb((FORMAT, saves, fields, types, times), buf_size=256)  # the default is 256 KiB
     return packed
+
+
+def _details(snapshot: ActorSnapshot) -> dict[str, Any]:
+    details = {
+        "_zones": [[*zone, positions] for zone, positions in zones_of(snapshot.fields).items()],
+        "_shapes": shapes_of(snapshot.fields),
+        "_retries": {tag: alarm[2:] for tag, alarm in snapshot.alarms.items() if alarm.failures},
+    }
+    return {name: detail for name, detail in details.items() if detail}
 
 
 def unpack_snapshot(value: Any) -> ActorSnapshot:
     """Read a value of a store. Raises `ValueError`."""
     match msgpack.unpackb(value) if isinstance(value, bytes) else None:
         case [1, int(saves), bytes(fields), dict(types), dict(alarms)]:
-            return ActorSnapshot(saves, fields, types, {tag: _unpack_alarm(each) for tag, each in alarms.items()})
+            zones = {SavedZone(key, offset, fold): at for key, offset, fold, at in types.pop("_zones", ())}
+            detailed, retries = DetailedFields.of(fields, zones, types.pop("_shapes", {})), types.pop("_retries", {})
+            alarms = {tag: _unpack_alarm(times, retries.get(tag, ())) for tag, times in alarms.items()}
+            return ActorSnapshot(saves, detailed, types, alarms)
         case [int(number), *_] if number > FORMAT:
             raise ValueError(f"a later release saved it, in format {number}: upgrade clusterkit")
     raise ValueError("the value in the store is not the state of an actor")
 
 
-def _unpack_alarm(value: Any) -> Alarm:
+def _unpack_alarm(value: Any, retry: Any) -> Alarm:
     match value:
         case [float(at), float() | None as period]:
-            return Alarm(at, period)
+            return Alarm(at, period, *retry)
     raise ValueError(f"invalid alarm {value!r:.80}")

@@ -7,12 +7,13 @@ is no further one: the actor ends, and the next run begins with what the store h
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from clusterkit.core.foreign_errors import name_of, text_of
 from clusterkit.core.text import one_line
 from clusterkit.errors import NoQuorum, NotSaved, StateUnreadable, StoreError, UsageError
+from clusterkit.keyed.saved_values import is_same
 from clusterkit.keyed.schema import Schema
 from clusterkit.keyed.snapshot import ActorSnapshot, Alarm
 from clusterkit.keyed.storage import SnapshotStore
@@ -35,6 +36,14 @@ class Persistence(NamedTuple):
     writers: Tasks
 
 
+class Capture(NamedTuple):
+    """The state of an actor between two handlers."""
+
+    fields: bytes
+    alarms: dict[str, Alarm]
+    is_deleted: bool
+
+
 class ActorState:
     """The fields and alarms of one actor. ``written`` is called after each write, with the error if it failed."""
 
@@ -51,7 +60,9 @@ class ActorState:
         self._written = written
         self._version = ""
         self._attributes = 0  # how many the actor had at the last save
-        self._unknown: dict[str, bytes] = {}
+        self._unknown: Mapping[str, Any] = {}
+        self._types: Mapping[str, int] = persistence.schema.types
+        self._captured: Capture | None = None  # newer than the latest snapshot, and not submitted yet
         self._deletes = False  # `is_deleted` when the latest snapshot was taken: a later handler may still crash
         self._writing: ActorSnapshot | None = None
         self._waiting: list[OnSaved] = []  # for the write that is under way
@@ -73,11 +84,14 @@ class ActorState:
         if snapshot is None:
             return
         try:
-            self._unknown = schema.restore(self._actor, snapshot.fields, snapshot.types)
-            if snapshot.types == schema.types:  # equal values, such as sets, may have other bytes in this process
-                snapshot = snapshot._replace(fields=schema.pack(self._actor, self._unknown, snapshot.fields))
+            unknown = schema.restore(self._actor, snapshot.fields, snapshot.types)
+            fields = schema.pack(self._actor, unknown, snapshot.fields)
         except Exception as error:
             raise self._unreadable(error) from error
+        if unknown.is_exact and snapshot.types == schema.types:
+            snapshot = snapshot._replace(fields=fields)  # equal values, such as sets, may have other bytes here
+        if unknown or unknown.objects:
+            self._unknown, self._types = unknown, {**unknown.types, **schema.types}
         self.saved = self._latest = snapshot
         self.alarms = dict(snapshot.alarms)
 
@@ -99,22 +113,83 @@ class ActorState:
         """Begin to save what has changed. Return True if all is saved already."""
         if self.failure is not None:
             return False
-        latest, schema = self._latest, self._persistence.schema
+        try:
+            capture = self._capture()
+        except Exception as error:  # noqa: BLE001 - the code of the user's types runs in it
+            self._refuse_capture(error)
+            return False
+        return self._submit(capture)
+
+    def capture(self) -> int:
+        """Keep the present state for `save_captured`, and return its size in bytes."""
+        if self.failure is not None:
+            return 0
+        try:
+            self._captured = self.check()
+        except Exception as error:  # noqa: BLE001 - as in `save`
+            self._refuse_capture(error)
+            return 0
+        return len(self._captured.fields)
+
+    def save_captured(self) -> None:
+        """Begin to save the state that was captured last, without what a handler has changed since."""
+        if self._captured is not None and self.failure is None:
+            self._submit(self._captured)
+
+    def check(self) -> Capture:
+        """Return the present state. Raises an error if it could not be saved."""
+        capture = self._capture()
+        self._persistence.store.check_size(
+            ActorSnapshot(self._latest.saves, capture.fields, self._types, capture.alarms)
+        )
+        return capture
+
+    def _capture(self) -> Capture:
+        schema = self._persistence.schema
         if len(self._actor.__dict__) != self._attributes:
             self._warn_of_strays()
+        fields = schema.pack(self._actor, self._unknown, (self._captured or self._latest).fields)
+        for warning in schema.take_warnings():
+            logger.warning("%s", one_line(warning))
+        return Capture(fields, dict(self.alarms), self.is_deleted)
+
+    def _refuse_capture(self, error: Exception) -> None:
+        self.save_captured()  # the changes of earlier handlers are still written
+        self._refuse_changes(_not_saved(self._shown, error))
+
+    def _submit(self, capture: Capture) -> bool:
+        """Begin to write a state, if it differs from the latest one. Return True if all is saved already."""
+        self._captured = None
+        if not self._differs(capture):
+            return self._writing is None
+        self._latest = ActorSnapshot(self._latest.saves + 1, capture.fields, self._types, capture.alarms)
+        self._deletes = capture.is_deleted
+        if self._writing is None:
+            self._write()
+        return False
+
+    def _differs(self, capture: Capture) -> bool:
+        must_delete = capture.is_deleted and not self._deletes and bool(self._version or self._writing is not None)
+        return must_delete or not is_same(capture.fields, self._latest.fields) or capture.alarms != self._latest.alarms
+
+    def replace_alarm(self, tag: str, alarm: Alarm, following: Alarm | None) -> bool:
+        """Replace an alarm whose handler has failed, and save nothing of what that handler has changed.
+
+        Return whether the actor still has the state that is saved. If not, it must end.
+        """
+        self.save_captured()
         try:
-            fields = schema.pack(self._actor, self._unknown, latest.fields)
-        except Exception as error:  # noqa: BLE001 - the code of the user's types runs in it
-            self._refuse_changes(_not_saved(self._shown, error))  # those of earlier handlers are still written
-            return False
-        must_delete = self.is_deleted and not self._deletes and (self._version or self._writing is not None)
-        if fields != latest.fields or self.alarms != latest.alarms or must_delete:
-            self._latest = ActorSnapshot(latest.saves + 1, fields, schema.types, dict(self.alarms))
-            self._deletes = self.is_deleted
-            if self._writing is None:
-                self._write()
-            return False
-        return self._writing is None
+            is_unchanged = not self._differs(self._capture())
+        except Exception:  # noqa: BLE001 - as in `save`
+            is_unchanged = False
+        self.alarms, self.is_deleted = dict(self._latest.alarms), self._deletes
+        if self.alarms.get(tag) == alarm:  # else a concurrent handler has changed it
+            del self.alarms[tag]
+            if following is not None:
+                self.alarms[tag] = following
+        if self.failure is None:
+            self._submit(Capture(self._latest.fields, dict(self.alarms), self._deletes))
+        return is_unchanged
 
     def _warn_of_strays(self) -> None:
         self._attributes = len(vars(self._actor))

@@ -80,6 +80,15 @@ class SnapshotStore:
         )
         return from_fields(KeyOperation, (kind, part, whole, packed, None, version, stores.new_request(), None))
 
+    def check_size(self, snapshot: ActorSnapshot) -> None:
+        """Raise `MessageTooLarge` if a snapshot is too large to be written."""
+        pack(pack_snapshot(snapshot), self._stores.max_value)
+
+    async def keys(self, prefix: str, after: str) -> AsyncIterator[str]:
+        """Iterate over the keys that have a snapshot, in order."""
+        async for key, _ in self._states.items(prefix, after=after):
+            yield key
+
     async def keys_with_alarms(self) -> AsyncIterator[str]:
         """Iterate over the index."""
         async for key, _ in self._index.items():  # noqa: PERF102 - a store is no dict

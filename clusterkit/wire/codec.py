@@ -28,12 +28,22 @@ SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 class Tagged:
     """A plain value, and the name of the type that it stands for."""
 
-    __slots__ = ("tag", "unset", "value")
+    __slots__ = ("build", "source", "tag", "unset", "value")
 
-    def __init__(self, tag: str, value: Any, unset: list[str] | None = None) -> None:
+    def __init__(
+        self,
+        tag: str,
+        value: Any,
+        unset: list[str] | None = None,
+        *,
+        source: Any = None,
+        build: Callable[[Any, "Tagged"], Any] | None = None,
+    ) -> None:
         self.tag = tag
         self.value = value
         self.unset = unset  # of a pydantic model: the fields that were not given
+        self.source = source  # the dataclass object or model that was converted; it is not sent
+        self.build = build  # builds the object in place of its codec: saved state has other rules than messages
 
     @property
     def plain(self) -> Any:

@@ -23,23 +23,26 @@ class ListCodec(Codec):
         value = _listed(value)
         if not isinstance(value, _SEQUENCES) or SCALARS.issuperset(map(type, value)):
             return value
-        return [convert_at(index, self._at(index).pack, each) for index, each in enumerate(value)]
+        return [convert_at(index, self.codec_at(index).pack, each) for index, each in enumerate(value)]
 
     def unpack(self, value: Any) -> Any:
         """Unpack each element."""
         if type(value) is not list:
             return super().unpack(value)
-        return [convert_at(index, self._at(index).unpack, each) for index, each in enumerate(value)]
+        return [convert_at(index, self.codec_at(index).unpack, each) for index, each in enumerate(value)]
 
     def matches(self, value: Any) -> bool:
         """Return whether the value is a list whose elements match."""
-        return self.matches_shallowly(value) and all(self._at(index).matches(each) for index, each in enumerate(value))
+        return self.matches_shallowly(value) and all(
+            self.codec_at(index).matches(each) for index, each in enumerate(value)
+        )
 
     def matches_shallowly(self, value: Any) -> bool:
         """Return whether the value is a list."""
         return type(value) is list
 
-    def _at(self, index: int) -> Codec:  # noqa: ARG002 - a tuple has a codec for each place
+    def codec_at(self, index: int) -> Codec:  # noqa: ARG002 - a tuple has a codec for each place
+        """Return the codec of the element at an index."""
         return self.parts[0]
 
 
@@ -66,7 +69,8 @@ class TupleCodec(ListCodec):
         """Return whether the value is a list of the right length."""
         return type(value) is list and (self._is_open or len(value) == len(self.parts))
 
-    def _at(self, index: int) -> Codec:
+    def codec_at(self, index: int) -> Codec:
+        """Return the codec of the element at an index."""
         if self._is_open:
             return self.parts[0]
         return self.parts[index] if index < len(self.parts) else PLAIN

@@ -6,6 +6,7 @@ class: it never looks up a class by a name that came from outside.
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any
 
 from clusterkit.wire.codec import PLAIN, Codec, Tagged
@@ -22,36 +23,39 @@ class ObjectCodec(Codec, ABC):
     packs = True
 
     def __init__(self, kind: Any, field_codecs: FieldCodecs) -> None:
-        self._kind = kind
-        self._home = home_of(kind)
+        self.kind = kind
+        self.tag = home_of(kind)
         self._field_codecs = field_codecs
-        self._codecs: dict[str, Codec] | None = (
-            None  # made at first use: fields may name classes that are defined later
-        )
+
+    @cached_property
+    def codecs(self) -> dict[str, Codec]:
+        """The codecs of the fields, made at first use: fields may name classes that are defined later."""
+        return self._field_codecs()
 
     def pack(self, value: Any) -> Any:
         """Turn an object into its tagged fields."""
-        if type(value) is not self._kind:
+        if type(value) is not self.kind:
             return value
-        return Tagged(self._home, self._each(self._read(value), "pack"), self._unset(value))
+        return Tagged(self.tag, self._each(self._read(value), "pack"), self._unset(value), source=value)
 
     def unpack(self, value: Any) -> Any:
         """Build the object."""
         if not self.matches(value) or type(value.value) is not dict:
             return super().unpack(value)
-        return self._build(value)
+        if value.build is not None:
+            return value.build(self, value)
+        self._sift(value.value)
+        return self.build(self._each(value.value, "unpack"), value.unset)
 
     def matches(self, value: Any) -> bool:
         """Return whether the value is tagged with the name of the class."""
-        return type(value) is Tagged and value.tag == self._home
+        return type(value) is Tagged and value.tag == self.tag
 
     def _each(self, values: dict[str, Any], way: str) -> dict[str, Any]:
-        if self._codecs is None:
-            self._codecs = self._field_codecs()
-        made = {}
+        made, codecs = {}, self.codecs
         for name, value in values.items():
             try:
-                made[name] = getattr(self._codecs.get(name, PLAIN), way)(value)
+                made[name] = getattr(codecs.get(name, PLAIN), way)(value)
             except Mismatch as error:
                 error.put_under(f".{name}")
                 raise
@@ -64,9 +68,12 @@ class ObjectCodec(Codec, ABC):
     def _unset(self, value: Any) -> list[str] | None:  # noqa: ARG002 - models use it
         return None
 
+    def _sift(self, values: dict[str, Any]) -> None:
+        """Remove or refuse arrived fields that the class lacks. A model does that itself."""
+
     @abstractmethod
-    def _build(self, value: Tagged) -> Any:
-        """Build an object from its fields."""
+    def build(self, values: dict[str, Any], unset: list[str] | None = None) -> Any:
+        """Build an object from its unpacked fields; raises `Mismatch`."""
 
 
 class DataclassCodec(ObjectCodec):
@@ -74,34 +81,38 @@ class DataclassCodec(ObjectCodec):
 
     def __init__(self, kind: Any, field_codecs: FieldCodecs) -> None:
         super().__init__(kind, field_codecs)
-        self._fields = Fields(kind, self._home)
+        self._fields = Fields(kind, self.tag)
 
     def _read(self, value: Any) -> dict[str, Any]:
         return self._fields.read(value)
 
-    def _build(self, value: Tagged) -> Any:
-        self._fields.sift(value.value)
-        return self._fields.build(self._each(value.value, "unpack"))
+    def _sift(self, values: dict[str, Any]) -> None:
+        self._fields.sift(values)
+
+    def build(self, values: dict[str, Any], unset: list[str] | None = None) -> Any:  # noqa: ARG002 - models use it
+        """Build an object, with defaults for missing fields."""
+        return self._fields.build(values)
 
 
 class ModelCodec(ObjectCodec):
     """Pydantic models. Arrived fields are validated, by field name and not by alias."""
 
     def _read(self, value: Any) -> dict[str, Any]:
-        return {**vars(value), **(value.__pydantic_extra__ or {})}
+        codecs = self.codecs  # ``vars`` also has the results of cached properties
+        return {name: field for name, field in vars(value).items() if name in codecs} | (value.__pydantic_extra__ or {})
 
     def _unset(self, value: Any) -> list[str] | None:
-        return sorted(self._kind.model_fields.keys() - value.model_fields_set)
+        return sorted(self.kind.model_fields.keys() - value.model_fields_set)
 
-    def _build(self, value: Tagged) -> Any:
-        values = self._each(value.value, "unpack")
+    def build(self, values: dict[str, Any], unset: list[str] | None = None) -> Any:
+        """Validate the fields. ``unset`` are those that were not given when the model was first made."""
         try:
-            if self._kind.__pydantic_root_model__:
-                return self._kind.model_validate(values["root"])
-            model = self._kind.model_validate(values, by_name=True, by_alias=False)
-            model.model_fields_set.difference_update(value.unset or ())
+            if self.kind.__pydantic_root_model__:
+                return self.kind.model_validate(values["root"])
+            model = self.kind.model_validate(values, by_name=True, by_alias=False)
+            model.model_fields_set.difference_update(unset or ())
         except Exception as error:
-            raise Mismatch(f"{self._home} refused the fields: {summary(error)}") from error
+            raise Mismatch(f"{self.tag} refused the fields: {summary(error)}") from error
         return model
 
 
@@ -133,3 +144,8 @@ def register_type(
 def registered_codec(kind: type) -> Codec | None:
     """Return the codec of a registered class, or None."""
     return _registered.get(kind)
+
+
+def is_registered(tag: str) -> bool:
+    """Return whether a tag is the name of a registered class."""
+    return any(codec.tag == tag for codec in _registered.values())

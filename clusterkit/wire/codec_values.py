@@ -24,7 +24,7 @@ class PlainCodec(Codec):
     """None, bool, int, float, str, bytes, datetime, and classes marked with `message`: sent unchanged."""
 
     def __init__(self, *kinds: type) -> None:
-        self._kinds = kinds
+        self.kinds = kinds
 
     def pack(self, value: Any) -> Any:
         """Turn a numpy number into a Python number."""
@@ -33,7 +33,7 @@ class PlainCodec(Codec):
 
     def matches(self, value: Any) -> bool:
         """Return whether the value is of that type."""
-        return isinstance(value, self._kinds) and (type(value) is not bool or bool in self._kinds)
+        return isinstance(value, self.kinds) and (type(value) is not bool or bool in self.kinds)
 
 
 class ValueCodec(Codec):
@@ -43,7 +43,7 @@ class ValueCodec(Codec):
 
     def __init__(self, kind: type, tag: str, pack: Convert, unpack: Convert) -> None:
         self._kind = kind
-        self._tag = tag
+        self.tag = tag
         self._pack = pack
         self._unpack = unpack
 
@@ -52,7 +52,7 @@ class ValueCodec(Codec):
         if not isinstance(value, self._kind):
             return value
         try:
-            return Tagged(self._tag, self._pack(value))
+            return Tagged(self.tag, self._pack(value))
         except Mismatch:
             raise
         except Exception as error:
@@ -60,7 +60,7 @@ class ValueCodec(Codec):
 
     def unpack(self, value: Any) -> Any:
         """Turn the plain value back into the object."""
-        if type(value) is not Tagged or value.tag != self._tag:
+        if type(value) is not Tagged or value.tag != self.tag:
             return super().unpack(value)
         refuse_tags(value.value)
         try:
@@ -72,7 +72,7 @@ class ValueCodec(Codec):
 
     def matches(self, value: Any) -> bool:
         """Return whether the value has this tag."""
-        return type(value) is Tagged and value.tag == self._tag
+        return type(value) is Tagged and value.tag == self.tag
 
 
 class DateCodec(ValueCodec):

@@ -82,10 +82,11 @@ def find_type(name: str) -> "MessageType":
 
 def type_of(value: object) -> "MessageType | None":
     """Return the message type of an object, or None. A subclass of a marked class is not marked."""
-    return _type_of_class(type(value))
+    return type_of_class(type(value))
 
 
-def _type_of_class(cls: type) -> "MessageType | None":
+def type_of_class(cls: type) -> "MessageType | None":
+    """Return the message type of a class, or None."""
     kind = vars(cls).get(MESSAGE_MARK)
     return kind if isinstance(kind, MessageType) and kind.cls is cls else None
 
@@ -121,7 +122,7 @@ class MessageType:
         typed: list[type] = []
 
         def can_be_sent(cls: type) -> bool:
-            if cls is self.cls or _type_of_class(cls) is not None:
+            if cls is self.cls or type_of_class(cls) is not None:
                 return True
             codec = codec_of(cls)
             typed.append(cls)
@@ -143,6 +144,12 @@ class MessageType:
             except Exception as error:  # a quoted annotation may be any expression
                 raise Mismatch(f"{self.home} has invalid annotations: {summary(error)}") from error
         return self._checks
+
+    @property
+    def codecs(self) -> dict[str, Codec]:
+        """The codecs of the fields that need one; raises `Mismatch`."""
+        self._ready_checks()
+        return self.typed
 
     def read(self, value: Any) -> dict[str, Any]:
         """Return the unchecked fields of an object; raises `Mismatch` for a field that cannot be read."""

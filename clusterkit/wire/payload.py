@@ -49,6 +49,7 @@ __all__ = [
     "MESSAGE_EXT",
     "TYPED_EXT",
     "PayloadError",
+    "convert",
     "decode",
     "decode_plain",
     "decode_without_messages",
@@ -146,7 +147,7 @@ def encode(value: Any, root: str = "args", codec: LazyCodec | None = None, most:
 def _encode_any(value: Any, root: str, codec: LazyCodec | None, most: int) -> bytes:
     is_ready = (codec is None or not codec.packs) and is_plain(value, most)
     if not is_ready:
-        value = _typed(value, root, codec)
+        value = convert(value, root, codec)
     try:
         if not is_ready and most != _UNLIMITED and holds_long(value, most):
             return Detached.of(segments_of(value, most, _pack))
@@ -161,7 +162,7 @@ def _is_flat(value: Any) -> bool:
     return type(value) in SEQUENCES and len(value) <= MAX_WIDTH and SCALARS.issuperset(map(type, value))
 
 
-def _typed(value: Any, root: str, codec: LazyCodec | None) -> Any:
+def convert(value: Any, root: str, codec: LazyCodec | None) -> Any:
     """Convert and check a value by its annotations. Scalars alone are never converted, however long they are."""
     if codec is None or type(value) is bytes or _is_flat(value):
         check_value(value, root, 1)

@@ -92,7 +92,8 @@ class ArgumentsCodec(ListCodec):
     def __init__(self, places: list[Codec], rest: Codec) -> None:
         self.parts = (*places, rest)
 
-    def _at(self, index: int) -> Codec:
+    def codec_at(self, index: int) -> Codec:
+        """Return the codec of the argument at an index."""
         return self.parts[min(index, len(self.parts) - 1)]
 
 

@@ -13,6 +13,8 @@ INVALID: dict[str, list[Any]] = {
     "idle_timeout": [0, float("nan"), "1m"],
     "max_actors": [-1, 1.5, True],
     "max_memory": ["1GB"],
+    "alarm_attempts": [0, 2.5],
+    "alarm_backoff": [0, "1s"],
     "factory": [object()],
 }
 

@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 import pytest
 
 from clusterkit import ConfigError, UnsupportedPayload
-from clusterkit.keyed.schema import Schema
+from clusterkit.keyed.schema import Schema, missing_defaults
 
 
 @dataclass
@@ -112,11 +112,33 @@ def test_an_attribute_that_is_no_field_is_named_once() -> None:
     assert [schema.new_strays(cart) for _ in range(2)] == [["total"], []]
 
 
-@pytest.mark.parametrize("value", [Counter(), defaultdict(list), HTTPStatus.OK])
+@pytest.mark.parametrize("value", [Counter(), defaultdict(list), HTTPStatus.OK, (0, 0)])
 def test_a_default_that_would_come_back_as_another_type_is_named(value: Any) -> None:
     attributes: dict[str, Any] = {"__init__": lambda self: setattr(self, "thing", value)}
     assert schema_of(attributes).flattened() == {"thing": type(value)}
     assert schema_of(attributes, thing=type(value)).flattened() == {}
+    (schema := schema_of(attributes)).pack_defaults()
+    assert len(schema.take_warnings()) == 1
+
+
+def test_an_assigned_value_that_would_come_back_as_another_type_is_named_once() -> None:
+    schema = schema_of(visits=dict[str, int])
+    cart = schema.new()
+    for letters in ("a", "ab"):
+        cart.visits = Counter(letters)
+        schema.pack(cart, {})
+    assert ["Cart.visits" in warning for warning in schema.take_warnings()] == [True]
+
+
+def test_a_field_that_has_the_name_of_a_reserved_method_is_named() -> None:
+    cls = type("Post", (), {"__annotations__": {"link": str}, "link": lambda _: None})
+    assert ["Post.link" in warning for warning in Schema(cls, cls, {"link"}).take_warnings()] == [True]
+
+
+def test_an_object_gets_the_defaults_that_it_lacks() -> None:
+    annotations = {"items": list[str], "anything": Any, "day": date, "count": int, "_cache": dict}
+    cart = type("Cart", (), {"__annotations__": annotations, "count": 3})()
+    assert missing_defaults(cart, ()) == {"items": [], "anything": None}
 
 
 def test_a_default_in_the_manner_of_dataclasses_is_explained() -> None:

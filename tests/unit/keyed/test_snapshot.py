@@ -10,11 +10,18 @@ import pytest
 from clusterkit import ConfigError
 from clusterkit.keyed.schema import Schema
 from clusterkit.keyed.snapshot import Alarm, first_due, pack_snapshot, unix_time, unpack_snapshot
+from tests.unit.keyed.releases import Release, record
 
 FORMAT_1 = bytes.fromhex(  # users have this in their stores: it never changes
     "950107c42582a56974656d7381a47065617202a5746f74616cc70e0292a7446563696d616ca4312e313082a56974656d73ce"
     "ecedcf5ca5746f74616cce58fd838d82a3656e6492cb41dad27480000000c0a47469636b92cb41d954fc40000000cb404e00"
     "0000000000"
+)
+WITH_DETAILS = bytes.fromhex(  # format 1 with a time zone, a nested class, and an alarm that has failed
+    "950101c42281a676697369747391c7160292aa73686f702e566973697481a26174d6ff69ac2f6084a6766973697473cedc36"
+    "44faa65f7a6f6e65739194b0416d65726963612f4e65775f596f726bcbc0d1940000000000009100a75f73686170657381aa"
+    "73686f702e566973697481a26174ce0e23ee0ca85f7265747269657381a46d61696c9202cb41d954fc4000000081a46d6169"
+    "6c92cb41d954fc40c00000cb404e000000000000"
 )
 
 
@@ -32,6 +39,19 @@ def test_format_1_opens() -> None:
     assert pack_snapshot(snapshot) == FORMAT_1
 
 
+def test_format_1_with_details_opens() -> None:
+    snapshot, visit = unpack_snapshot(WITH_DETAILS), record("dataclass", "Visit", at=(datetime, ...))
+    [first] = Release(WITH_DETAILS, visits=list[visit]).actor.visits
+    assert (first.at.hour, first.at.tzinfo.key) == (9, "America/New_York")
+    assert snapshot.alarms == {"mail": Alarm(17e8 + 3, 60.0, 2, 17e8)}
+    assert pack_snapshot(snapshot) == WITH_DETAILS
+
+
+def test_the_backoff_of_an_alarm_has_a_limit_and_does_not_shift_its_rhythm() -> None:
+    alarm = Alarm(100.0, 1000.0, failures=5000).retried(100.0, 1.0)
+    assert (alarm.at, alarm.after(400.0)) == (400.0, Alarm(1100.0, 1000.0))
+
+
 @pytest.mark.parametrize(
     ("value", "text"),
     [
@@ -47,7 +67,8 @@ def test_other_values_are_refused(value: Any, text: str) -> None:
 
 
 def test_a_repeating_alarm_keeps_its_rhythm_whatever_the_clock_does() -> None:
-    assert [Alarm(100.0, 10.0).after(now) for now in (5.0, 100.0, 130.0)] == [(110, 10), (110, 10), (140, 10)]
+    following = [Alarm(100.0, 10.0).after(now) for now in (5.0, 100.0, 130.0)]
+    assert following == [Alarm(110, 10), Alarm(110, 10), Alarm(140, 10)]
     assert Alarm(100.0).after(100.0) is None
 
 

@@ -1,0 +1,90 @@
+"""``migrate`` for nested objects."""
+
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from typing import Any, TypedDict
+
+import pytest
+
+from tests.unit.keyed.releases import KINDS, Release, record
+
+each_kind = pytest.mark.parametrize("kind", KINDS)
+
+
+@each_kind
+@pytest.mark.parametrize("builds", [False, True])
+def test_a_renamed_or_retyped_field_is_converted(kind: str, builds: bool) -> None:
+    line = record(kind, cost=(Decimal, Decimal("1.10")), count=(str, "3"), days=(frozenset[date], frozenset()))
+    stored = Release(lines=dict[int, line | None]).save(lines={7: line(days=frozenset({date(2030, 1, 1)})), 8: None})
+    line = record(kind, price=(Decimal, Decimal(0)), count=(int, 0), days=(frozenset[date], frozenset()))
+    expected = {7: line(price=Decimal("1.10"), count=3, days=frozenset({date(2030, 1, 1)})), 8: None}
+
+    def migrate(_: object, old: dict[str, Any]) -> dict[str, Any]:
+        first = old["lines"]["7"]
+        assert first == {"cost": "1.10", "count": "3", "days": ["2030-01-01"]}
+        first.update(price=first.pop("cost"), count=int(first["count"]))
+        return {"lines": expected} if builds else old
+
+    new = Release(stored, {"migrate": migrate}, lines=dict[int, line | None])
+    assert new.actor.lines == expected
+    assert Release(new.save(), {"migrate": lambda *_: 1 / 0}, lines=dict[int, line | None]).actor.lines == expected
+
+
+@each_kind
+def test_a_rename_alone_calls_migrate_and_a_wrong_result_is_refused(kind: str) -> None:
+    stored = Release(line=record(kind, title=(str, "fig"))).save()
+    line = record(kind, sku=(str, ""))
+    renames = {"migrate": lambda _, old: {"line": {"sku": old["line"]["title"], "note": "kept"}}}
+    new = Release(stored, renames, line=line)
+    assert (new.actor.line, b"kept" in new.save()) == (line(sku="fig"), True)
+    for wrong in ({"sku": 7}, object()):
+        with pytest.raises((ValueError, TypeError), match=r"line|object"):
+            Release(stored, {"migrate": lambda *_, wrong=wrong: {"line": wrong}}, line=line)
+
+
+class Totals(TypedDict):
+    net: Decimal
+
+
+@dataclass
+class Leaf:
+    price: Decimal = Decimal(0)
+
+
+@dataclass
+class Branch:
+    price: Decimal = Decimal(0)
+
+
+def migrated(value: Any, hint: Any) -> Any:
+    return Release(Release(former=int).save(), {"migrate": lambda *_: {"new": value}, "new": None}, new=hint).actor.new
+
+
+@pytest.mark.parametrize(
+    ("value", "hint", "expected"),
+    [
+        ([{"price": "2"}, Leaf()], list[Leaf], [Leaf(Decimal(2)), Leaf()]),
+        ({"net": "2"}, Totals, {"net": Decimal(2)}),
+        ({"a": [{"price": "2"}, {"b": 1}]}, dict[str, tuple[Leaf, Any]], {"a": (Leaf(Decimal(2)), {"b": 1})}),
+        ({"2030-01-01": 1}, dict[date, int], {date(2030, 1, 1): 1}),
+        (None, str, None),
+        ({"7": 1}, dict[Decimal, int], {Decimal(7): 1}),
+    ],
+)
+def test_plain_values_get_the_types_of_the_annotation(value: Any, hint: Any, expected: Any) -> None:
+    assert migrated(value, hint) == expected
+
+
+def test_a_recursive_type_is_converted_at_each_level() -> None:
+    assert migrated({"net": "1", "parts": [{"net": "2", "parts": []}]}, Tree)["parts"][0]["net"] == Decimal(2)
+
+
+class Tree(TypedDict):
+    net: Decimal
+    parts: "list[Tree]"
+
+
+def test_a_dict_is_not_guessed_to_be_one_of_two_classes() -> None:
+    with pytest.raises(ValueError, match="after migrate"):
+        migrated({"price": "2"}, Leaf | Branch)
