@@ -12,12 +12,15 @@ loop and in a simulation.
 
 import contextlib
 from collections.abc import AsyncIterator, Callable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.ref import Ref
 from clusterkit.config import Config
+from clusterkit.core.identity import check_name
+from clusterkit.errors import ConfigError, UsageError
 from clusterkit.node import Node
+from clusterkit.testing.isolated_keys import KeyLikeProcess, start_key
 from clusterkit.testing.remote_payloads import look_remote
 from clusterkit.transport.base import Listener, Stream
 
@@ -27,14 +30,29 @@ _COOKIE = "the cookie of an isolated actor"
 
 
 @contextlib.asynccontextmanager
-async def isolated(actor: A, *, name: str | None = None, config: Config | None = None) -> AsyncIterator[Ref[A]]:
+async def isolated(
+    actor: A, *, name: str | None = None, key: str | None = None, config: Config | None = None, **options: Any
+) -> AsyncIterator[Ref[A]]:
     """Start an actor on a new node without a network, and stop both at the end.
 
-    Raises the errors of its ``init``. The actor's ``self.node`` is in no ring.
+    With a ``key`` it runs as it does under ``node.actors``, whose ``options`` may be given too: its state is saved in
+    memory, and the reference reaches it again after it was idle or has crashed. Without one it runs once, and nothing is
+    saved; it still has the defaults of its annotated fields, alarms, and a ``self.key``, which is ``name`` or "test".
+
+    Raises the errors of its ``init``. Without a key, the actor's ``self.node`` is in no ring.
     """
+    if not isinstance(actor, GenServer):
+        raise UsageError(f"isolated takes a GenServer object, not {actor!r:.80}")
+    if options and key is None:
+        raise ConfigError(f"isolated got {next(iter(options))}=, which is for actors by key: give a key= too")
     async with Node(_ADDRESS, cookie=_COOKIE, config=config, network=_Nowhere()) as node:
         look_remote(node)
-        yield await node.start(actor, name=name)
+        if key is not None:
+            yield await start_key(node, actor, key, name=name, **options)
+            return
+        process = node.spawn(actor, name if name is None else check_name(name, "actor name"), make=KeyLikeProcess)
+        await process.started
+        yield process.ref
 
 
 class _Nowhere:
