@@ -385,7 +385,7 @@ class Process:
         return request is self.current
 
     def awaited_by(self) -> list[str]:
-        """Return the turn whose call is being handled, or that of a supervisor which waits for its child."""
+        """Return the turn whose call is being handled, or the turn of a supervisor that waits for its child."""
         current, parent = self.current, self.parent
         if current is not None and current.chain and current.expects_reply and current.is_awaited(now()):
             return [current.chain[-1]]

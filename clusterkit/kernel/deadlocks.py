@@ -31,7 +31,7 @@ WAITERS = "clusterkit.waiters"
 
 _INTERVAL = 0.05  # seconds between two looks at the mailboxes in which handlers' calls are queued
 _LONGEST_PAUSE = 0.4  # seconds between two searches from a turn that is only slow
-_QUESTION_TIMEOUT = 0.5  # seconds; a silent node ends its part of the search
+_REQUEST_TIMEOUT = 0.5  # seconds; a silent node ends its part of the search
 _MAX_TURNS = 4_096  # that one search visits
 
 
@@ -159,7 +159,7 @@ class DeadlockDetector:
 
     async def _ask(self, node: NodeId, turns: list[str]) -> dict[str, list[Wait]]:
         with suppress(CallError, TypeError, ValueError):  # a node of an earlier release has no such server
-            answer = await self._kernel.call(Address(node, WAITERS), "", (turns,), {}, _QUESTION_TIMEOUT)
+            answer = await self._kernel.call(Address(node, WAITERS), "", (turns,), {}, _REQUEST_TIMEOUT)
             return {
                 turn: [Wait(str(waiter), bool(is_queued)) for waiter, is_queued in waits]
                 for turn, waits in zip(turns, answer, strict=True)
@@ -194,7 +194,7 @@ class DeadlockDetector:
         match arguments:
             case [list(turns)] if len(turns) <= _MAX_TURNS and all(type(turn) is str for turn in turns):
                 request.result = UNTYPED.result
-                with suppress(CallError):  # too large: the question ends at its timeout
+                with suppress(CallError):  # too large: the request ends at its timeout
                     self._kernel.reply(request, [self._waiters(turn) for turn in turns])
             case _:
                 self._kernel.fail(request, Code.BAD_ARGUMENTS, "expected a list of turns", maybe=False)

@@ -130,7 +130,7 @@ class Activation(Process):
     def _report_cancelled(self, task: str) -> None:
         text = "the task was cancelled, because its key moves or restarts: use an alarm for work that must be finished"
         self.kernel.dead(self.kernel.id, f"{self._shown}.{task}", text, "maybe", "task_cancelled")
-        if task not in self._context.cancelled_tasks:  # thousands of keys may move at once
+        if task not in self._context.cancelled_tasks:  # thousands of keys may move together
             self._context.cancelled_tasks.add(task)
             logger.warning("%s.%s: %s", self._shown, one_line(task), text)
 
@@ -311,7 +311,7 @@ class Activation(Process):
         return None
 
     def _retry_later(self, tag: str, alarm: Alarm, error: BaseException) -> bool:
-        """Schedule the next attempt of a failed alarm, or give it up. Return whether this run may go on."""
+        """Schedule the next attempt of a failed alarm, or give it up. Return whether this run may continue."""
         options, attempts = self._context.options, alarm.failures + 1
         following: Alarm | None = alarm.retried(wall_time(), options.alarm_backoff)
         outcome = "it will be tried again"

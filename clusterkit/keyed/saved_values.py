@@ -214,7 +214,7 @@ def _in_zone(moment: datetime, zone: SavedZone) -> datetime:
 
 
 def plain(tree: Any) -> Any:
-    """Return a tree as plain values: a dict for an object, a list for a set, a text for a decimal or a secret."""
+    """Return a tree as plain values: a dict for an object, a list for a set, a string for a decimal or a secret."""
     if type(tree) is list:
         return [plain(part) for part in tree]
     if type(tree) is dict:
