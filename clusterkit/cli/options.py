@@ -48,7 +48,11 @@ def apply_output_options(context: click.Context, settings: Settings) -> None:
     settings.no_color = settings.no_color or bool(os.environ.get("NO_COLOR"))
     context.color = settings.color
     if settings.debug:
-        logging.basicConfig(level=logging.DEBUG, format="%(levelname)s %(name)s: %(message)s")
+        from clusterkit.logs import clean_record  # noqa: PLC0415 - so that a command costs only what it needs
+
+        handler = logging.StreamHandler()
+        handler.addFilter(clean_record)  # also for the loggers of the user's app
+        logging.basicConfig(level=logging.DEBUG, handlers=[handler], format="%(levelname)s %(name)s: %(message)s")
 
 
 def _long(option: click.Parameter) -> str:

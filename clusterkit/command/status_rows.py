@@ -1,18 +1,36 @@
 """The rows of ``clusterkit status`` about actors, messages and the event loop. Each has bounded memory."""
 
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from clusterkit.actors.host import Host
+from clusterkit.actors.inspection import ActorInfo
 from clusterkit.command.client import CLIENT_PREFIX
 from clusterkit.command.status import Problem
-from clusterkit.core.tally import Tally
+from clusterkit.core.tally import Counted, Tally
 from clusterkit.kernel.events import ActorStopped, DeadLetter
 from clusterkit.kernel.telemetry import LOOP_LAG
 from clusterkit.runtime import now
 
 MOST_KINDS = 64
 """The maximum of remembered kinds of crashes, of dead letters and of blocked loops, each with a count."""
+_RUN = re.compile(r"""(?<=['"]\])#\d+""")  # of an actor by key, as in Cart['ada']#7
+_DETAILS = re.compile(r"""\w*\d[\w.]*|'[^']*'|"[^"]*\"""")
+
+
+def _without_run(text: str) -> str:
+    """Name actors by key without the number of their run, which changes with every start."""
+    return _RUN.sub("", text)
+
+
+def _pattern_of(reason: str) -> str:
+    """Reduce a reason to what its repetitions share.
+
+    >>> _pattern_of("order 'a7' failed 3 times: again in 1.5 s")
+    'order * failed * times: again in * s'
+    """
+    return _DETAILS.sub("*", reason[:512])
 
 
 class _Crash(NamedTuple):
@@ -23,10 +41,11 @@ class _Crash(NamedTuple):
 
 
 class Crashes:
-    """Actors that crashed.
+    """Actors that crashed, and handlers that do not return.
 
-    A named actor is a problem until an actor of the same name runs, an unnamed one while the crash is recent. A
-    restarted actor is harmless.
+    A named actor is a problem until an actor of the same name runs, an unnamed one while the crash is recent. An actor
+    by key starts only for a message, so it is a problem while the crash is recent and it has not handled one since. A
+    restarted actor is harmless, and so is a slow handler, which may be meant to be slow.
     """
 
     name = "actors"
@@ -35,33 +54,53 @@ class Crashes:
     def __init__(self, node: Host) -> None:
         self._node = node
         self._seen = Tally[_Crash](MOST_KINDS)
-        self._missing: dict[
-            str, None
-        ] = {}  # names of actors that crashed and were not restarted, unless they have stopped normally since
+        self._missing: dict[str, Counted[_Crash]] = {}  # crashed and not restarted, unless stopped normally since
+        self._failed_keys: dict[str, Counted[_Crash]] = {}  # the same for keys, whose number must not displace those
         node.kernel.events.on(ActorStopped, self._stopped)
 
     def _stopped(self, event: ActorStopped) -> None:
+        name = event.name and _without_run(event.name)
+        missing = self._missing if name == event.name else self._failed_keys
         if event.crashed:
-            self._seen.add(_Crash(event.name, event.kind, event.fault, event.restarted), now())
-        if event.name is None:
+            crash = _Crash(name, event.kind, _pattern_of(event.fault), event.restarted)
+            self._seen.add(crash, now(), text=event.fault)
+        if name is None:
             return
         if event.crashed and not event.restarted:
-            self._missing[event.name] = None
-            if len(self._missing) > MOST_KINDS:
-                del self._missing[next(iter(self._missing))]
+            missing[name] = next(iter(self._seen))
+            if len(missing) > MOST_KINDS:
+                del missing[next(iter(missing))]
         elif event.error is None:  # it was started again, and stopped normally
-            self._missing.pop(event.name, None)
+            missing.pop(name, None)
 
     def problems(self, since: float) -> Iterator[Problem]:
-        """List the crashed actors that do not run, and the recent crashes."""
-        for each in self._seen:
-            crash = each.kind
+        """List the crashed actors that do not run, the recent crashes, and the handlers that exceed the call timeout."""
+        actors = self._node.inspect()
+        if self._failed_keys:
+            for actor in actors:
+                if actor.name is not None and actor.handled:
+                    self._failed_keys.pop(_without_run(actor.name), None)
+        crashes = {each.kind: each for each in self._missing.values()} | {each.kind: each for each in self._seen}
+        for crash, each in sorted(crashes.items(), key=lambda item: -item[1].at):
             is_missing = crash.name in self._missing and self._node.whereis(crash.name) is None
             if each.at >= since or (is_missing and not crash.restarted):
-                what = f"{crash.name} ({crash.kind})" if crash.name is not None else f"a {crash.kind} without a name"
-                is_mended = crash.restarted or (crash.name is not None and not is_missing)
+                is_mended = crash.name is not None and not is_missing and crash.name not in self._failed_keys
+                is_mended = is_mended or crash.restarted
                 state = "crashed and was restarted" if is_mended else "crashed"
-                yield Problem(f"{what} {state}", crash.fault, each.count, each.at, harmless=is_mended)
+                yield Problem(f"{_who(crash.name, crash.kind)} {state}", each.text, each.count, each.at, is_mended)
+        yield from self._hung(actors)
+
+    def _hung(self, actors: list[ActorInfo]) -> Iterator[Problem]:
+        timeout = self._node.kernel.config.call_timeout
+        hung = [each for each in actors if (each.since or 0.0) > timeout]
+        for actor in sorted(hung, key=lambda each: (-each.depth, -(each.since or 0.0))):
+            if not (actor.name or "").startswith("clusterkit."):
+                what = f"{_who(actor.name and _without_run(actor.name), actor.kind)} is stuck in {actor.handler}"
+                yield Problem(what, f"for {actor.since:.0f} s, with {actor.depth} waiting", harmless=True)
+
+
+def _who(name: str | None, kind: str) -> str:
+    return f"{name} ({kind})" if name is not None else f"a {kind} without a name"
 
 
 class DeadLetters:
@@ -79,15 +118,16 @@ class DeadLetters:
         if letter.target != "reply" or not letter.node.name.startswith(
             CLIENT_PREFIX
         ):  # the reply to a command that was interrupted
-            self._seen.add((letter.target, letter.node.name, letter.reason), now())
+            reason = _without_run(letter.reason)
+            self._seen.add((_without_run(letter.target), letter.node.name, _pattern_of(reason)), now(), text=reason)
 
     def problems(self, since: float) -> Iterator[Problem]:
-        """List the recent ones, by target and reason."""
+        """List the recent ones, by target and reason. Reasons that differ only in numbers or quoted values are one."""
         for each in self._seen:
-            target, node, reason = each.kind
+            target, node, _ = each.kind
             if each.at >= since:
                 where = f" on {node}" if node != self._here else ""
-                yield Problem(f"message to {target}{where}", reason, each.count, each.at)
+                yield Problem(f"message to {target}{where}", each.text, each.count, each.at)
 
 
 class BlockedLoops:

@@ -10,12 +10,13 @@ K = TypeVar("K", bound=Hashable)
 
 @dataclass(slots=True)
 class Counted(Generic[K]):
-    """The number of events of one kind, the time of the last one, and their largest ``size``."""
+    """The number of events of one kind, the time and the ``text`` of the last one, and their largest ``size``."""
 
     kind: K
     count: int = 0
     at: float = 0.0
     size: float = 0.0
+    text: str = ""
 
 
 class Tally(Generic[K]):
@@ -39,7 +40,7 @@ class Tally(Generic[K]):
         """Iterate over all kinds, the latest first."""
         return reversed(self._kinds.values())
 
-    def add(self, kind: K, now: float, size: float = 0.0) -> None:
+    def add(self, kind: K, now: float, size: float = 0.0, text: str = "") -> None:
         """Count an event of a kind."""
         counted = self._kinds.get(kind)
         if counted is None:
@@ -49,5 +50,5 @@ class Tally(Generic[K]):
         else:
             self._kinds.move_to_end(kind)
         counted.count += 1
-        counted.at = now
+        counted.at, counted.text = now, text
         counted.size = max(counted.size, size)

@@ -8,10 +8,15 @@ def is_visible(char: str) -> bool:
     return char.isprintable() or char in _JOINERS
 
 
+def without_controls(text: str) -> str:
+    """Replace each control character, including line breaks, by a question mark."""
+    return text if text.isprintable() else "".join(char if is_visible(char) else "?" for char in text)
+
+
 def one_line(text: str) -> str:
     r"""Fold a text into one line without control characters.
 
     >>> one_line("bad\n  thing\x1b[2J")
     'bad thing?[2J'
     """
-    return "".join(char if is_visible(char) else "?" for char in " ".join(text.split()))
+    return without_controls(" ".join(text.split()))

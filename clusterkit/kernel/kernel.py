@@ -50,6 +50,7 @@ from clusterkit.kernel.pushback import MESSAGE_COST, Flow, Pushback
 from clusterkit.kernel.request import CALL, CAST, INFO, Request
 from clusterkit.kernel.telemetry import DEAD_LETTER, MAILBOX_FULL, Telemetry
 from clusterkit.kernel.turns import AMBIENT, cycle_text, inherited
+from clusterkit.logs import protect_loggers
 from clusterkit.runtime import clock, entropy, task_of, wall_time
 from clusterkit.transport.base import Network
 from clusterkit.transport.link import Link
@@ -63,6 +64,7 @@ from clusterkit.wire.session import Fate, Lane, Outgoing, Unanswered
 from clusterkit.wire.signatures import UNTYPED, Signature
 
 logger = logging.getLogger("clusterkit.kernel")
+protect_loggers()
 
 _RENEW_TIMEOUT = 2.0
 _ERROR_HEAD = 64  # bytes of an ERROR beside its payload

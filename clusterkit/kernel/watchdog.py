@@ -27,6 +27,7 @@ from typing import Any, Literal
 from clusterkit.core.dataclass import dataclass
 from clusterkit.kernel.debuggers import has_debugger, is_in_debugger
 from clusterkit.kernel.telemetry import LOOP_LAG, Telemetry
+from clusterkit.logs import MULTILINE
 from clusterkit.runtime import Daemon, is_simulated, machine_time, processor_time
 
 logger = logging.getLogger("clusterkit.watchdog")
@@ -235,7 +236,7 @@ class Watchdog:
             held = ", and so do all threads (the GIL is kept)" if seen.cause == "gil" else ""
             stack = f"\n{seen.stack}".rstrip()
             advice = _OF_CLUSTERKIT if _is_ours(seen.calls) else _ADVICE[seen.cause]
-            logger.warning(text, seen.node, late, held, seen, f"{stack}\n  {advice}")
+            logger.warning(text, seen.node, late, held, seen, f"{stack}\n  {advice}", extra=MULTILINE)
 
 
 _WATCHED: dict[tuple[asyncio.AbstractEventLoop, float], tuple[Watchdog, ...]] = {}

@@ -8,6 +8,7 @@ from clusterkit.keyed.activation import Activation
 
 _OVERHEAD = 5_120  # bytes of an idle actor without state
 _COPIES = 2  # of its state: the objects, and the bytes that they are compared with
+_SLOW = 1.0  # seconds after which a running handler is reported
 _RECENT = 16  # actors whose sizes stand for those that have started since the last sample
 
 
@@ -31,9 +32,11 @@ class Usage:
         return _OVERHEAD + _COPIES * max(self._average, sum(recent) // max(1, len(recent)))
 
     def report(self, limit: int, now: float) -> dict[str, Any]:
-        """Describe all actors together, and each of the busiest."""
+        """Describe all actors together, and each of the busiest. Those with a slow handler come first."""
         actors = self._running.values()
         busiest = nlargest(limit, actors, key=lambda each: (self._rate(each, now), each.handled))
+        slow = [each for each in actors if each.handling is not None and now - each.since >= _SLOW]
+        slowest = nlargest(limit - limit // 4, slow, key=lambda each: now - each.since)
         keys = [
             {
                 "key": each.key,
@@ -42,8 +45,10 @@ class Usage:
                 "waiting": len(each.mailbox),
                 "bytes": _size(each),
                 "alarms": len(each.state.alarms),
+                "handler": each.handling,
+                "busy_for": None if each.handling is None else now - each.since,
             }
-            for each in busiest
+            for each in islice(dict.fromkeys([*slowest, *busiest]), limit)
         ]
         rate = sum(self._rate(each, now) for each in actors)
         return {"actors": len(actors), "rate": rate, "bytes": sum(map(_size, actors)), "keys": keys}

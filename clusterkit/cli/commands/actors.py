@@ -44,7 +44,7 @@ _FAILURES: Mapping[str, tuple[ExitCode, str]] = {
 def actors(settings: Settings, name: str | None, limit: int) -> None:
     """List the actors of a node: what each is doing, and how many messages wait for it.
 
-    With a CLASS of actors by key, list its keys on all members, the busiest first.
+    With a CLASS of actors by key, list its keys on all members, the stuck and the busiest first.
     """
     if name is not None:
         answer(settings, partial(ask_class, name, limit), show_class)

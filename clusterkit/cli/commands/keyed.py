@@ -11,6 +11,7 @@ if TYPE_CHECKING:
 
 _HOT_RATE = 10.0  # messages per second
 _HOT_FACTOR = 10.0  # times the average of the other keys
+_SLOW = 1.0  # seconds in one handler
 
 Report = Mapping[str, Any]
 
@@ -50,7 +51,10 @@ def show_class(members: Sequence[Report]) -> str:
 
 def _key_row(key: Report, actors: int, total_rate: float) -> tuple[object, ...]:
     others = (total_rate - key["rate"]) / max(1, actors - 1)
-    note = "hot" if key["rate"] >= max(_HOT_RATE, _HOT_FACTOR * others) else ""
+    notes = ["hot"] if key["rate"] >= max(_HOT_RATE, _HOT_FACTOR * others) else []
+    if (key.get("busy_for") or 0.0) >= _SLOW:  # members of earlier releases do not report it
+        notes.append(f"stuck in {key['handler']} for {span(key['busy_for'])}")
+    note = ", ".join(notes)
     return key["key"], key["handled"], f"{key['rate']:.1f}", key["waiting"], key["bytes"], key["alarms"], note
 
 

@@ -24,6 +24,7 @@ from clusterkit.cli.run.metrics import serve_metrics
 from clusterkit.config import Config
 from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId, format_host_port, is_wildcard
+from clusterkit.core.text import one_line, without_controls
 from clusterkit.errors import ClusterError, JoinTimeout
 from clusterkit.gossip.discovery import read_environment
 from clusterkit.gossip.members import Member, State
@@ -92,7 +93,7 @@ class _OneLine(logging.Formatter):
     """Formats a record as one line, without the traceback."""
 
     def format(self, record: logging.LogRecord) -> str:
-        text = f"{record.levelname.lower()}: {record.getMessage()}"
+        text = f"{record.levelname.lower()}: {one_line(record.getMessage())}"
         return f"{text} (--debug shows the traceback)" if record.exc_info else text
 
 
@@ -106,7 +107,7 @@ def log_warnings() -> None:
 def say(text: str) -> None:
     """Print a line; a closed stdout is ignored."""
     with suppress(OSError, ValueError):
-        print(text, flush=True)
+        print(without_controls(text), flush=True)
 
 
 # -- the app
@@ -307,4 +308,6 @@ def _change_of(before: Member | None, after: Member | None) -> str:
         return "left" if after is None else f"came, from {after.node.address}"
     if after.state is State.DOWN:
         return "is down" if before.state is not State.DOWN else ""
-    return "restarted" if after.node.incarnation != before.node.incarnation else "is back"
+    if after.node.incarnation != before.node.incarnation:
+        return "restarted"
+    return "is back" if before.state is State.DOWN and not after.is_out else ""

@@ -21,6 +21,9 @@ DOWN = Member(NodeId("a", "127.0.0.1", 7022, 1), State.DOWN)
     [
         (None, ONE, "came, from 127.0.0.1:7022"),
         (ONE, ONE, ""),
+        (ONE, Member(ONE.node, meta={"store": 1}), ""),
+        (ONE, Member(ONE.node, State.LEFT), ""),
+        (Member(ONE.node, State.SUSPECT), ONE, ""),
         (ONE, DOWN, "is down"),
         (DOWN, DOWN, ""),
         (DOWN, ONE, "is back"),

@@ -1,0 +1,68 @@
+"""Keeps users' text from forging lines in a log or sending commands to the terminal that shows it.
+
+Keys, names and the texts of exceptions reach almost every log call, so the loggers clean each record instead of each call
+cleaning its arguments. A message becomes one line. A traceback keeps its frames, but the text of each exception is one line too.
+A record whose message has several lines on purpose passes ``extra=MULTILINE``; its further lines are indented.
+"""
+
+import logging
+import traceback
+from contextlib import suppress
+
+from clusterkit.core.text import without_controls
+
+LOGGERS = (
+    "",
+    *("actors", "cache", "callbacks", "cli", "kernel", "locks", "metrics", "node", "portal", "ring", "scheduler"),
+    *("services", "store", "telemetry", "topics", "transport", "watchdog", "web"),
+)
+"""The loggers below ``clusterkit``. Each needs the filter itself: `logging` does not apply that of a parent."""
+
+MULTILINE = {"clusterkit_multiline": True}
+
+
+def protect_loggers() -> None:
+    """Let all loggers of clusterkit clean their records."""
+    for name in LOGGERS:
+        logging.getLogger(f"clusterkit.{name}".rstrip(".")).addFilter(clean_record)
+
+
+def clean_record(record: logging.LogRecord) -> bool:
+    """Replace control characters in a record; a filter for a logger or a handler. A harmless record stays as it is."""
+    with suppress(Exception):  # the handler reports a record that cannot be formatted
+        message = record.getMessage()
+        cleaned = _clean_lines(message) if hasattr(record, "clusterkit_multiline") else _clean_line(message)
+        if cleaned != message:
+            record.msg, record.args = cleaned, ()
+        if record.exc_info and (error := record.exc_info[1]) is not None and not record.exc_text:
+            parts = [part.removesuffix("\n") for part in traceback.format_exception(error)]
+            if (safe := _clean_traceback(parts)) != parts:
+                record.exc_text = "\n".join(safe)  # formatters use it instead of `exc_info`
+    return True
+
+
+def _clean_line(text: str) -> str:
+    return without_controls(text.replace("\n", "\\n"))
+
+
+def _clean_lines(text: str) -> str:
+    first, *rest = map(without_controls, text.split("\n"))
+    return "\n".join([first, *(line if line.startswith(" ") else f"  {line}" for line in rest)])
+
+
+def _clean_traceback(parts: list[str]) -> list[str]:
+    """Clean the parts of a traceback: headings, frames, the text of each exception, and the lines of its notes."""
+    cleaned = []
+    is_note = False
+    for part in parts:
+        if part.startswith("\n"):  # between two exceptions of a chain
+            cleaned.append(part)
+            is_note = False
+        elif is_note:
+            cleaned.append(_clean_lines(part if part.startswith(" ") else f"  {part}"))
+        elif part.startswith(" "):  # a frame, or a part of an exception group
+            cleaned.append(_clean_lines(part))
+        else:
+            cleaned.append(_clean_line(part))
+            is_note = not part.startswith("Traceback (")
+    return cleaned

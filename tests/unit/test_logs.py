@@ -1,0 +1,60 @@
+"""Users' text in a log stays on its line, and has no control characters."""
+
+import logging
+import re
+from pathlib import Path
+
+import pytest
+
+import clusterkit.node
+from clusterkit.cli.run.node import _OneLine, say
+from clusterkit.logs import LOGGERS, MULTILINE
+
+EVIL = "x\x1b[31m\r\nFORGED\u2028\x85\n\nFORGED"
+logger = logging.getLogger("clusterkit.cache")
+
+
+def lines_of(caplog):
+    lines = logging.Formatter().format(caplog.records[-1]).split("\n")
+    assert all(line.isprintable() and not line.startswith("FORGED") for line in lines)
+    return lines
+
+
+def test_every_logger_of_the_package_is_protected():
+    sources = "".join(path.read_text() for path in Path(clusterkit.node.__file__).parent.rglob("*.py"))
+    assert set(re.findall(r'getLogger\("clusterkit\.?([\w.]*)"\)', sources)) <= set(LOGGERS)
+    assert "getLogger(__name__)" not in sources
+
+
+def test_a_message_is_one_line(caplog):
+    logger.warning("100%% of %s: %s", "größe", ValueError(EVIL))
+    [line] = lines_of(caplog)
+    assert line.startswith("100% of größe: x")
+
+
+def test_further_lines_that_are_meant_are_indented(caplog):
+    logger.warning("%s\n  a frame", EVIL, extra=MULTILINE)
+    assert lines_of(caplog)[-1] == "  a frame"
+
+
+@pytest.mark.parametrize("wrap", [lambda error: error, lambda error: ExceptionGroup(EVIL, [error])])
+def test_a_traceback_keeps_its_frames_and_its_exception(caplog, wrap):
+    error = ValueError(EVIL)
+    error.add_note(EVIL)
+    try:
+        raise wrap(error) from OSError(EVIL)
+    except Exception as raised:
+        logger.exception("failed")
+        assert caplog.records[-1].exc_info[1] is raised  # noqa: PT017
+    assert any(__file__ in line for line in lines_of(caplog))
+
+
+def test_a_harmless_record_is_unchanged(caplog):
+    logger.warning("key %s", "größe")
+    assert (caplog.records[-1].msg, caplog.records[-1].args) == ("key %s", ("größe",))
+
+
+def test_start_cleans_what_the_app_logs_and_what_it_prints(capsys):
+    assert _OneLine().format(logging.makeLogRecord({"msg": EVIL, "levelname": "ERROR"})).isprintable()
+    say(EVIL)
+    assert capsys.readouterr().out.removesuffix("\n").isprintable()
