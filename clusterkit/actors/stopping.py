@@ -16,15 +16,18 @@ from clusterkit.signals import wait_for_signal
 
 logger = logging.getLogger("clusterkit.node")
 
+_OWN = "clusterkit."  # the names of the node's own actors begin with it
 _PATIENCE = 1.0  # seconds to end after a cancellation
 
 
 async def stop_all(processes: Iterable[Process], deadline: float, *, drain: bool) -> None:
     """Stop actors, each after what waits in its mailbox, in the reverse of the order in which they started.
 
-    One that takes its time has half of what is left; then the next is asked, and it may go on beside.
+    One that takes its time has half of what is left; then the next is asked, and it may go on beside. The node's own
+    actors stop after those of the program, which may need them, even if they were started on first use.
     """
     top = [process for process in reversed(list(processes)) if process.parent is None]
+    top.sort(key=lambda process: (process.mailbox.name or "").startswith(_OWN))
     for process in top:
         process.stop(SHUTDOWN, drain=drain)
         await process.join(max(0.0, deadline - now()) / 2)

@@ -1,11 +1,12 @@
 """Make text from users and other nodes safe for logs and terminals."""
 
 _JOINERS = "\u200c\u200d"  # invisible, but part of Persian and Indic words and of emoji
+_SPACES = "\u00a0\u2009\u202f\u3000"  # no-break, thin and ideographic
 
 
 def is_visible(char: str) -> bool:
     """Return whether a character may be written to a terminal or a log as it is."""
-    return char.isprintable() or char in _JOINERS
+    return char.isprintable() or char in _JOINERS or char in _SPACES
 
 
 def without_controls(text: str) -> str:

@@ -431,15 +431,19 @@ class LockClient:
                 closing.reschedule(now())
         if (session := self._session) is not None:
             session.end("its node is closing")
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_END):
-                while self._entering:  # noqa: ASYNC110 - a few turns of the loop, in which they may start tasks
-                    await asyncio.sleep(_END / 1_000)
-                if session is not None:
-                    await session.unused.wait()
-                    await session.release()
-        await self._tasks.aclose()
-        await self.registers.aclose()
+        try:
+            with suppress(TimeoutError):
+                await until(now() + _END, self._wind_down(session))
+        finally:  # a node that closes without draining cancels the wait
+            await self._tasks.aclose()
+            await self.registers.aclose()
+
+    async def _wind_down(self, session: LockSession | None) -> None:
+        while self._entering:  # noqa: ASYNC110 - a few turns of the loop, in which they may start tasks
+            await asyncio.sleep(_END / 1_000)
+        if session is not None:
+            await session.unused.wait()
+            await session.release()
 
 
 def _queued(seen: Versioned) -> set[tuple[str, int]]:

@@ -16,6 +16,7 @@ from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import call, cast
 from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
+from clusterkit.core.text import is_visible
 from clusterkit.errors import ClusterError, ConfigError, UsageError
 from clusterkit.kernel.address import Address
 from clusterkit.locks.client import LockClient
@@ -251,15 +252,25 @@ class Locks:
     async def end(self) -> None:
         """Give all locks back, and take none any more."""
         self._is_closed = True
-        if self._client is not None:
-            await self._client.aclose()
-        await self._tasks.aclose()
+        try:
+            if self._client is not None:
+                await self._client.aclose()
+        finally:
+            await self._tasks.aclose()
 
 
 def _check_name(name: str) -> str:
-    if not isinstance(name, str) or not 1 <= len(name.encode(errors="replace")) <= MAX_NAME or not name.isprintable():
-        raise ConfigError(f"invalid name of a lock {name!r:.80}: it must have 1 to {MAX_NAME} bytes of printable text")
-    return name
+    if not isinstance(name, str):
+        fault = f"it is of type {type(name).__name__}"
+    elif not name.isprintable() and (bad := [char for char in name if not is_visible(char)]):
+        fault = f"it contains {bad[0]!r}"
+    elif not 1 <= len(name.encode()) <= MAX_NAME:
+        fault = f"it has {len(name.encode())} bytes"
+    else:
+        return name
+    raise ConfigError(
+        f"invalid name of a lock {name!r:.80}: it must have 1 to {MAX_NAME} bytes of printable text, and {fault}"
+    )
 
 
 def _check_wait(wait: float | None) -> float | None:

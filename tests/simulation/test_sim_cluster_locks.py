@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from clusterkit import Config, LockLost, NoQuorum
+from clusterkit import Config, GenServer, LockLost, NoQuorum
 from clusterkit.testing import SimCluster
 
 pytestmark = pytest.mark.simulation(seeds=2)
@@ -47,3 +47,40 @@ async def test_only_one_of_two_equal_sides_takes_locks():
             await sim["b"].once("two", list, wait=3)
         sim.heal()
         assert await sim["b"].once("two", list, wait=3)
+
+
+async def test_actors_can_use_locks_until_they_have_stopped(caplog):
+    ended = []
+
+    class Leader(GenServer):
+        async def init(self):
+            self.create_task(self.lead())
+
+        async def lead(self):
+            async with self.node.elected("leader"):
+                await asyncio.sleep(600)
+
+        async def terminate(self, reason):
+            ended.append(await self.node.once(self.node.id.name, list))
+
+    async with SimCluster(2) as sim:
+        for node in sim.running:
+            await node.start(Leader())
+        await asyncio.sleep(1)
+        await sim.stop("b")
+        await sim.stop("a")
+    assert ended == [True, True]
+    assert not caplog.records
+
+
+async def test_closing_without_draining_leaves_no_task_although_a_block_is_slow_to_end():
+    async with SimCluster(1) as sim:
+        with pytest.raises(LockLost):
+            async with sim["a"].lock("job"):
+                await sim["a"].aclose(drain=False)
+        assert not [task for task in asyncio.all_tasks() if task.get_name().startswith("locks/")]
+
+
+async def test_names_may_have_the_spaces_and_joiners_of_any_language():
+    async with SimCluster(1) as sim:
+        assert await sim["a"].once("山田\u3000太郎 می\u200cروم", list)

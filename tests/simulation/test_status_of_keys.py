@@ -69,11 +69,12 @@ async def test_only_a_named_actor_stays_a_fault_however_many_keys_crash(node):
     assert [(problem.what, problem.harmless) for problem in row.problems(now())] == [("clerk (Clerk) crashed", False)]
 
 
-async def test_the_dead_letters_of_a_key_share_a_line(node):
+async def test_the_dead_letters_of_a_key_share_a_line_for_each_reason(node):
     row = DeadLetters(node)
     await crash(node.actors(Order)["ada"], 40)
-    [problem] = row.problems(0)
-    assert problem.count == node.stats()["dead_letters"] > 20
+    given_up, crashed = row.problems(0)
+    assert given_up.what == crashed.what == "message to Order['ada'].fail"
+    assert given_up.count + crashed.count == 40
 
 
 async def test_stuck_keys_are_shown_before_busy_ones(node):

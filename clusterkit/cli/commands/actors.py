@@ -197,10 +197,14 @@ def read_json(text: str | None) -> Any:
     """Read a value in JSON, ``-`` from stdin; raises `Failure`."""
     if text is None:
         return None
-    text = read_stdin() if text == "-" else text.removeprefix("\ufeff")  # "$(cat FILE)" keeps a byte-order mark
+    is_piped = text == "-"
+    text = read_stdin() if is_piped else text.removeprefix("\ufeff")  # "$(cat FILE)" keeps a byte-order mark
     try:
         return json.loads(text)
     except (ValueError, RecursionError) as error:
+        if is_piped:
+            fault = f"invalid JSON ({error})" if text.strip() else "it is empty"
+            raise usage(f"stdin: {fault}", "it must be one JSON value, without comments or trailing commas") from None
         hint = """quote a text twice, for the shell and for JSON: '"hello"'"""
         raise usage(f"{one_line(text)[:60]}: invalid JSON ({error})", hint) from None
 

@@ -36,3 +36,10 @@ def test_other_bytes_are_in_the_encoding_of_the_locale_or_refused(monkeypatch):
 def test_the_rest_follows_the_lines_that_were_read(monkeypatch):
     pipe(monkeypatch, "minsert -\r\na@h:1\r\n".encode("utf-16"))
     assert (read_line(), read_stdin(), read_line()) == ("minsert -\n", "a@h:1\n", "")
+
+
+@pytest.mark.parametrize(("data", "cause"), [(b"", "stdin: it is empty"), (b"[1,\n2,]", "stdin: invalid JSON.*line 2")])
+def test_invalid_json_on_stdin_is_not_blamed_on_the_shell(monkeypatch, data, cause):
+    pipe(monkeypatch, data)
+    with pytest.raises(Failure, match=cause):
+        read_json("-")
