@@ -1,6 +1,6 @@
 """Keeps users' text from forging lines in a log or sending commands to the terminal that shows it.
 
-Keys, names and the texts of exceptions reach almost every log call, so the loggers clean each record instead of each call
+Keys, names and exception messages reach almost every log call, so the loggers clean each record instead of each call
 cleaning its arguments. A message becomes one line. A traceback keeps its frames, but the text of each exception is one line too.
 A record whose message has several lines on purpose passes ``extra=MULTILINE``; its further lines are indented.
 """
@@ -16,7 +16,7 @@ LOGGERS = (
     *("actors", "cache", "callbacks", "cli", "kernel", "locks", "metrics", "node", "portal", "ring", "scheduler"),
     *("services", "store", "telemetry", "topics", "transport", "watchdog", "web"),
 )
-"""The loggers below ``clusterkit``. Each needs the filter itself: `logging` does not apply that of a parent."""
+"""The loggers below ``clusterkit``. Each needs the filter itself: `logging` does not apply a parent's filters."""
 
 MULTILINE = {"clusterkit_multiline": True}
 

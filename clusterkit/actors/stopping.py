@@ -24,7 +24,7 @@ async def stop_all(processes: Iterable[Process], deadline: float, *, drain: bool
     """Stop actors, each after what waits in its mailbox, in the reverse of the order in which they started.
 
     One that takes its time has half of what is left; then the next is asked, and it may go on beside. The node's own
-    actors stop after those of the program, which may need them, even if they were started on first use.
+    actors stop after the program's actors, which may need them, even if they were started on first use.
     """
     top = [process for process in reversed(list(processes)) if process.parent is None]
     top.sort(key=lambda process: (process.mailbox.name or "").startswith(_OWN))

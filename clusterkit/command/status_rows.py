@@ -80,7 +80,7 @@ class Crashes:
             for actor in actors:
                 if actor.name is not None and actor.handled:
                     self._failed_keys.pop(_without_run(actor.name), None)
-        crashes = {each.kind: each for each in self._missing.values()} | {each.kind: each for each in self._seen}
+        crashes = {counted.kind: counted for counted in (*self._missing.values(), *self._seen)}
         for crash, each in sorted(crashes.items(), key=lambda item: -item[1].at):
             is_missing = crash.name in self._missing and self._node.whereis(crash.name) is None
             if each.at >= since or (is_missing and not crash.restarted):
@@ -92,7 +92,7 @@ class Crashes:
 
     def _hung(self, actors: list[ActorInfo]) -> Iterator[Problem]:
         timeout = self._node.kernel.config.call_timeout
-        hung = [each for each in actors if (each.since or 0.0) > timeout]
+        hung = [actor for actor in actors if (actor.since or 0.0) > timeout]
         for actor in sorted(hung, key=lambda each: (-each.depth, -(each.since or 0.0))):
             if not (actor.name or "").startswith("clusterkit."):
                 what = f"{_who(actor.name and _without_run(actor.name), actor.kind)} is stuck in {actor.handler}"

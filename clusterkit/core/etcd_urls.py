@@ -23,7 +23,7 @@ class EtcdUrls(NamedTuple):
 
 
 def parse_etcd_urls(given: object) -> EtcdUrls:
-    """Read a list of URLs, or a text of URLs separated by commas. Raises `ConfigError`.
+    """Read a list of URLs, or a string of URLs separated by commas. Raises `ConfigError`.
 
     >>> parse_etcd_urls("http://app:p%40ss@one:2379, http://two:2379/")
     EtcdUrls(endpoints=('http://one:2379', 'http://two:2379'), user='app', password='p@ss')

@@ -35,7 +35,7 @@ class Usage:
         """Describe all actors together, and each of the busiest. Those with a slow handler come first."""
         actors = self._running.values()
         busiest = nlargest(limit, actors, key=lambda each: (self._rate(each, now), each.handled))
-        slow = [each for each in actors if each.handling is not None and now - each.since >= _SLOW]
+        slow = [actor for actor in actors if actor.handling is not None and now - actor.since >= _SLOW]
         slowest = nlargest(limit - limit // 4, slow, key=lambda each: now - each.since)
         keys = [
             {

@@ -72,7 +72,7 @@ class EtcdRegisters:
         compare = [{"key": _pack(_ID), "result": "EQUAL", "target": "VALUE", "value": await self.identify()}]
         if version is not None:
             compare.append({"key": _pack(key), "result": "EQUAL", "target": "MOD", "mod_revision": str(version)})
-        otherwise = [{"request_range": {"key": _pack(each)}} for each in (_ID, key)]
+        otherwise = [{"request_range": {"key": _pack(name)}} for name in (_ID, key)]
         answer = await self._gateway.post("kv/txn", {"compare": compare, "success": [success], "failure": otherwise})
         if not answer.get("succeeded") and _value_in(answer["responses"][0]["response_range"]) != self._id:
             endpoint = self._gateway.endpoint

@@ -22,7 +22,9 @@ from clusterkit.runtime import now
 from clusterkit.transport.https import client_context
 
 _PAUSE = 0.1  # seconds between two rounds through the endpoints
-_HEADERS = {"Grpc-Metadata-hasleader": "true"}  # a member without a leader refuses at once instead of waiting for one
+_HEADERS = {
+    "Grpc-Metadata-hasleader": "true"
+}  # a member without a leader refuses immediately instead of waiting for one
 _LOG_IN_AGAIN = ("invalid auth token", "revision of auth store is old", "user name is empty")
 _NO_CERTIFICATE = ("ALERT_BAD_CERTIFICATE", "ALERT_CERTIFICATE", "ALERT_UNKNOWN_CA", "ALERT_UNSUPPORTED_CERTIFICATE")
 
@@ -134,7 +136,7 @@ class Gateway:
         raise self._refusal(endpoint, method, response.status_code, text)
 
     def _refusal(self, endpoint: str, method: str, status: int, text: str) -> ClusterError:
-        """Classify an answer that is no result. etcd's texts tell more than its status codes, which differ by release."""
+        """Classify an answer that is no result. etcd's messages tell more than its status codes, which differ by release."""
         if not text.startswith("etcdserver: "):  # the error page of a proxy may repeat the request
             for secret in filter(None, (self._config.etcd_password, self._authorization)):
                 text = text.replace(secret, "***")
@@ -172,4 +174,6 @@ def _connection_fault(endpoint: str, error: Exception) -> ClusterError:
         )
     if isinstance(error, httpx.InvalidURL) or "WRONG_VERSION_NUMBER" in text:
         return ConfigError(f"cannot connect to etcd at {endpoint}: {text}; check the address and its scheme")
-    return NoQuorum(f"etcd at {endpoint} does not answer: {type(error).__name__}({text})")
+    if not text and endpoint.startswith("https://"):
+        text = "it closed the connection; check that it uses TLS, and whether it needs etcd_cert"
+    return NoQuorum(f"etcd at {endpoint} does not answer: {text or type(error).__name__}")

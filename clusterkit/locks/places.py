@@ -111,7 +111,7 @@ class LockPlace:
         return registers, registers.id
 
     async def agree(self) -> None:
-        """Before the first lock, compare the open place with those of the other members. Raises `ConfigError` and `NoQuorum`.
+        """Before the first lock, compare the open place with the other members' places. Raises `ConfigError` and `NoQuorum`.
 
         Gossip is too slow for two members that take their first locks at the same moment. Each knows its own place before
         it asks the other, so at least one of them sees the difference.

@@ -283,7 +283,7 @@ class SimCluster:
         return islands
 
     def _is_with_majority(self, life: _Life) -> bool:
-        """Return whether a node runs and can talk to most running nodes. Of two equal sides, that of the first name wins."""
+        """Return whether a node runs and can talk to most running nodes. Of two equal sides, the side with the first name wins."""
         if life.crashed.done():
             return False
         running = sorted({life.name, *self._lives})

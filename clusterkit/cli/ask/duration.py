@@ -39,7 +39,7 @@ class Duration(click.FloatRange):
     unit = "seconds"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Convert a text or a number."""
+        """Convert a string or a number."""
         try:
             number = parse_duration(value, self.unit) if isinstance(value, str) else value
         except ValueError:

@@ -28,7 +28,7 @@ class Size(click.IntRange):
     """A size within limits that are given in bytes."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Convert a text or a number of bytes."""
+        """Convert a string or a number of bytes."""
         try:
             size = parse_size(value) if isinstance(value, str) else value
         except ValueError:

@@ -49,7 +49,7 @@ def _decoded(stdin: TextIO) -> TextIO:
     start = buffer.peek(4)
     encoding: str = json.detect_encoding(start)
     if encoding == "utf-8" and not _is_utf8(start):
-        encoding = stdin.encoding  # that of the locale
+        encoding = stdin.encoding  # the locale's encoding
     return io.TextIOWrapper(buffer, encoding)
 
 

@@ -36,7 +36,7 @@ def table(head: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
 
 
 def _columns(cell: str) -> int:
-    """Count the columns of a terminal that a text fills: two for a Chinese character, none for an accent."""
+    """Count the columns of a terminal that a string fills: two for a Chinese character, none for an accent."""
     if cell.isascii():
         return len(cell)
     spacing = (char for char in cell if unicodedata.category(char) not in {"Mn", "Me", "Cf"})
