@@ -21,6 +21,7 @@ from clusterkit.core.identity import check_name
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.node import Node
 from clusterkit.testing.isolated_keys import KeyLikeProcess, start_key
+from clusterkit.testing.lock_service import LockService
 from clusterkit.testing.remote_payloads import look_remote
 from clusterkit.transport.base import Listener, Stream
 
@@ -47,6 +48,7 @@ async def isolated(
         raise ConfigError(f"isolated got {next(iter(options))}=, which is for actors by key: give a key= too")
     async with Node(_ADDRESS, cookie=_COOKIE, config=config, network=_Nowhere()) as node:
         look_remote(node)
+        LockService().attach(node)
         if key is not None:
             yield await start_key(node, actor, key, name=name, **options)
             return

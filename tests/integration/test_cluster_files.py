@@ -3,7 +3,7 @@
 import pytest
 
 from clusterkit import Config, GenServer, call
-from clusterkit.testing import LocalCluster, ProcessCluster
+from clusterkit.testing import LocalCluster, ProcessCluster, isolated
 
 APP = "tests.integration.test_cluster_files:app"
 
@@ -42,3 +42,9 @@ async def test_a_process_cluster_shares_its_locks_only_with_its_observer():
         async with ProcessCluster(1, app=APP) as cluster, cluster.observer() as node:
             assert await node.ref(Worker, "worker", on="a").with_(timeout=60).call(Worker.work)
             assert not await node.once("job", job)
+
+
+async def test_an_isolated_actor_by_key_has_locks_of_its_own():
+    for _ in range(2):
+        async with isolated(Worker(), key="ada") as worker:
+            assert await worker.call(Worker.work)
