@@ -283,11 +283,13 @@ def _is_plain_form(value: Any, tree: Any) -> bool:
 
 
 def missing_defaults(actor: Any, reserved: Collection[str]) -> dict[str, Any]:
-    """Return the first value of each annotated field that an object lacks, where the annotation gives one."""
+    """Return the first value of each annotated field that an object lacks, or shares as a container with its class."""
     cls, defaults = type(actor), {}
     for name, hint in hints_of(cls, names_in(cls)).items():
-        if not (name.startswith("_") or name in reserved or _is_constant(hint) or hasattr(actor, name)):
-            with suppress(ConfigError):
+        if name.startswith("_") or name in reserved or _is_constant(hint) or name in vars(actor):
+            continue
+        if not hasattr(cls, name) or isinstance(getattr(cls, name), list | dict | set):
+            with suppress(Exception):  # an ordinary actor may annotate anything
                 defaults[name] = _default(cls, name, hint)()
     return defaults
 

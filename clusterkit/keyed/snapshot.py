@@ -14,7 +14,6 @@ them, and leaves them out when it saves:
 
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from math import isfinite
 from typing import Any, NamedTuple
 
 import msgpack
@@ -24,6 +23,7 @@ from clusterkit.keyed.saved_values import DetailedFields, SavedZone, shapes_of, 
 
 FORMAT = 1
 _EARLIEST = 100_000_000  # 1973: a smaller number is a delay that was mistaken for a time
+_LATEST = 1e300  # an int above this does not fit into a float
 _LONGEST_BACKOFF = 300.0  # seconds
 
 
@@ -82,7 +82,7 @@ def unix_time(when: datetime | timedelta | float, now: float) -> float:
         return now + when.total_seconds()
     if isinstance(when, datetime) and when.tzinfo is not None:
         return when.timestamp()
-    if isinstance(when, int | float) and isfinite(when) and when >= _EARLIEST:
+    if isinstance(when, int | float) and _EARLIEST <= when <= _LATEST:
         return float(when)
     raise ConfigError(f"invalid time {when!r:.80}: give a datetime with a time zone, a timedelta, or Unix time")
 

@@ -136,9 +136,11 @@ def test_a_field_that_has_the_name_of_a_reserved_method_is_named() -> None:
 
 
 def test_an_object_gets_the_defaults_that_it_lacks() -> None:
-    annotations = {"items": list[str], "anything": Any, "day": date, "count": int, "_cache": dict}
-    cart = type("Cart", (), {"__annotations__": annotations, "count": 3})()
-    assert missing_defaults(cart, ()) == {"items": [], "anything": None}
+    annotations = {"items": list[str], "anything": Any, "day": date, "count": int, "_cache": dict, "tags": set}
+    cart = type("Cart", (), {"__annotations__": annotations, "count": 3, "tags": {"new"}})()
+    defaults = missing_defaults(cart, ())
+    assert defaults == {"items": [], "anything": None, "tags": {"new"}}
+    assert defaults["tags"] is not cart.tags
 
 
 def test_a_default_in_the_manner_of_dataclasses_is_explained() -> None:

@@ -77,7 +77,17 @@ def test_the_ways_to_say_when() -> None:
     assert {unix_time(when, now=18e8 - 60) for when in ways} == {18e8}
 
 
-@pytest.mark.parametrize("when", [60, float("inf"), "tomorrow", datetime.fromisoformat("2030-01-01")])
+@pytest.mark.parametrize(
+    "when",
+    [
+        60,
+        float("inf"),
+        float("nan"),
+        pytest.param(10**400, id="huge"),
+        "tomorrow",
+        datetime.fromisoformat("2030-01-01"),
+    ],
+)
 def test_a_delay_or_a_local_time_is_refused(when: Any) -> None:
     with pytest.raises(ConfigError, match="a timedelta"):
         unix_time(when, 18e8)
