@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from clusterkit.core.identity import NodeId as NodeId
     from clusterkit.errors import AddressError as AddressError
     from clusterkit.errors import AlreadyInRing as AlreadyInRing
+    from clusterkit.errors import ArchiveError as ArchiveError
     from clusterkit.errors import AuthFailed as AuthFailed
     from clusterkit.errors import CallCycle as CallCycle
     from clusterkit.errors import CallError as CallError
@@ -145,6 +146,7 @@ if TYPE_CHECKING:
     from clusterkit.registry.offers import ServiceOnline as ServiceOnline
     from clusterkit.registry.services import Registration as Registration
     from clusterkit.registry.services import Services as Services
+    from clusterkit.store.backup.transfer import BackupReport as BackupReport
     from clusterkit.store.changes import KeyDeleted as KeyDeleted
     from clusterkit.store.changes import KeyPut as KeyPut
     from clusterkit.store.changes import Resynced as Resynced
@@ -172,7 +174,9 @@ __all__ = [
     "AddressError",
     "AlarmInfo",
     "AlreadyInRing",
+    "ArchiveError",
     "AuthFailed",
+    "BackupReport",
     "BoundedLoad",
     "CacheGroup",
     "CacheStats",
@@ -353,6 +357,7 @@ _HOMES = {
     "clusterkit.errors": (
         "AddressError",
         "AlreadyInRing",
+        "ArchiveError",
         "AuthFailed",
         "CallCycle",
         "CallError",
@@ -441,6 +446,7 @@ _HOMES = {
     ),
     "clusterkit.keyed.actors": ("Actors",),
     "clusterkit.store.changes": ("KeyDeleted", "KeyPut", "Resynced", "Synced"),
+    "clusterkit.store.backup.transfer": ("BackupReport",),
     "clusterkit.store.local": ("LocalStore",),
     "clusterkit.store.store": ("Store",),
     "clusterkit.store.client.status": ("StoreStatus",),

@@ -12,6 +12,7 @@ Errors that programs catch have plain names, and a second base class where users
     ├─ ListenError (OSError)              the machine: the port is not available
     ├─ StateError                         the machine: the state directory cannot be used
     ├─ StoreError                         the machine: the file of a store cannot be used; has .reason .executed
+    │  └─ ArchiveError                    the archive of a backup is damaged, or cannot be read or written
     ├─ Conflict                           a value in a store has changed since it was read; has .current
     ├─ NoQuorum (TimeoutError)            no majority of a key's copies answered; has .silent .executed
     ├─ LockLost                           this node can no longer prove that it holds a lock
@@ -128,6 +129,13 @@ class StoreError(ClusterError):
         super().__init__(message)
         self.reason = reason
         self.executed = executed
+
+
+class ArchiveError(StoreError):
+    """The archive of a backup cannot be read or written.
+
+    ``reason`` is "damaged", "full", "unusable", or "format" for an archive of a later release.
+    """
 
 
 class Conflict(ClusterError):

@@ -1,7 +1,7 @@
 """Commands about the stores of the ring: read and write a key, list keys, follow changes, check the copies.
 
 Rules: values of classes that this node does not know come as plain data, since people read them. No question makes a ring use
-stores, only a write and a watch do. An answer has half the size of a message, apart from one large value.
+stores, only a write, a watch and a backup do. An answer has half the size of a message, apart from one large value.
 
 A watch stays open on the node between two questions of its client, for ten seconds.
 """
@@ -10,8 +10,9 @@ import asyncio
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from dataclasses import asdict
-from typing import Any, Final
+from typing import Any, Final, cast
 
+from clusterkit.command import backups
 from clusterkit.command.arguments import checked_text, checked_wait, show
 from clusterkit.errors import ConfigError, MailboxFull, NodeDown, UsageError
 from clusterkit.runtime import Tasks, entropy, now
@@ -32,6 +33,8 @@ OPTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "list": ("prefix", "after"),
     "watch": ("prefix", "watch", "wait"),
     "status": (),
+    "names": (),
+    **backups.OPTIONS,
 }
 """The commands, each with its options; all have ``copies`` too."""
 
@@ -47,6 +50,7 @@ class StoreCommands:
 
     def __init__(self, stores: Stores, message_limit: int) -> None:
         self._stores = stores
+        self._backups = backups.BackupCommands(stores)
         self._room = message_limit // 2
         self._watches: dict[int, _Watch] = {}
         self._tasks = Tasks("watches of clients")
@@ -62,9 +66,18 @@ class StoreCommands:
             raise ConfigError(f"unknown option {show(min(unknown))} of {command}")
         if command == "status":
             return {"used": self._stores.is_used} | asdict(await self._stores.status())
+        given = {each: options.get(each) for each in known}
+        if command in backups.OPTIONS:
+            return cast("Answer", await getattr(self._backups, command)(**given))
+        if command == "names":
+            return await self._names(timeout)
         store = self._stores.find(name, options.get("copies"), timeout)
-        answer: Answer = await getattr(self, f"_{command}")(store, **{each: options.get(each) for each in known})
+        answer: Answer = await getattr(self, f"_{command}")(store, **given)
         return answer
+
+    async def _names(self, timeout: float) -> Answer:
+        found = await self._stores.names(timeout=timeout) if self._stores.is_used else []
+        return {"stores": [{"name": name, "copies": copies} for name, copies in found]}
 
     async def _get(self, store: Store, key: Any) -> Answer:
         key = check_key(key)
@@ -124,7 +137,8 @@ class StoreCommands:
             del self._watches[number]
 
     async def aclose(self) -> None:
-        """End all watches."""
+        """End all watches and exports."""
+        await self._backups.aclose()
         await self._tasks.aclose()
 
 

@@ -16,6 +16,7 @@ from clusterkit.keyed.actors import Actors, proxy_class
 from clusterkit.keyed.alarms import takes_alarms
 from clusterkit.keyed.casts import CastOutbox
 from clusterkit.keyed.holder import ClassHolder
+from clusterkit.keyed.imports import ActorImports
 from clusterkit.keyed.options import ActorOptions, Save
 from clusterkit.keyed.owners import ActorOwners
 from clusterkit.keyed.schema import Schema
@@ -59,6 +60,8 @@ class ActorClasses:
 
     def __init__(self, node: Host) -> None:
         self._node = typing.cast("StoreHost", node)
+        self.imports = ActorImports(node)
+        """For backups. Not part of the public interface."""
         self._tasks = Tasks(f"actors/{node.kernel.id.name}")
         self._classes: dict[str, ClassParts] = {}
         self._needs_members = 0  # how many members its next ring must have before this node holds keys again

@@ -129,6 +129,12 @@ class ClassHolder(GenServer):
         return digest == self._owners.digest and not self._moving
 
     @call
+    async def reload(self) -> None:
+        """Read the alarms again, and let running actors compare their state with the store: a backup was imported."""
+        self._handover.begin_epoch()
+        self._alarm_clock.reload()
+
+    @call
     async def report(self, limit: int) -> dict[str, Any]:
         """Describe the busiest actors of this member, and the keys that it has given up."""
         given_up = [

@@ -13,13 +13,14 @@ from clusterkit.keyed.snapshot import ActorSnapshot, pack_snapshot, unpack_snaps
 from clusterkit.store.client.pending import OnOutcome
 from clusterkit.store.client.places import key_places
 from clusterkit.store.limits import pack
+from clusterkit.store.names import MAX_NAME
 from clusterkit.store.protocol.entries import from_fields
 from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome
 from clusterkit.store.replication.placement import USUAL_COPIES
-from clusterkit.store.stores import MAX_NAME, Stores
+from clusterkit.store.stores import Stores
 
-_STATES, _ALARMS = "clusterkit.actors.", "clusterkit.alarms."
-MAX_CLASS_NAME = MAX_NAME - len(_STATES)
+STATES, ALARMS = "clusterkit.actors.", "clusterkit.alarms."
+MAX_CLASS_NAME = MAX_NAME - len(STATES)
 _SHARE = 0.8  # of a call's timeout: the caller learns that there is no majority before it gives up
 
 
@@ -29,9 +30,9 @@ class SnapshotStore:
     def __init__(self, stores: Stores, name: str, call_timeout: float) -> None:
         self._stores = stores
         self._timeout = _SHARE * call_timeout
-        self._states = stores.find(_STATES + name, USUAL_COPIES, self._timeout)
-        self._index = stores.find(_ALARMS + name, USUAL_COPIES, self._timeout)
-        self._place = key_places(_STATES + name, USUAL_COPIES)
+        self._states = stores.find(STATES + name, USUAL_COPIES, self._timeout)
+        self._index = stores.find(ALARMS + name, USUAL_COPIES, self._timeout)
+        self._place = key_places(STATES + name, USUAL_COPIES)
         self.ring_key = self._states.ring_key
 
     @property

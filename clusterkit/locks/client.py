@@ -205,7 +205,7 @@ class LockClient:
                 if not await self._clear(ticket):
                     raise _timeout(record, ticket)
                 continue  # others have changed it too: the job may be done by now
-            ticket.token = ticket.seen.version + 1
+            ticket.token = record.next_token(ticket.seen.version)
             joined = record.join(LockRequest(ticket.token, ticket.session.id, ticket.number, wall_time()), size)
             ticket.is_recorded = True
             if await self._write_without(ticket, joined, self._leaving(ticket.key)):

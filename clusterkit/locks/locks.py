@@ -10,6 +10,7 @@
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 from typing import Any, Literal
 
 from clusterkit.actors.gen_server import GenServer
@@ -20,6 +21,7 @@ from clusterkit.core.text import is_visible
 from clusterkit.errors import ClusterError, ConfigError, UsageError
 from clusterkit.kernel.address import Address
 from clusterkit.locks.client import LockClient
+from clusterkit.locks.history import LockHistory
 from clusterkit.locks.jobs import Job, bind_job, run_job
 from clusterkit.locks.lock import Lock
 from clusterkit.locks.places import SERVER, LockPlace
@@ -66,6 +68,8 @@ class Locks:
         self._node = node
         self._kernel = node.kernel
         self.place = LockPlace(node)
+        self.history = LockHistory(self.client, self.place, self.key, self._kernel.config.call_timeout)
+        """For backups. Not part of the public interface."""
         self._tasks = Tasks(f"locks/{self._kernel.id.name}")
         self._client: LockClient | None = None
         self._server: Process | None = None
@@ -210,7 +214,7 @@ class Locks:
         seen = await registers.read(key)
         record = LockRecord.unpack(seen.value)
         if not record.entries and record.done is not None:
-            await registers.change(key, seen, None, durable=True)
+            await registers.change(key, seen, replace(record, done=None).pack(), durable=True)
         freed = 0
         for node in dict.fromkeys(holder.node for holder in record.holders):
             if node == self._kernel.id.name:

@@ -5,7 +5,11 @@ Rules:
 - The first ``size`` entries hold the lock. So whoever removes an entry hands the lock over, without another step.
 - An entry's token is above the version of the register that it was added to. Versions only grow, so each holder has a higher
   token than all before it.
+- Importing a backup may add an ``offset`` to the tokens. It only grows, and a record that has one is never removed.
 - Only its own session removes an entry, unless that session has ended.
+
+Format 1 is the msgpack of ``[1, size, entries, done]``. Format 2 appends the offset. It is written only for a record that has
+one, so earlier releases, which would issue tokens that are too low, refuse only those locks.
 """
 
 from collections.abc import Collection
@@ -20,7 +24,7 @@ from clusterkit.errors import ConfigError, LockTimeout, StateError
 
 MOST_ENTRIES = 1_000
 """The maximum number of those who hold a lock and wait for it."""
-_FORMAT = 1
+_FORMAT = 2
 
 
 class LockRequest(NamedTuple):
@@ -63,6 +67,7 @@ class LockRecord:
     size: int = 1
     entries: tuple[LockRequest, ...] = ()
     done: float | None = None
+    offset: int = 0
 
     @classmethod
     @lru_cache(maxsize=8)  # each step of a hand-over looks at the same value
@@ -71,19 +76,28 @@ class LockRecord:
         if value is None:
             return cls()
         try:
-            kind, size, entries, done = msgpack.unpackb(value)
-            if kind == _FORMAT:
-                return cls(size, tuple(map(LockRequest._make, entries)), done)
+            kind, size, entries, done, *offset = msgpack.unpackb(value)
+            if (kind, len(offset)) in {(1, 0), (2, 1)}:
+                return cls(size, tuple(map(LockRequest._make, entries)), done, *offset)
         except (ValueError, TypeError, msgpack.UnpackException):
             kind = "unknown"
         raise StateError(f"a lock has format {kind}, and this clusterkit reads format {_FORMAT}: upgrade clusterkit")
 
     def pack(self) -> bytes | None:
         """Return the value of the register; None if there is nothing to remember."""
-        if not self.entries and self.done is None:
+        if not self.entries and self.done is None and not self.offset:
             return None
-        packed: bytes = msgpack.packb((_FORMAT, self.size, self.entries, self.done))
+        fields = self.size, self.entries, self.done
+        packed: bytes = msgpack.packb((2, *fields, self.offset) if self.offset else (1, *fields))
         return packed
+
+    def next_token(self, version: int) -> int:
+        """Return the token of a request that is added to this version of the register."""
+        return self.offset + version + 1
+
+    def with_tokens_above(self, token: int, version: int) -> Self:
+        """Return a record whose tokens are higher than ``token``, from this version of the register on."""
+        return replace(self, offset=max(self.offset, token - version))
 
     @property
     def holders(self) -> tuple[LockRequest, ...]:
@@ -114,7 +128,7 @@ class LockRecord:
             )
         if len(self.entries) >= MOST_ENTRIES:
             raise LockTimeout(f"{MOST_ENTRIES:,} requests hold it or wait for it already, which is the maximum")
-        return type(self)(size, (*self.entries, entry), self.done)
+        return type(self)(size, (*self.entries, entry), self.done, self.offset)
 
     def leave(self, session: str, number: int, now: float) -> Self:
         """Remove a request. ``now`` is Unix time, for those who hold the lock from now on."""
@@ -131,7 +145,7 @@ class LockRecord:
     def _keep(self, kept: list[LockRequest], now: float) -> Self:
         before = self.holders
         holders = [entry if entry in before else entry._replace(since=now) for entry in kept[: self.size]]
-        return type(self)(self.size, (*holders, *kept[self.size :]), self.done)
+        return type(self)(self.size, (*holders, *kept[self.size :]), self.done, self.offset)
 
     def describe(self) -> dict[str, Any]:
         """Return the state as plain data, for people."""

@@ -1,22 +1,32 @@
 """``node.store("carts")``: the stores of a node, by name."""
 
+import logging
 from collections import Counter
+from collections.abc import Mapping
+from contextlib import aclosing
+from typing import cast
 
 from clusterkit.actors.host import Host
-from clusterkit.errors import ConfigError
+from clusterkit.core.text import one_line
 from clusterkit.runtime import Tasks
 from clusterkit.store.backend import Backend
+from clusterkit.store.backup.files import File
+from clusterkit.store.backup.host import BackupHost
+from clusterkit.store.backup.source import Source, list_stores
+from clusterkit.store.backup.target import NodeTarget
+from clusterkit.store.backup.transfer import BackupReport, Progress, export_archive, import_archive
 from clusterkit.store.client.pages import ALL
 from clusterkit.store.client.ring import RingBackend
 from clusterkit.store.client.status import Holding, StoreStatus
 from clusterkit.store.copies_check import CopiesCheck
+from clusterkit.store.names import check_store
 from clusterkit.store.protocol.merging import Merge, check_merge
-from clusterkit.store.replication.placement import MAX_COPIES, USUAL_COPIES
+from clusterkit.store.replication.placement import USUAL_COPIES
 from clusterkit.store.store import Store
 from clusterkit.store.updates import Updates
 from clusterkit.wire.payload import decode_plain
 
-MAX_NAME = 64  # bytes
+logger = logging.getLogger("clusterkit.store")
 
 
 class Stores:
@@ -32,6 +42,8 @@ class Stores:
         self._copies: dict[str, int] = {}  # of the stores that do not have the usual number
         self.backend: Backend = RingBackend(node, self._merges)
         """Where the values are kept. Not part of the public interface."""
+        self.backup_source = Source(cast("BackupHost", node), self.backend, self._merges)
+        self.backup_target = NodeTarget(cast("BackupHost", node), self.backend)
         self._kernel = node.kernel
         self._updates = Updates(node.kernel, self.backend)
         self._checks: dict[tuple[str, int], CopiesCheck] = {}
@@ -45,7 +57,7 @@ class Stores:
         operations raise `ConfigError` if the store has its data under another one.
         ``merge`` says what a reader gets when a key has two values: see `Store`. Raises `ConfigError` for an invalid name.
         """
-        _check(name, copies)
+        check_store(name, copies)
         if (merge := check_merge(merge)) is not None:
             self._merges[name] = merge
         if copies != self._copies.get(name, USUAL_COPIES):
@@ -60,7 +72,7 @@ class Stores:
         if copies is None and isinstance(name, str):
             copies = self._copies.get(name)
         copies = USUAL_COPIES if copies is None else copies
-        _check(name, copies)
+        check_store(name, copies)
         check = self._check_of(name, copies)
         return Store(
             self.backend,
@@ -103,6 +115,38 @@ class Stores:
             return StoreStatus(0, 0, 0, 0, 0, can_stop=True)
         return await self.backend.status(ALL)
 
+    async def names(self, *, timeout: float | None = None) -> list[tuple[str, int]]:
+        """Return the name and the number of copies of each store that has keys, in order. Raises `NoQuorum`."""
+        return await list_stores(self.backend, timeout)
+
+    async def export(self, file: File, *, progress: Progress | None = None) -> BackupReport:
+        """Write a backup of all stores, actors by key, fences and `Node.once` records while the cluster runs.
+
+        ``file`` is a path, which is replaced only by a complete archive, or a binary file. ``progress`` is called with the number
+        of keys so far and the expected total. The archive has every write that returned before the call, unless a later one
+        replaced it. Raises `ArchiveError`, and `NoQuorum` if any key cannot be read.
+        """
+        self._kernel.check_loop()
+        async with aclosing(self.backup_source.blocks()) as blocks:
+            return _logged(await export_archive(file, blocks, progress))
+
+    async def import_(
+        self,
+        file: File,
+        *,
+        keep_existing: bool = False,
+        copies: Mapping[str, int] | None = None,
+        progress: Progress | None = None,
+    ) -> BackupReport:
+        """Restore an archive of `export`. Its keys replace those that exist, unless ``keep_existing``; other keys stay.
+
+        ``copies`` gives stores, by name, another number of copies than they had. A truncated or damaged archive raises
+        `ArchiveError` before anything is written. After `NoQuorum` the import is incomplete, and may be repeated.
+        """
+        self._kernel.check_loop()
+        target, copies = self.backup_target, copies or {}
+        return _logged(await import_archive(file, target, progress, keep_existing=keep_existing, copies=copies))
+
     def holding(self) -> Holding | None:
         """Count the replicas and keys on this node; None if it takes no part. O(partitions)."""
         return self.backend.holding()
@@ -116,8 +160,7 @@ class Stores:
         await self.backend.aclose()
 
 
-def _check(name: str, copies: int) -> None:
-    if not isinstance(name, str) or not name or "\0" in name or len(name.encode()) > MAX_NAME:
-        raise ConfigError(f"invalid name of a store {name!r:.80}: it must have 1 to {MAX_NAME} bytes")
-    if isinstance(copies, bool) or not isinstance(copies, int) or not 1 <= copies <= MAX_COPIES:
-        raise ConfigError(f"copies is {copies!r:.80}: it must be a number from 1 to {MAX_COPIES}")
+def _logged(report: BackupReport) -> BackupReport:
+    for warning in report.warnings:
+        logger.warning("backup: %s", one_line(warning))
+    return report

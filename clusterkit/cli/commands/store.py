@@ -27,7 +27,7 @@ _copies = click.option(
 
 @click.group(cls=SuggestingGroup)
 def store() -> None:
-    """Read, write and watch the stores of the ring, and check their copies."""
+    """Read, write, watch and back up the stores of the ring, and check their copies."""
 
 
 def _options(copies: int | None, **options: Any) -> dict[str, Any]:
@@ -99,15 +99,18 @@ def delete(settings: Settings, /, store: str, key: str, copies: int | None) -> N
 
 
 @store.command("list")
-@click.argument("store")
+@click.argument("store", required=False)
 @click.argument("prefix", required=False)
 @click.option(
     "--limit", type=click.IntRange(1), default=1_000, show_default=True, metavar="N", help="Stop after N keys."
 )
 @_copies
 @click.pass_obj
-def list_keys(settings: Settings, /, store: str, prefix: str | None, limit: int, copies: int | None) -> None:
-    """List the keys and their values, in order; with PREFIX only the keys that begin with it."""
+def list_keys(settings: Settings, /, store: str | None, prefix: str | None, limit: int, copies: int | None) -> None:
+    """List the stores, or the keys and values of STORE in order; with PREFIX only the keys that begin with it."""
+    if store is None:
+        answer(settings, lambda session: session.call("store", "names"), show_stores)
+        return
 
     async def question(session: "NodeSession") -> Mapping[str, Any]:
         items: list[Any] = []
@@ -123,6 +126,20 @@ def list_keys(settings: Settings, /, store: str, prefix: str | None, limit: int,
         }
 
     answer(settings, question, show_items)
+
+
+def show_stores(data: Mapping[str, Any]) -> str:
+    """Format the stores that have keys, a line each.
+
+    >>> print(show_stores({"stores": [{"name": "carts", "copies": 3}]}))
+    STORE  COPIES
+    carts       3
+    <BLANKLINE>
+    1 store
+    """
+    rows = [(each["name"], str(each["copies"])) for each in data["stores"]]
+    shown = [table(("STORE", "COPIES"), rows)] if rows else []
+    return "\n\n".join([*shown, counted(len(rows), "store")])
 
 
 def show_items(data: Mapping[str, Any]) -> str:
@@ -156,6 +173,36 @@ def watch(settings: Settings, /, store: str, prefix: str | None, count: int | No
 
     watch_store(settings, store, _options(copies, prefix=prefix), count)
     return ExitCode.OK
+
+
+@store.command("export")
+@click.argument("file", metavar="FILE|-")
+@click.pass_obj
+def export_stores(settings: Settings, /, file: str) -> None:
+    """Back up all stores, actors by key and once records to FILE while the cluster runs; - writes to stdout.
+
+    A name that ends in .gz is compressed.
+    """
+    from clusterkit.cli.commands import store_backup  # noqa: PLC0415 - so that a command costs only what it needs
+
+    store_backup.export_stores(settings, file)
+
+
+@store.command("import")
+@click.argument("file", metavar="FILE|-")
+@click.option("--keep-existing", is_flag=True, help="Do not replace keys that exist.")
+@click.option(
+    "--copies", multiple=True, metavar="STORE=N", help="Give a store another number of copies; may be repeated."
+)
+@click.pass_obj
+def import_stores(settings: Settings, /, file: str, keep_existing: bool, copies: tuple[str, ...]) -> None:
+    """Restore a backup, replacing the keys that it has; - reads from stdin.
+
+    The whole archive is verified before anything is written.
+    """
+    from clusterkit.cli.commands import store_backup  # noqa: PLC0415 - so that a command costs only what it needs
+
+    store_backup.import_stores(settings, file, keep_existing=keep_existing, copies=copies)
 
 
 @store.command()

@@ -94,3 +94,13 @@ def test_people_see_holders_and_queue() -> None:
         "queue": [{"node": "b", "since": 1.0, "token": 2}],
         "done": None,
     }
+
+
+def test_an_offset_raises_tokens_and_outlives_all_requests() -> None:
+    raised = LockRecord().with_tokens_above(100, version=3)
+    assert raised.next_token(3) == 101
+    assert raised.with_tokens_above(50, version=4) == raised
+    assert LockRecord().with_tokens_above(3, version=3).pack() is None
+    used = raised.join(LockRequest(101, "a/1", 1, 0.0), 1).leave("a/1", 1, 2.0)
+    assert used.pack() == b"\x95\x02\x01\x90\xc0a"  # format 2
+    assert LockRecord.unpack(b"\x95\x02\x01\x90\xc0a") == raised

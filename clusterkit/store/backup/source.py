@@ -1,0 +1,121 @@
+"""Reads all stores of a running cluster as the blocks of an archive.
+
+An export is not a snapshot of one moment: each key is read once, from a quorum. The order makes that safe to restore. Jobs are
+read before the values, so a job that counts as done has its writes in the archive. Fences are read after the values, so no
+value was written with a higher token than the archive has.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from itertools import starmap
+
+from clusterkit.errors import ConfigError
+from clusterkit.runtime import wall_time
+from clusterkit.store.backend import Backend
+from clusterkit.store.backup.archive import Block, Fence, Header, Once, Value, split
+from clusterkit.store.backup.host import BackupHost
+from clusterkit.store.client.pages import ALL, KeyUpdate, Scope
+from clusterkit.store.limits import pack, unpack
+from clusterkit.store.protocol.merging import Merge
+from clusterkit.store.protocol.operations import KeyOperation, Outcome
+from clusterkit.store.store import item_of
+from clusterkit.store.updates import TURNS
+
+_FIRST = "\1"  # sorts after all fences, and before the keys of all stores
+_MAX_ROWS = 1_000  # of a block
+_MAX_BYTES = 512 << 10
+
+
+async def list_stores(backend: Backend, timeout: float | None = None) -> list[tuple[str, int]]:
+    """Return the name and the number of copies of each store that has keys, in order. Raises `NoQuorum`."""
+    found: set[tuple[str, int]] = set()
+    for copies in await backend.copies_in_use():
+        after = _FIRST
+        while after:
+            page = await backend.page(Scope(copies, ""), after, timeout)
+            names = {update.key.partition("\0")[0] for update in page.updates}
+            found.update((name, copies) for name in names - {TURNS})
+            store = page.last.partition("\0")[0]
+            after = store + _FIRST if store in names else page.last  # skips the rest of a store
+    return sorted(found)
+
+
+def block_size(node: BackupHost) -> int:
+    """Return how many bytes of rows a block may have, so that it fits into a message of this node."""
+    return min(_MAX_BYTES, node.kernel.config.message_limit // 2)
+
+
+class Source:
+    """The stores of one node's cluster. ``merges`` has the rules of the stores whose readers merge siblings."""
+
+    def __init__(self, node: BackupHost, backend: Backend, merges: Mapping[str, Merge]) -> None:
+        self._node = node
+        self._backend = backend
+        self._merges = merges
+
+    async def blocks(self) -> AsyncGenerator[Block]:
+        """Read everything. Raises `NoQuorum` instead of leaving anything out. A block may have no rows."""
+        numbers = await self._backend.copies_in_use()
+        yield Block("header", [Header(float(wall_time()), self._node.ring.id, (await self._backend.status(ALL)).keys)])
+        async for block in self._jobs():
+            yield block
+        for read in (self._values, self._fences):
+            for copies in numbers:
+                async for block in read(copies):
+                    yield block
+        yield Block("end", [])
+
+    async def _jobs(self) -> AsyncIterator[Block]:
+        history = self._node.locks.history
+        try:
+            await history.check()
+        except ConfigError as error:
+            reason = str(error).partition("\n")[0].partition(". ")[0]
+            yield Block(
+                "warnings", [f"the archive has no `once` records, because the exporting node has no locks: {reason}"]
+            )
+            return
+        async for page in history.done_jobs():
+            for rows in list(split(starmap(Once, page), _MAX_ROWS, block_size(self._node))) or [[]]:
+                yield Block("once", rows)
+
+    async def _values(self, copies: int) -> AsyncIterator[Block]:
+        after = _FIRST
+        while after:
+            page = await self._backend.page(Scope(copies, ""), after)
+            updates = [update for update in page.updates if not update.key.startswith(f"{TURNS}\0")]
+            for start in range(0, len(updates), _MAX_ROWS):
+                values = await asyncio.gather(
+                    *(self._value(copies, each) for each in updates[start : start + _MAX_ROWS])
+                )
+                for rows in split(filter(None, values), _MAX_ROWS, block_size(self._node)):
+                    yield Block("values", rows)
+            after = page.last
+
+    async def _value(self, copies: int, update: KeyUpdate) -> Value | None:
+        """Read a key again, because a page has no TTLs. Return None if it is gone by now."""
+        outcome = await self._backend.do(KeyOperation("get", update.part, update.key))
+        _, packed, _, ttl, siblings = outcome
+        if packed is None:
+            return None
+        store, _, key = update.key.partition("\0")
+        values = self._resolved(store, outcome) if siblings else [packed]
+        return Value(store, copies, key, values, None if ttl is None else float(wall_time() + ttl))
+
+    def _resolved(self, store: str, outcome: Outcome) -> list[bytes]:
+        """Return the one value that this node's readers get for a key with siblings, or else all of its values."""
+        if (merge := self._merges.get(store)) is not None:
+            try:
+                return [pack(item_of(outcome, unpack, merge).value, self._backend.max_value)]
+            except Exception:  # noqa: BLE001, S110 - the user's function; the siblings are kept, and the import reports them
+                pass
+        return [sibling[0] for sibling in outcome[4] or ()]
+
+    async def _fences(self, copies: int) -> AsyncIterator[Block]:
+        after = ""
+        while found := await self._backend.fences(copies, after):
+            names = ((name.partition("\0"), token) for name, token in found)
+            fences = (Fence(store, copies, lock, token) for (store, _, lock), token in names)
+            for rows in split(fences, _MAX_ROWS, block_size(self._node)):
+                yield Block("fences", rows)
+            after = found[-1][0]

@@ -1,0 +1,114 @@
+"""Writes the blocks of an archive to a running cluster. Writing a block again does no harm, so a failed import can be repeated."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Iterable, Sequence
+from typing import TypeVar
+
+from clusterkit.errors import ConfigError, MessageTooLarge
+from clusterkit.runtime import wall_time
+from clusterkit.store.backend import Backend
+from clusterkit.store.backup.archive import Block, Fence, Value
+from clusterkit.store.backup.host import BackupHost
+from clusterkit.store.backup.source import block_size
+from clusterkit.store.backup.transfer import Accepted, Written
+from clusterkit.store.client.places import key_places
+from clusterkit.store.copies_check import find_other_copies
+from clusterkit.store.names import check_store
+from clusterkit.store.protocol.fencing import MARK
+from clusterkit.store.protocol.operations import CONFLICT, KeyOperation
+
+T = TypeVar("T")
+
+
+class NodeTarget:
+    """The `clusterkit.store.backup.transfer.Target` in one node."""
+
+    def __init__(self, node: BackupHost, backend: Backend) -> None:
+        self._node = node
+        self._backend = backend
+
+    async def check(self, stores: Sequence[tuple[str, int]], largest: int, *, needs_locks: bool) -> Accepted:
+        """Refuse an archive that this cluster cannot take as a whole. Writes nothing."""
+        if largest > self._backend.max_value:
+            raise MessageTooLarge(
+                f"the archive has a value of {largest:,} bytes, and this cluster takes {self._backend.max_value:,}:"
+                " raise Config.message_limit; nothing was written"
+            )
+        for name, copies in stores:
+            check_store(name, copies)
+        others = await _all(find_other_copies(self._backend, name, copies) for name, copies in stores)
+        for (name, copies), found in zip(stores, others, strict=True):
+            if found and not any((name, number) in stores for number in found):
+                raise ConfigError(
+                    f"store {name!r} has copies={found[0]} here and copies={copies} in the archive: import with"
+                    f" copies={{{name!r}: {found[0]}}}, or --copies on the command line; nothing was written"
+                )
+        try:
+            if needs_locks:
+                await self._node.locks.history.check()
+        except ConfigError as error:
+            return Accepted(block_size(self._node), str(error).partition("\n")[0].partition(". ")[0])
+        return Accepted(block_size(self._node), "")
+
+    async def write(self, block: Block, created: float, *, keep_existing: bool, locks: bool) -> Written:
+        """Write the rows of a block."""
+        if block.kind == "once":
+            await _all(self._node.locks.history.mark_done(*row) for row in block.rows)
+        elif block.kind == "fences":
+            if locks:  # first, so that the next holder can write
+                tokens = {row.lock: row.token for row in sorted(block.rows, key=lambda row: row.token)}
+                await _all(self._node.locks.history.raise_tokens(*each) for each in tokens.items())
+            await _all(map(self._raise_fence, block.rows))
+        elif block.kind == "values":
+            prepared = [self._node.actors.imports.prepare(row) for row in block.rows]
+            counts = Counter(await _all(self._write(each, created, keep_existing=keep_existing) for each in prepared))
+            conflicts = [(value.store, value.key) for *_, value in prepared if len(value.packed) > 1]
+            return Written(counts["expired"], counts["replaced"], counts["kept"], conflicts)
+        return Written()
+
+    async def finish(self, stores: Sequence[str]) -> None:
+        """Let actors by key notice their new state and alarms."""
+        await self._node.actors.imports.announce(stores)
+
+    async def _raise_fence(self, fence: Fence) -> None:
+        """Present the token to the partition of the lock's name, which every fenced write asks first."""
+        whole, part = _place(fence.store, fence.copies, fence.lock)
+        await self._backend.do(KeyOperation("fence", part, whole, fence=(MARK + whole, fence.token)))
+
+    async def _write(self, values: Sequence[Value], created: float, *, keep_existing: bool) -> str:
+        """Write what a value depends on, and then the value. Return what has happened to it."""
+        *dependencies, value = values
+        ttl = None if value.expires is None else value.expires - max(wall_time(), created)
+        if ttl is not None and ttl <= 0:
+            return "expired"
+        for dependency in dependencies:
+            await self._backend.do(self._put(dependency, None, None))
+        outcome = await self._backend.do(self._put(value, ttl, ""))
+        if outcome[0] != CONFLICT:
+            return "new"
+        if keep_existing:
+            return "kept"
+        await self._backend.do(self._put(value, ttl, None))
+        return "same" if outcome[1] == value.packed[0] else "replaced"
+
+    def _put(self, value: Value, ttl: float | None, version: str | None) -> KeyOperation:
+        whole, part = _place(value.store, value.copies, value.key)
+        if len(packed := value.packed[0]) > self._backend.max_value:
+            raise MessageTooLarge(f"the value of {value.key!r:.80} has more than {self._backend.max_value:,} bytes")
+        return KeyOperation("put", part, whole, packed, ttl, version, self._backend.new_request())
+
+
+def _place(store: str, copies: int, key: str) -> tuple[str, int]:
+    check_store(store, copies)
+    return key_places(store, copies)(key)
+
+
+async def _all(operations: Iterable[Awaitable[T]]) -> list[T]:
+    """Run operations concurrently. Raise the first error only when all have ended, so that none writes afterwards."""
+    results: list[T] = []
+    for result in await asyncio.gather(*operations, return_exceptions=True):
+        if isinstance(result, BaseException):
+            raise result
+        results.append(result)
+    return results
