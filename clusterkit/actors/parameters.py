@@ -16,9 +16,9 @@ except ModuleNotFoundError:  # before Python 3.14 nothing is evaluated
     _AS_TEXT = {}
 
 
-def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+def signature_of(function: Callable[..., Any], **options: Any) -> inspect.Signature:
     """Return what `inspect.signature` does, without evaluating the annotations."""
-    return inspect.signature(function, follow_wrapped=follow_wrapped, **_AS_TEXT)  # noqa: TID251 - the one use
+    return inspect.signature(function, **options, **_AS_TEXT)  # noqa: TID251 - the one use
 
 
 def positional(function: Callable[..., Any]) -> int:

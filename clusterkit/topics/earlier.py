@@ -18,7 +18,7 @@ from clusterkit.topics.batch import HEAD, SERVER
 from clusterkit.topics.history import KeptMessage, NodeRun, TopicHistories, merge, with_gaps
 from clusterkit.topics.peers import Peers
 
-_FIELDS_SIZE = 128  # bytes of a message in an answer beside its value, at most
+_FIELDS_SIZE = 128  # bytes of a message in an answer in addition to its value, at most
 _PAGE_SIZE = 512 << 10  # bytes; a long answer delays the messages behind it
 
 
@@ -44,7 +44,7 @@ class EarlierMessages:
     def page(self, topic: str, count: int, limit: int, after: int, end: int) -> list[Any]:
         """Return a page of the last ``count`` messages, for a node that accepts messages of ``limit`` bytes.
 
-        ``after`` and ``end`` are 0 for the first page, and then those of the previous answer.
+        ``after`` and ``end`` are 0 for the first page, and then as in the previous answer.
         """
         limit, now = min(limit, self._kernel.config.message_limit), self._kernel.loop.time()
         is_complete = not self._history.has_forgotten(topic)

@@ -173,7 +173,7 @@ def _combined(one: KeptMessage, other: KeptMessage) -> KeptMessage:
 def _corrected_stamp(message: KeptMessage, epoch: float) -> int:
     """Return the stamp of a message, or one made from its age if its publisher's clock disagrees with this node's.
 
-    Stamps give the better order, because a reply always follows its question. But after a clock was set back, the
+    Stamps give the better order, because a reply always follows the message that it answers. But after a clock was set back, the
     newest messages would count as the oldest, and be cut off.
     """
     if message.arrived is None or abs(time_of(message.stamp) - (epoch + message.arrived)) <= _CLOCK_TOLERANCE:

@@ -72,7 +72,6 @@ def test_a_second_one_within_the_block_is_an_error() -> None:
     enter(fence, 2)
 
 
-@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_in_a_forked_child_it_is_closed(tmp_path: Path) -> None:
     fence = Fence(tmp_path / "fence")
     if (child := os.fork()) == 0:
