@@ -59,7 +59,7 @@ class BackupCommands:
 
     async def import_check(self, stores: Any, largest: Any, needs_locks: Any) -> Answer:
         """Refuse an archive that this cluster cannot take."""
-        if not (isinstance(stores, list) and all(isinstance(each, list) and len(each) == 2 for each in stores)):
+        if not (isinstance(stores, list) and all(isinstance(pair, list) and len(pair) == 2 for pair in stores)):
             raise ConfigError(f"stores is {show(stores)}: it must be a list of names with their numbers of copies")
         if not isinstance(largest, int):
             raise ConfigError(f"largest is {show(largest)}: it must be a number of bytes")

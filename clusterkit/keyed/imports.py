@@ -1,4 +1,4 @@
-"""What an import of a backup must do for actors by key."""
+"""The steps that importing a backup needs for actors by key."""
 
 import asyncio
 from collections.abc import Iterable, Sequence

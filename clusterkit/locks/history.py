@@ -1,4 +1,4 @@
-"""What of the locks a backup keeps: the jobs that are done, and a lower bound for the tokens of fenced locks."""
+"""The state of locks in a backup: the jobs that are done, and a lower bound for the tokens of fenced locks."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -13,7 +13,7 @@ from clusterkit.runtime import now, until
 
 T = TypeVar("T")
 _ALL = 2**31 - 1  # registers to list
-_PAGE = 100  # registers that are read at once
+_PAGE = 100  # registers that are read concurrently
 
 
 class LockHistory:

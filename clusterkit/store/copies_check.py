@@ -81,7 +81,7 @@ class CopiesCheck:
                     await self._wait(wait)
                 self._has_probed = True
         elif self._has_probed and self._task is not None and self._task.done():
-            self.has_passed = True  # undecided for good
+            self.has_passed = True  # the check has ended without an answer
         if self._found and not self.has_passed:
             raise wrong_copies(self._name, self._copies, self._found)
         return max(2 * wait, began + timeout - now())

@@ -1,4 +1,4 @@
-"""What identifies a store: its name and its number of copies."""
+"""The identity of a store: its name and its number of copies."""
 
 from clusterkit.errors import ConfigError
 from clusterkit.store.replication.placement import MAX_COPIES

@@ -77,7 +77,7 @@ def _checksum(data: bytes, order: str, previous: _Sum) -> _Sum:
 
 
 class Witness:
-    """A 16-byte file beside an open database that says how many commits the database has at least.
+    """A 16-byte file next to an open database that says how many commits the database has at least.
 
     It is written after each commit and rarely synced. It may therefore lag after a power cut, but it never leads. Like the WAL,
     it is removed when the database is closed cleanly.
@@ -114,7 +114,7 @@ def witness_path(database: Path) -> Path:
 
 
 def witnessed_commits(database: Path, identity: str) -> int:
-    """Return how many commits a database must have; 0 if the witness is missing, torn, or that of an earlier file."""
+    """Return how many commits a database must have; 0 if the witness is missing, torn, or left by an earlier file."""
     try:
         content = witness_path(database).read_bytes()
     except FileNotFoundError:

@@ -20,7 +20,7 @@ from clusterkit.errors import ArchiveError, ConfigError
 from clusterkit.store.backup.archive import Block, pack_block, unpack_block
 from clusterkit.store.backup.transfer import Accepted, BackupReport, Progress, Written, export_archive, import_archive
 
-_WAIT = 30.0  # seconds beside the timeout: one request makes several rounds of reads or writes
+_WAIT = 30.0  # seconds on top of the timeout: one request makes several rounds of reads or writes
 
 
 def export_stores(settings: Settings, path: str) -> None:
@@ -64,8 +64,8 @@ def show_report(data: Mapping[str, Any]) -> str:
     1 key had expired
     """
     total = f"{counted(data['keys'], 'key')} in {counted(data['stores'], 'store')}"
-    texts = {"expired": "had expired", "replaced": "had another value before", "kept": "kept the existing value"}
-    details = (f"{counted(data[name], 'key')} {text}" for name, text in texts.items() if data[name])
+    phrases = {"expired": "had expired", "replaced": "had another value before", "kept": "kept the existing value"}
+    details = (f"{counted(data[name], 'key')} {text}" for name, text in phrases.items() if data[name])
     return "\n".join(
         [f"{total}, {counted(data['fences'], 'fence')} and {counted(data['jobs'], 'once record')}", *details]
     )
@@ -123,7 +123,7 @@ class _RemoteTarget:
         return await self._wire.call("store", command, "", options, wait=_WAIT)
 
     async def check(self, stores: Sequence[tuple[str, int]], largest: int, *, needs_locks: bool) -> Accepted:
-        pairs = [list(each) for each in stores]
+        pairs = [list(store) for store in stores]
         answer = await self._call("import_check", stores=pairs, largest=largest, needs_locks=needs_locks)
         return Accepted(*(answer[field] for field in Accepted._fields))
 

@@ -23,7 +23,7 @@ FORMAT = 1
 _START = b"clusterkit archive %d\n" % FORMAT
 _DIGEST = 16  # bytes
 _MAX_BLOCK = 64 << 20  # bytes; a damaged length must not exhaust the memory
-_ROW = 128  # bytes of a row, at most, beside its key or lock name and its values
+_ROW = 128  # bytes of a row, at most, not counting its key or lock name and its values
 
 
 class Header(NamedTuple):
@@ -37,7 +37,7 @@ class Header(NamedTuple):
 
 
 class Value(NamedTuple):
-    """What a key has."""
+    """A key with its value."""
 
     store: str
     copies: int
@@ -65,7 +65,7 @@ class Once(NamedTuple):
 
 
 class Block(NamedTuple):
-    """Rows of one kind. Those of "warnings" are texts, and "end" has none."""
+    """Rows of one kind. The rows of "warnings" are strings, and "end" has none."""
 
     kind: Literal["header", "once", "values", "fences", "warnings", "end"]
     rows: Sequence[Any]

@@ -1,4 +1,4 @@
-"""What a backup needs from its node. Locks and actors by key are not below the store, so they are described here."""
+"""The parts of a node that a backup uses. Locks and actors by key are not below the store, so they are described here."""
 
 from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Protocol
@@ -8,7 +8,7 @@ from clusterkit.store.backup.archive import Value
 
 
 class LockHistory(Protocol):
-    """What of the locks outlives their holders. All methods raise `ConfigError` in a cluster that cannot have locks."""
+    """The state of locks that outlives their holders. All methods raise `ConfigError` in a cluster that cannot have locks."""
 
     async def check(self) -> None:
         """Make sure that the place of the locks can be used."""

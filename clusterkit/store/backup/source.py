@@ -86,7 +86,7 @@ class Source:
             updates = [update for update in page.updates if not update.key.startswith(f"{TURNS}\0")]
             for start in range(0, len(updates), _MAX_ROWS):
                 values = await asyncio.gather(
-                    *(self._value(copies, each) for each in updates[start : start + _MAX_ROWS])
+                    *(self._value(copies, update) for update in updates[start : start + _MAX_ROWS])
                 )
                 for rows in split(filter(None, values), _MAX_ROWS, block_size(self._node)):
                     yield Block("values", rows)

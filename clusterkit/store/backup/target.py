@@ -58,11 +58,13 @@ class NodeTarget:
         elif block.kind == "fences":
             if locks:  # first, so that the next holder can write
                 tokens = {row.lock: row.token for row in sorted(block.rows, key=lambda row: row.token)}
-                await _all(self._node.locks.history.raise_tokens(*each) for each in tokens.items())
+                await _all(self._node.locks.history.raise_tokens(*fence) for fence in tokens.items())
             await _all(map(self._raise_fence, block.rows))
         elif block.kind == "values":
             prepared = [self._node.actors.imports.prepare(row) for row in block.rows]
-            counts = Counter(await _all(self._write(each, created, keep_existing=keep_existing) for each in prepared))
+            counts = Counter(
+                await _all(self._write(values, created, keep_existing=keep_existing) for values in prepared)
+            )
             conflicts = [(value.store, value.key) for *_, value in prepared if len(value.packed) > 1]
             return Written(counts["expired"], counts["replaced"], counts["kept"], conflicts)
         return Written()

@@ -19,13 +19,17 @@ from clusterkit.store.backup.files import File, explained, name_of, reading, wri
 Progress: TypeAlias = Callable[[int, int], object]
 """Called with the number of keys that are done, and the expected total."""
 
-_MAX_ROWS = {"values": 500, "fences": 50, "once": 50}  # written at once; each change of a lock may need its own sync
+_MAX_ROWS = {
+    "values": 500,
+    "fences": 50,
+    "once": 50,
+}  # written concurrently; each change of a lock may need its own sync
 _MAX_NAMED = 5  # keys in a warning
 
 
 @dataclass(frozen=True, slots=True)
 class BackupReport:
-    """What `Stores.export` or `Stores.import_` has done. The first four numbers describe the archive."""
+    """The result of `Stores.export` or `Stores.import_`. The first four numbers describe the archive."""
 
     stores: int
     keys: int
@@ -51,7 +55,7 @@ class Accepted(NamedTuple):
 
 
 class Written(NamedTuple):
-    """What has happened to the rows of a block; see `BackupReport`."""
+    """The result of writing a block; see `BackupReport`."""
 
     expired: int = 0
     replaced: int = 0
@@ -67,14 +71,14 @@ class Target(Protocol):
         """Raise unless the cluster can take these stores, each with its number of copies, and a value of this size."""
 
     async def write(self, block: Block, created: float, *, keep_existing: bool, locks: bool) -> Written:
-        """Write the rows of a block. ``created`` is that of the archive's header."""
+        """Write the rows of a block. ``created`` comes from the archive's header."""
 
     async def finish(self, stores: Sequence[str]) -> None:
         """End an import that has written to these stores."""
 
 
 class _Contents:
-    """What the blocks of an archive add up to."""
+    """A summary of the blocks of an archive."""
 
     def __init__(self) -> None:
         self.header = Header(0.0, "", 0)
