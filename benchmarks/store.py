@@ -1,6 +1,7 @@
 """The ring's store beside etcd and Redis: writes and reads a second, and how long they take, in one run.
 
-    python -m benchmarks.store                  # two minutes; needs etcd and redis-server, and pip install aetcd redis
+    python -m benchmarks.store                  # four minutes; needs etcd and redis-server, and pip install aetcd redis
+    python -m benchmarks.store --databases      # only the rows of SQLite and PostgreSQL: see benchmarks.store_databases
     python -m benchmarks.store --keys 1000000   # instead: memory, time of a join and moved keys of five members
 
 Three members of each cluster run as processes on this machine, and callers in this one write values of 100 bytes. clusterkit
@@ -21,6 +22,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from benchmarks import store_databases
 from benchmarks.cache_rivals import free_port
 from benchmarks.side_by_side import machine
 from clusterkit import Node
@@ -260,6 +262,7 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--member", nargs="+", help=argparse.SUPPRESS)
     parser.add_argument("--keys", type=int, help="fill a store with so many keys instead")
+    parser.add_argument("--databases", action="store_true", help="measure only SQLite and PostgreSQL")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=1.0, help="of each measurement")
     options = parser.parse_args()
@@ -269,4 +272,6 @@ if __name__ == "__main__":
         asyncio.run(grow(options.keys))
     else:
         with tempfile.TemporaryDirectory() as made:
-            asyncio.run(compare(Path(made), options.rounds, options.seconds))
+            if not options.databases:
+                asyncio.run(compare(Path(made), options.rounds, options.seconds))
+            asyncio.run(store_databases.compare(Path(made), options.rounds, options.seconds))

@@ -102,6 +102,7 @@ if TYPE_CHECKING:
     from clusterkit.errors import ValueUnreadable as ValueUnreadable
     from clusterkit.errors import VersionMismatch as VersionMismatch
     from clusterkit.errors import WrongCertificate as WrongCertificate
+    from clusterkit.errors import WrongDatabase as WrongDatabase
     from clusterkit.errors import WrongNode as WrongNode
     from clusterkit.errors import WrongRing as WrongRing
     from clusterkit.gossip.members import Lagged as Lagged
@@ -303,6 +304,7 @@ __all__ = [
     "VectorClock",
     "VersionMismatch",
     "WrongCertificate",
+    "WrongDatabase",
     "WrongNode",
     "WrongRing",
     "call",
@@ -410,6 +412,7 @@ _HOMES = {
         "ValueUnreadable",
         "VersionMismatch",
         "WrongCertificate",
+        "WrongDatabase",
         "WrongNode",
         "WrongRing",
     ),

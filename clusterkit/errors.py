@@ -26,6 +26,7 @@ Errors that programs catch have plain names, and a second base class where users
     │  ├─ AuthFailed (PermissionError)    the cookies differ
     │  │  └─ WrongCertificate             TLS: the certificate is for another name
     │  ├─ WrongRing                       the seed is in another ring
+    │  │  └─ WrongDatabase (ConfigError)  the ring has another database than this node
     │  ├─ NotInRing                       the seed is not in a ring yet
     │  ├─ NameConflict                    another live node has this name
     │  ├─ VersionMismatch                 the seed speaks another wire version
@@ -228,6 +229,10 @@ class WrongCertificate(AuthFailed):
 
 class WrongRing(JoinError):
     """The seed is in another ring: check the ring id and the seeds."""
+
+
+class WrongDatabase(WrongRing, ConfigError):
+    """The members of the ring have another ``database`` than this node, or only one side has one. It has not joined."""
 
 
 class NotInRing(JoinError):

@@ -12,20 +12,26 @@ import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 from clusterkit.actors.capability import Capability
 from clusterkit.actors.table import ActorTable
+from clusterkit.config import Config
 from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import UsageError
+from clusterkit.errors import ConfigError, UsageError
 from clusterkit.gossip.group import Group
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.watchdog import Watchdog
+from clusterkit.locks.places import is_on_this_machine
 from clusterkit.runtime import Tasks, Uninterrupted, in_thread, now, uninterrupted
 from clusterkit.storage.state_file import StateFile
+from clusterkit.store.sql.database import Database
+from clusterkit.store.sql.opening import check_state_directory, note_database, open_database
+from clusterkit.store.sql.url import DatabaseUrl, SqliteUrl
 from clusterkit.wire.channel import Reason
 
 logger = logging.getLogger("clusterkit.node")
@@ -44,6 +50,8 @@ class NodePlan:
     state_dir: str | os.PathLike[str] | None
     make_kernel: Callable[[NodeId], Kernel]
     make_capabilities: Callable[[], Iterable[Capability]]
+    database: DatabaseUrl | None
+    config: Config
 
 
 class _Step(NamedTuple):
@@ -63,6 +71,7 @@ class Lifecycle:
         self.ring: GossipRing | None = None
         self.watchdog: Watchdog | None = None
         self.state_directory = StateDirectory(None)
+        self.database: Database | None = None
         self.deadline = 0.0
         """While the node closes: when it has to be closed, in loop time."""
         self._plan = plan
@@ -95,6 +104,7 @@ class Lifecycle:
         group = self._plan.group
         if group is not None:
             self.address = await group.enter()
+        await self._open_database()
         kernel, ring = await self._start()
         if group is None:
             port = await kernel.links.listen(*self._plan.listen)
@@ -104,6 +114,20 @@ class Lifecycle:
             kernel.set_port(port)
         if group is not None:
             await group.join(kernel.id, ring)
+        if self.database is not None and self._plan.state_dir is not None:
+            await note_database(Path(self._plan.state_dir), self.database)
+
+    async def _open_database(self) -> None:
+        url, directory = self._plan.database, self._plan.state_dir
+        if isinstance(url, SqliteUrl) and self._plan.group is not None and not is_on_this_machine(self.address.host):
+            raise ConfigError(
+                f"{url} serves the workers of one machine, and the seeds of this group are for several. Remove the seeds,"
+                " or use database='postgresql://...', or state_dir= without a database"
+            )
+        if url is not None:
+            self.database = await open_database(url, self._plan.config)
+        if directory is not None:
+            await check_state_directory(Path(directory), self.database)
 
     @uninterrupted  # threads open and lock files here, and a thread cannot be cancelled
     async def _start(self) -> tuple[Kernel, GossipRing]:
@@ -167,6 +191,8 @@ class Lifecycle:
             yield _Step(lambda: kernel.events.callbacks.aclose(self.deadline))
             yield _Step(lambda: kernel.telemetry.callbacks.aclose(self.deadline))
             yield _Step(self._tasks.aclose)
+        if self.database is not None:
+            yield _Step(self.database.aclose)
         yield _Step(self.state_directory.aclose)
         if self._plan.group is not None:
             yield _Step(self._plan.group.leave)

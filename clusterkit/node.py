@@ -35,6 +35,8 @@ from clusterkit.locks.locks import Locks
 from clusterkit.moved import former_arguments
 from clusterkit.registry.services import Services
 from clusterkit.runtime import Tasks, now
+from clusterkit.store.sql.database import Database
+from clusterkit.store.sql.url import find_url
 from clusterkit.store.stores import Stores
 from clusterkit.topics.topics import Topics
 from clusterkit.transport.base import Network
@@ -85,6 +87,8 @@ class Node:
     - ``tls``: encrypt all connections, with certificates on both sides.
     - ``config``: limits and timeouts.
     - ``state_dir``: a directory in which the node keeps its ring, incarnation and stores between restarts.
+    - ``database``: ``"sqlite:///shop.db"`` or ``"postgresql://app@db.internal/shop"``, in which all members keep their
+      stores, actors by key and locks (docs/storage.md). Without it CLUSTERKIT_DATABASE is read; ``""`` means none.
     - ``seeds``: for a group only. A node with an address gives its seeds to ``node.ring.join``.
     - ``network``: another way to connect than TCP, for tests. It excludes ``tls``.
 
@@ -95,7 +99,7 @@ class Node:
     Raises `ConfigError` for invalid arguments, and `AddressError` for an address that other nodes cannot reach.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - all but one are keywords
         self,
         address: str | None = None,
         *,
@@ -106,6 +110,7 @@ class Node:
         state_dir: str | os.PathLike[str] | None = None,
         network: Network | None = None,
         seeds: Seeds = (),
+        database: str | None = None,
     ) -> None:
         if tls is not None and network is not None:
             raise ConfigError("tls and network exclude each other: give the TLS settings to the network")
@@ -134,7 +139,8 @@ class Node:
         self._network = network or TcpNetwork(tls)
         self._tasks = Tasks(f"node/{given.name}")
         self._actors = ActorTable(self, self._tasks)
-        plan = NodePlan(given, bind, group, state_dir, self._make_kernel, self._make_capabilities)
+        url = find_url(database, os.environ)
+        plan = NodePlan(given, bind, group, state_dir, self._make_kernel, self._make_capabilities, url, self._config)
         self._life = Lifecycle(plan, self._actors, self._tasks)
         self._kernel: Kernel | None = None
 
@@ -182,7 +188,8 @@ class Node:
     def _make_kernel(self, me: NodeId) -> Kernel:
         if not self._keys and self._group is not None:
             self._keys = prepare_cookies(self._group.cookie)
-        self._kernel = Kernel(me, Party(me.name, me.incarnation), self._keys, self._network, self._config)
+        party = Party(me.name, me.incarnation, database=self.database.identity if self.database else "")
+        self._kernel = Kernel(me, party, self._keys, self._network, self._config)
         return self._kernel
 
     def _make_capabilities(self) -> Iterator[Capability]:
@@ -256,6 +263,11 @@ class Node:
         if self._kernel is None:
             raise self._not_started()
         return self._kernel
+
+    @property
+    def database(self) -> Database | None:
+        """The open database, if the node has one. For capabilities; not part of the public interface."""
+        return self._life.database
 
     def _not_started(self) -> UsageError:
         name = self._life.address.name

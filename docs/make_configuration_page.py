@@ -79,6 +79,13 @@ NODE = (
         "all nodes may be down at once, and no seed has a fixed address",
     ),
     Setting(
+        "Node(database=)",
+        ("database",),
+        "none",
+        "the URL of a SQLite or PostgreSQL database that keeps the stores, actors by key and locks of all members",
+        "data must [survive a restart](storage.md) of all workers",
+    ),
+    Setting(
         "Node(config=)",
         (),
         "`Config()`",

@@ -38,6 +38,7 @@ from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks, now, rng, until, wall_time
 from clusterkit.wire.channel import Reason
+from clusterkit.wire.proof import MAX_RING_WITH_DATABASE
 
 logger = logging.getLogger("clusterkit.ring")
 
@@ -120,6 +121,8 @@ class JoinedRing:
             raise UsageError(f"node {self._kernel.id.name} is closed")
         self._kernel.check_loop()
         check_name(ring_id, "ring id")
+        if self._kernel.links.me.database and len(ring_id) > MAX_RING_WITH_DATABASE:
+            raise ConfigError(f"with a database a ring id has at most {MAX_RING_WITH_DATABASE} characters: {ring_id!r}")
         seeds = check_seeds(seeds)
         if not timeout > 0:
             raise ConfigError(f"timeout is {timeout!r}: it must be a positive number of seconds")

@@ -28,6 +28,7 @@ from clusterkit.errors import (
     NameConflict,
     NotInRing,
     OldIncarnation,
+    WrongDatabase,
     WrongNode,
 )
 from clusterkit.gossip.discovery import SeedAddress, Seeds, find_addresses
@@ -82,6 +83,7 @@ class SeedDialer:
         self._unanswered = 0  # sources that have not returned anything yet
         self._outcomes: dict[SeedAddress, OSError | ClusterError | None] = {}  # last errors; None: no error yet
         self._ended = False
+        self._has_reported = False  # `joined` has ended, so no caller learns of later refusals
         self._own_addresses: set[SeedAddress] = set()
 
     @property
@@ -92,7 +94,10 @@ class SeedDialer:
     @property
     def refusal(self) -> JoinError | None:
         """Why no seed is left to dial."""
-        return self.fatal or next(iter(self._refused.values()), None)
+        return self.fatal or self._wrong_database() or next(iter(self._refused.values()), None)
+
+    def _wrong_database(self) -> WrongDatabase | None:
+        return next((error for error in self._outcomes.values() if isinstance(error, WrongDatabase)), None)
 
     @property
     def tried(self) -> str:
@@ -118,12 +123,16 @@ class SeedDialer:
             if not wait and self._nobody_listens():
                 unjoined.add_note(_NOBODY_LISTENS)
             raise unjoined from None
+        finally:
+            self._has_reported = True
         return self.accepted.is_set()
 
     async def _until_decided(self, deadline: float, *, alone: bool, wait: bool) -> None:
         review_at = now() + _REVIEW_AFTER
         while not (self.accepted.is_set() or self._ended or self.fatal is not None) and self.searching:
             all_failed = not self._unanswered and None not in self._outcomes.values()
+            if all_failed and self._wrong_database() is not None:  # the ring was found: further seeds do not help
+                return
             if all_failed and alone and not self._has_answer():
                 raise TimeoutError
             is_due = now() >= review_at
@@ -258,6 +267,8 @@ class SeedDialer:
         self.failures[address.shown] = why_unreached(error)
         if isinstance(error, NameConflict):
             self.fatal = error
+        if isinstance(error, WrongDatabase) and self._has_reported:
+            logger.error("seed %s is not in this node's ring: %s", address.shown, error)
         final = isinstance(error, JoinError) and not error.retryable
         if final:
             assert isinstance(error, JoinError)

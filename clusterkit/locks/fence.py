@@ -8,14 +8,15 @@ import os
 import sqlite3
 import threading
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from pathlib import Path
 
 from clusterkit.errors import StaleToken, UsageError
 from clusterkit.forks import give_up_in_children
-from clusterkit.locks.files import SharedFileKind, explained, open_file
+from clusterkit.locks.files import SharedFileKind, explained, open_file, write_lock
 from clusterkit.locks.lock import Lock
 from clusterkit.storage.sqlite import never_close, transaction
+from clusterkit.storage.writers import WriterLock
 
 KIND = SharedFileKind(
     "a Fence",
@@ -52,6 +53,7 @@ class Fence:
         if self._path is not None:
             with explained(self._path):
                 self._db = open_file(self._path, KIND)
+                self._writers = WriterLock(self._path)
             give_up_in_children(self)
 
     def __call__(self, lock: Lock) -> AbstractContextManager[None]:
@@ -80,7 +82,7 @@ class Fence:
             return nullcontext()
         if self._db is None:
             raise UsageError(f"the fence at {self._path} is closed, or was opened before this process was forked")
-        with explained(self._path), transaction(self._db):
+        with explained(self._path), write_lock(self._writers), transaction(self._db):
             self._compare_stored(name, token)
             self._db.execute("INSERT OR REPLACE INTO fence VALUES (?, ?)", (name, token))
         return self._alone(name, token)
@@ -90,13 +92,13 @@ class Fence:
         """Keep other processes out. The token is on disk already, for the case that this process dies inside."""
         assert self._db is not None
         assert self._path is not None
-        with explained(self._path):
-            self._db.execute("BEGIN IMMEDIATE")
-        try:
+        with ExitStack() as stack:
+            with explained(self._path):
+                stack.enter_context(write_lock(self._writers))
+                self._db.execute("BEGIN IMMEDIATE")  # earlier releases know only this lock
+            stack.callback(self._db.execute, "ROLLBACK")
             self._compare_stored(name, token)
             yield
-        finally:
-            self._db.execute("ROLLBACK")
 
     def _compare_stored(self, name: str, token: int) -> None:
         assert self._db is not None
@@ -107,6 +109,7 @@ class Fence:
         """Close the file. May be called twice."""
         if self._db is not None:
             self._db.close()
+            self._writers.close()
             self._db = None
 
     def give_up(self) -> None:

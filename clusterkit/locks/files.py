@@ -2,7 +2,7 @@
 
 import sqlite3
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +10,7 @@ from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import StateError
 from clusterkit.forks import no_fork
 from clusterkit.storage.sqlite import connect, create_file, find_fault
+from clusterkit.storage.writers import WriterLock
 
 _PATIENCE = 4_000  # milliseconds to wait for other processes that write
 
@@ -46,6 +47,11 @@ def open_file(path: Path, kind: SharedFileKind) -> sqlite3.Connection:
     return db
 
 
+def write_lock(writers: WriterLock) -> AbstractContextManager[None]:
+    """Hold the lock of a file's writers during a block, inside of `explained`."""
+    return writers.held(_PATIENCE / 1_000)
+
+
 @contextmanager
 def explained(path: Path, *, setting: str = "") -> Iterator[None]:
     """Raise errors of sqlite and of the system as `StateError`, and delay forks. ``setting`` chooses the folder."""
@@ -54,6 +60,8 @@ def explained(path: Path, *, setting: str = "") -> Iterator[None]:
             yield
     except sqlite3.Error as error:
         raise StateError(_explanation(path, error)) from error
+    except TimeoutError as error:
+        raise StateError(f"{path} was locked for over {_PATIENCE / 1_000:g} s: {error}") from None
     except OSError as error:
         where, how = error.filename or path, setting and f", with {setting}"
         raise StateError(

@@ -11,6 +11,7 @@ import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, Literal
 
 from clusterkit.actors.gen_server import GenServer
@@ -21,6 +22,7 @@ from clusterkit.core.text import is_visible
 from clusterkit.errors import ClusterError, ConfigError, UsageError
 from clusterkit.kernel.address import Address
 from clusterkit.locks.client import LockClient
+from clusterkit.locks.database import open_registers
 from clusterkit.locks.history import LockHistory
 from clusterkit.locks.jobs import Job, bind_job, run_job
 from clusterkit.locks.lock import Lock
@@ -28,6 +30,7 @@ from clusterkit.locks.places import SERVER, LockPlace
 from clusterkit.locks.record import LockRecord
 from clusterkit.locks.registers import Versioned
 from clusterkit.runtime import Tasks, uninterrupted
+from clusterkit.store.sql.database import database_of
 
 MAX_NAME = 256  # bytes
 MAX_SIZE = 1_000
@@ -70,6 +73,8 @@ class Locks:
         self.place = LockPlace(node)
         self.history = LockHistory(self.client, self.place, self.key, self._kernel.config.call_timeout)
         """For backups. Not part of the public interface."""
+        if (database := database_of(node)) is not None:
+            self.place.default = partial(open_registers, database)
         self._tasks = Tasks(f"locks/{self._kernel.id.name}")
         self._client: LockClient | None = None
         self._server: Process | None = None

@@ -12,8 +12,8 @@ Rules:
   register, which is more than sqlite leaves in memory. The register ``boot`` has the start that the versions belong to.
 - Versions never go back. A free register keeps its row until there are many; then the highest version of those that are removed
   becomes the ``lowest`` for all that are missing.
-- Each session has a file in ``sessions/`` that its process keeps locked. The system releases the lock of a process that ends, so
-  its locks are free at once. A stopped process keeps it: there the lease counts.
+- Each session has a file in ``sessions/``: see `clusterkit.locks.session_files`.
+- Writers take turns under the lock of `clusterkit.storage.writers`.
 
 A process that is stopped within a write, which takes less than a millisecond, blocks all others until it continues.
 """
@@ -27,19 +27,20 @@ from pathlib import Path
 from typing import Self, TypeVar
 
 from clusterkit.errors import StateError
-from clusterkit.forks import give_up_in_children, keep_from_children, no_fork
-from clusterkit.locks.files import SharedFileKind, explained, open_file
+from clusterkit.forks import give_up_in_children, no_fork
+from clusterkit.locks.files import SharedFileKind, explained, open_file, write_lock
 from clusterkit.locks.registers import Versioned
+from clusterkit.locks.session_files import SessionFiles
 from clusterkit.runtime import Threads, entropy
-from clusterkit.storage.local_group import LockedFile, own_folder
+from clusterkit.storage.local_group import own_folder
 from clusterkit.storage.sqlite import never_close, transaction
+from clusterkit.storage.writers import WriterLock
 
 T = TypeVar("T")
 _WITHOUT_HOME = Path("/var/tmp")  # noqa: S108 - it survives a reboot; the owner and mode of the folder are checked
 FILE = "locks.sqlite"
 _MOST_FREE = 10_000  # rows without a value
 _SKIPPED = 1_000_000  # versions
-_NEW = ".new"
 _BOOT = "boot"  # the key of a register
 _FIRST = "INSERT INTO place VALUES (?, 0)"
 _CHANGE = (  # one statement, so that a thread never waits for the interpreter while it keeps other processes out
@@ -59,14 +60,14 @@ class OneMachine:
     """An open file of registers. Create it with `open`."""
 
     def __init__(self, folder: Path, db: sqlite3.Connection, threads: Threads) -> None:
-        self._folder = folder
         self._path = folder / FILE
         self._db = db
         self._threads = threads
         self._is_durable = True
         self._boot = _find_boot()
         self._changes = 0
-        self._sessions: dict[str, LockedFile] = {}
+        self._sessions = SessionFiles(folder / "sessions")
+        self._writers = WriterLock(self._path)
         self.closed = False
         self.id: str = db.execute("SELECT id FROM place").fetchone()[0]
         """Differs for each file."""
@@ -114,7 +115,9 @@ class OneMachine:
             self._db.execute(f"PRAGMA synchronous = {'FULL' if durable else 'NORMAL'}")
             self._is_durable = durable
         new = Versioned(seen.version + 1, value)
-        if not self._db.execute(_CHANGE, (key, *new, seen.version, key)).rowcount:
+        with write_lock(self._writers):
+            is_changed = self._db.execute(_CHANGE, (key, *new, seen.version, key)).rowcount
+        if not is_changed:
             return False, self._read(key)
         self._changes += 1
         if self._changes % _MOST_FREE == 0:
@@ -127,7 +130,7 @@ class OneMachine:
 
     def _forget_free(self) -> None:
         """Remove the rows of free registers, if there are many."""
-        with transaction(self._db):
+        with write_lock(self._writers), transaction(self._db):
             count, highest = self._db.execute(
                 "SELECT count(*), max(version) FROM register WHERE value IS NULL"
             ).fetchone()
@@ -139,7 +142,7 @@ class OneMachine:
         """Let all versions be new, if the machine has started since the last ones were given."""
         if self._boot is None or self._read(_BOOT).value == self._boot:
             return
-        with transaction(self._db):
+        with write_lock(self._writers), transaction(self._db):
             former = self._read(_BOOT)
             if former.value == self._boot:  # another process was faster
                 return
@@ -154,46 +157,22 @@ class OneMachine:
 
     async def begin(self, session: str) -> None:
         """Lock a file for a session, until it or this process ends."""
-        await self._run(partial(self._lock, session))
-
-    def _lock(self, session: str) -> None:
-        path = self._file_of(session)
-        file = LockedFile(path.with_name(f"{path.name}{_NEW}"))
-        keep_from_children(file)
-        path.with_name(f"{path.name}{_NEW}").rename(path)  # so that others only see it locked
-        self._sessions[session] = file  # here, because the caller may have been cancelled
+        await self._run(partial(self._sessions.begin, session))
 
     async def end(self, session: str) -> None:
         """Release the file of a session."""
         if not self.closed:
-            await self._run(partial(self._unlock, session))
-
-    def _unlock(self, session: str) -> None:
-        if (file := self._sessions.pop(session, None)) is not None:
-            self._file_of(session).unlink(missing_ok=True)
-            file.close()
-
-    def _file_of(self, session: str) -> Path:
-        return self._folder / "sessions" / session.replace("/", "@")
+            await self._run(partial(self._sessions.end, session))
 
     def has_ended(self, session: str) -> bool:
-        """Return whether the process of a session has ended: nobody locks its file."""
-        path = self._file_of(session)
-        if not path.exists():
-            return False
-        try:
-            LockedFile(path, shared=True).close()
-        except OSError:
-            return False
-        return True
+        """Return whether the process of a session has ended."""
+        return self._sessions.has_ended(session)
 
     def _clean(self) -> None:
         """Free the registers of sessions whose process has ended."""
-        for path in (self._folder / "sessions").iterdir():
-            session = path.name.replace("@", "/")
-            if path.suffix != _NEW and self.has_ended(session):
-                self._change(f"session/{session}", self._read(f"session/{session}"), None, durable=False)
-                path.unlink(missing_ok=True)
+        for session in self._sessions.ended():
+            self._change(f"session/{session}", self._read(f"session/{session}"), None, durable=False)
+            self._sessions.forget(session)
 
     # -- the end
 
@@ -207,8 +186,8 @@ class OneMachine:
             self.closed = True
             with no_fork:
                 self._db.close()
-            for session in list(self._sessions):
-                self._unlock(session)
+            self._writers.close()
+            self._sessions.close()
 
     def give_up(self) -> None:
         """Become closed in a forked child, without closing sqlite."""

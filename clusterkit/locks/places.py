@@ -30,9 +30,10 @@ ETCD_KEY = (
     "clusterkit.locks.etcd"  # a key of its own, because members of earlier releases expect "an etcd" in the other
 )
 _ASK = 1.0  # seconds for another member to name its place
-_MEND = """. On several machines, name three or five members, each with a state_dir, or an etcd, in the Config of all members:
+_MEND = """. On several machines, give all members three or five voters, each with a state_dir, or an etcd, or PostgreSQL:
     Config(voters=["a", "b", "c"])
-    Config(etcd="http://10.0.0.9:2379")"""
+    Config(etcd="http://10.0.0.9:2379")
+    Node(..., database="postgresql://app@db.internal/shop")"""
 
 
 class LockPlace:

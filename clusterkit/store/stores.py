@@ -22,6 +22,8 @@ from clusterkit.store.copies_check import CopiesCheck
 from clusterkit.store.names import check_store
 from clusterkit.store.protocol.merging import Merge, check_merge
 from clusterkit.store.replication.placement import USUAL_COPIES
+from clusterkit.store.sql.backend import SqlBackend
+from clusterkit.store.sql.database import database_of
 from clusterkit.store.store import Store
 from clusterkit.store.updates import Updates
 from clusterkit.wire.payload import decode_plain
@@ -32,6 +34,8 @@ logger = logging.getLogger("clusterkit.store")
 class Stores:
     """The stores of a node: call it with a name to get a `Store`. All members hold replicas as soon as one uses a store.
 
+    A node with a ``database`` keeps its stores there instead, and ignores ``copies``: see docs/storage.md.
+
     A node with a state directory keeps its replicas there, in ``store.sqlite``; otherwise they are in memory. If it starts with a
     file that cannot be used, `Node.open` raises `StoreError`. If the file fails later, the node logs an error and holds no
     replicas until it is restarted; its program continues to use the replicas of the other members.
@@ -40,7 +44,8 @@ class Stores:
     def __init__(self, node: Host) -> None:
         self._merges: dict[str, Merge] = {}
         self._copies: dict[str, int] = {}  # of the stores that do not have the usual number
-        self.backend: Backend = RingBackend(node, self._merges)
+        database = database_of(node)
+        self.backend: Backend = RingBackend(node, self._merges) if database is None else SqlBackend(node, database)
         """Where the values are kept. Not part of the public interface."""
         self.backup_source = Source(cast("BackupHost", node), self.backend, self._merges)
         self.backup_target = NodeTarget(cast("BackupHost", node), self.backend)
@@ -87,7 +92,7 @@ class Stores:
     def _check_of(self, name: str, copies: int) -> CopiesCheck:
         if (check := self._checks.get((name, copies))) is None:
             check = self._checks[name, copies] = CopiesCheck(self._kernel, self.backend, self._tasks, name, copies)
-            if self._is_closing:
+            if self._is_closing or isinstance(self.backend, SqlBackend):  # a database ignores `copies`
                 check.stop()
         return check
 

@@ -67,7 +67,9 @@ class LocalCluster:
             raise UsageError(f"node {name} is running already")
         seeds = [node.id.address for node in self.running]
         address = f"{name}@127.0.0.1:{self._ports.get(name, 0)}"
-        node = await Node(address, cookie=COOKIE, config=self._config, state_dir=self._state_dir(name)).__aenter__()
+        node = await Node(
+            address, cookie=COOKIE, config=self._config, state_dir=self._state_dir(name), database=""
+        ).__aenter__()
         self._locks.attach(node)
         self._ports[name] = node.id.port
         try:

@@ -17,12 +17,12 @@ class LockService:
         self._registers: dict[str, Versioned] = {}
 
     def attach(self, node: Node, is_reachable: Callable[[], bool] = lambda: True) -> None:
-        """Keep the locks of a node here, unless its `Config` names voters or an etcd."""
+        """Keep the locks of a node here, unless it has a database or its `Config` names voters or an etcd."""
 
         async def connect() -> tuple[Registers, str]:
             return _Connection(self._registers, is_reachable), "a test cluster"
 
-        node.locks.place.default = connect
+        node.locks.place.default = node.locks.place.default or connect
 
 
 class _Connection:

@@ -36,7 +36,8 @@ from clusterkit.testing.sim_cluster import names
 _COOKIE_SIZE = 32
 _MEETING = 30.0  # seconds in which an observer must know every node
 _POLL = 0.01
-_NOT_INHERITED = {"CLUSTERKIT_STATE_DIR": "", "CLUSTERKIT_SEEDS": ""}  # they lead to the user's real cluster
+# These lead to the user's real cluster.
+_NOT_INHERITED = {"CLUSTERKIT_STATE_DIR": "", "CLUSTERKIT_SEEDS": "", "CLUSTERKIT_DATABASE": ""}
 
 
 class ProcessCluster:
@@ -103,7 +104,7 @@ class ProcessCluster:
     @contextlib.asynccontextmanager
     async def observer(self, name: str = "observer", config: Config | None = None) -> AsyncIterator[Node]:
         """Start a member of the ring in this process, to call the other nodes from. It knows all of them."""
-        async with Node(f"{name}@127.0.0.1:0", cookie=self.cookie, config=config) as node:
+        async with Node(f"{name}@127.0.0.1:0", cookie=self.cookie, config=config, database="") as node:
             node.locks.place.default = partial(node.locks.place.open_file, find_folder(self._environment))
             await node.ring.join(self._ring, list(self._addresses.values()))
             async with asyncio.timeout(_MEETING):

@@ -15,9 +15,12 @@ from clusterkit.errors import (
     PeerFull,
     PeerLeaving,
     VersionMismatch,
+    WrongDatabase,
     WrongRing,
 )
 from clusterkit.wire.proof import Party, Role, Status
+
+_DATABASES = {"": "no database", "sqlite": "a SQLite database", "postgresql": "a PostgreSQL database"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +43,7 @@ def judge(caller: Party, here: Here) -> Status:
         return Status.VERSION
     if (caller.name, caller.boot) == (me.name, me.boot):
         return Status.SELF
-    if (node and not caller.ring) or (caller.ring and caller.ring != me.ring):
+    if (node and (not caller.ring or caller.database != me.database)) or (caller.ring and caller.ring != me.ring):
         return Status.RING
     if node and (verdict := _judge_name(caller, here)) is not Status.ACCEPT:
         return verdict
@@ -70,7 +73,7 @@ def refusal(status: Status, responder: Party, me: Party) -> JoinError:
         case Status.RING if not responder.ring:
             return NotInRing(f"{who} is not in a ring yet")
         case Status.RING:
-            return WrongRing(f"{who} is in ring {responder.ring!r}, not in {me.ring!r}")
+            return _wrong_ring(responder, me)
         case Status.OLD_BOOT:
             return OldIncarnation(f"{who} knows a later incarnation of {me.name!r}", responder.boot)
         case Status.NAME_TAKEN:
@@ -81,3 +84,21 @@ def refusal(status: Status, responder: Party, me: Party) -> JoinError:
             return PeerLeaving(f"{who} is leaving")
         case _:
             return PeerFull(f"{who} accepts no more links")
+
+
+def _wrong_ring(responder: Party, me: Party) -> WrongRing:
+    who = f"node {responder.name!r}"
+    if responder.ring != me.ring or responder.database == me.database:
+        return WrongRing(f"{who} is in ring {responder.ring!r}, not in {me.ring!r}")
+    theirs, mine = responder.database.split("-"), me.database.split("-")
+    if theirs[0] == mine[0] == "sqlite" and theirs[2] != mine[2]:
+        return WrongDatabase(
+            f"{who} keeps the data of ring {me.ring!r} in a SQLite database on another machine than {me.name!r}. SQLite"
+            " serves one machine: on several, use database='postgresql://...', or state_dir= without a database"
+        )
+    other = "another one" if theirs[0] == mine[0] else _DATABASES[mine[0]]
+    return WrongDatabase(
+        f"{who} of ring {me.ring!r} has {_DATABASES[theirs[0]]}, and {me.name!r} has {other}: give all members the same"
+        " database= or CLUSTERKIT_DATABASE. To change it, stop the whole ring, and move its data with"
+        " `clusterkit store export` and `clusterkit store import`"
+    )

@@ -256,7 +256,7 @@ class Initiator(_Handshake):
         me = self._me
         if responder.version != me.version:
             return refusal(Status.VERSION, responder, me)
-        if responder.ring != me.ring and (me.ring or me.role is Role.NODE):
+        if (responder.ring, responder.database) != (me.ring, me.database) and (me.ring or me.role is Role.NODE):
             return refusal(Status.RING, responder, me)
         if self._expected is not None and responder.name != self._expected:
             return WrongNode(f"dialled {self._expected!r}, but {responder.name!r} answered")
@@ -317,12 +317,13 @@ class Responder(_Handshake):
         if role not in (Role.NODE, Role.CLIENT):
             raise ProtocolError(f"invalid role {role} in a proof", proven=True)
         self.next_deadline = self._whole
-        return Party(caller.name, caller.boot, caller.ring, Role(role), caller.version)
+        return Party(caller.name, caller.boot, caller.ring, Role(role), caller.version, caller.database)
 
     def _answer(self, caller: Party, verdict: Judged) -> list[Effect]:
         key = self._key
         _, key_r = expand(key, b"clusterkit/1 auth", self._t1)
-        me = Party(self._me.name, verdict.boot, self._me.ring, version=self._me.version)
+        database = self._me.database if caller.role is Role.NODE else ""  # a client sees the plain ring id
+        me = Party(self._me.name, verdict.boot, self._me.ring, version=self._me.version, database=database)
         auth_r = proof(4, me, verdict.status, lambda body: hmac.digest(key_r, self._auth_i + body, "sha256"))
         self.next_deadline = None
         if verdict.status is not Status.ACCEPT:

@@ -14,6 +14,7 @@ rules by which a listener accepts a caller.
 
 import hashlib
 import hmac
+import re
 from collections.abc import Callable, Sequence
 from enum import IntEnum
 
@@ -28,6 +29,8 @@ NONCE_SIZE = 32
 OPENING_SIZE = 37
 AUTH_LENGTHS = range(46, 174)
 MAX_COOKIES = 4
+MAX_RING_WITH_DATABASE = 39  # characters: the identity of the database takes the rest of the ring field
+_RING_AND_DATABASE = re.compile(r"(.+)\.(sqlite-[0-9a-f]{12}-[0-9a-f]{4}|postgresql-[0-9a-f]{12})")
 
 
 class Role(IntEnum):
@@ -60,6 +63,11 @@ class Party:
     ring: str = ""
     role: Role = Role.NODE
     version: int = VERSION
+    database: str = ""
+    """The identity of the node's database, if it has one; for SQLite it ends with the machine's identity.
+
+    It travels as a suffix of the ring id, so a release that knows no databases sees another ring and does not join.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +145,8 @@ def check_opening(data: bytes, kind: int) -> None:
 
 def proof(kind: int, party: Party, flag: int, sign: Callable[[bytes], bytes]) -> bytes:
     """Return an AUTH_I (kind 3, flag = role) or AUTH_R (kind 4, flag = status)."""
-    ring, name = party.ring.encode(), party.name.encode()
+    ring = (f"{party.ring}.{party.database}" if party.ring and party.database else party.ring).encode()
+    name = party.name.encode()
     fields = bytes((kind, party.version, flag)) + party.boot.to_bytes(8, "big")
     fields += bytes((len(ring),)) + ring + bytes((len(name),)) + name
     body = (len(fields) + 32).to_bytes(2, "big") + fields
@@ -155,6 +164,8 @@ def parse_proof(data: bytes, kind: int) -> tuple[Party, int]:
         raise ProtocolError("invalid fields in a proof", proven=True)
     if not NAME.fullmatch(name) or (ring and not NAME.fullmatch(ring)):
         raise ProtocolError("invalid name in a proof", proven=True)
+    if (match := _RING_AND_DATABASE.fullmatch(ring)) is not None:
+        return Party(name, boot, match[1], Role.NODE, version, match[2]), flag
     return Party(name, boot, ring, Role.NODE, version), flag
 
 

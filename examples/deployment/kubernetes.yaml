@@ -29,7 +29,7 @@ spec:
       securityContext:
         runAsUser: 1000
         runAsNonRoot: true
-        fsGroup: 1000 # may read the cookie
+        fsGroup: 1000 # may read the cookie, and write the state
       containers:
         - name: node
           image: counter:1
@@ -54,6 +54,8 @@ spec:
               value: dns+tcp://counter:7022
             - name: CLUSTERKIT_COOKIE_FILE
               value: /run/secrets/clusterkit/cookie:/run/secrets/clusterkit/cookie.next
+            - name: CLUSTERKIT_STATE_DIR
+              value: /var/lib/counter/state
           readinessProbe:
             exec:
               command: [clusterkit, ping]
@@ -69,8 +71,18 @@ spec:
             - name: cookies
               mountPath: /run/secrets/clusterkit
               readOnly: true
+            - name: state
+              mountPath: /var/lib/counter
       volumes:
         - name: cookies
           secret:
             secretName: clusterkit
             defaultMode: 0400
+  volumeClaimTemplates: # each pod gets its volume back after a restart
+    - metadata:
+        name: state
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            storage: 1Gi

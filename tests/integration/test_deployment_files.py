@@ -131,6 +131,10 @@ async def test_the_image_runs_as_kubernetes_starts_it(tmp_path: Path, port: int,
         Path(container["volumeMounts"][0]["mountPath"])
     }
     here = {"CLUSTERKIT_SEEDS": f"dns+tcp://localhost:{port}", "CLUSTERKIT_COOKIE_FILE": cookies}
+    volume = container["volumeMounts"][1]
+    assert Path(given["CLUSTERKIT_STATE_DIR"]).parent == Path(volume["mountPath"])
+    assert [claim["metadata"]["name"] for claim in pod_set["spec"]["volumeClaimTemplates"]] == [volume["name"]]
+    here["CLUSTERKIT_STATE_DIR"] = str(tmp_path / "state")
     environment = image(tmp_path)
     [command] = [json.loads(step) for kind, step in steps() if kind == "CMD"]
     async with running(command, given | here | environment, tmp_path / "app"):

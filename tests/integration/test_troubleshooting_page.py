@@ -67,6 +67,8 @@ async def errors_at_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> As
     yield await text_of(opened("a@127.0.0.1:0"))
     yield await text_of(opened())
     yield await text_of(opened("chat", seeds=["127.0.0.1"]))
+    async with Node("shop"):
+        yield await text_of(opened("shop", database=f"sqlite:///{tmp_path}/shop.db"))
     yield await text_of(opened("a@127.0.0.1:0", cookie="short"))
     yield await text_of(opened("127.0.0.1:7022", cookie=COOKIE))
     yield await text_of(opened("a@0.0.0.0:7022", cookie=COOKIE))

@@ -40,7 +40,7 @@ def test_every_error_is_made_from_a_message_and_caught_by_all_its_bases(name: st
     assert isinstance(error, ClusterError)
     assert str(error) == "what is wrong"
     for base in drawn()[name][1:]:
-        assert isinstance(error, getattr(builtins, base))
+        assert isinstance(error, CLASSES.get(base) or getattr(builtins, base))
 
 
 @pytest.mark.parametrize("name", [name for name, kind in CLASSES.items() if issubclass(kind, CallError)])

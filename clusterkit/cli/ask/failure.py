@@ -29,6 +29,7 @@ from clusterkit.errors import (
     UnknownNode,
     UnsupportedPayload,
     VersionMismatch,
+    WrongDatabase,
     WrongNode,
     WrongRing,
 )
@@ -37,6 +38,7 @@ SAME_COOKIE = "both sides need the same cookie, in CLUSTERKIT_COOKIE or --cookie
 _INTO_A_RING = "`clusterkit join RING --seed HOST:PORT` joins one"
 _ITS_OWN_WAY = "the node dials that address itself: it must be reachable from there"
 _AS_IT_SEES_IT = "-d NAME asks another member"
+_SAME_DATABASE = "all members of a ring need the same --database, or none"
 _NAME_OF_ITS_OWN = "names are unique in a ring: choose another name, or stop the node that has it"
 _OTHER_PROTOCOL = "another program listens there, or only one side uses TLS"
 _MOST_NAMED = 12  # members that a hint names
@@ -115,6 +117,7 @@ _ANSWERS: tuple[tuple[type[Exception], ExitCode, str, str], ...] = (  # the firs
     (NameConflict, ExitCode.REFUSED, "name-conflict", _NAME_OF_ITS_OWN),
     (AuthFailed, ExitCode.COOKIE, "cookie", SAME_COOKIE),
     (WrongNode, ExitCode.WRONG, "wrong-node", "another node answers at that address"),
+    (WrongDatabase, ExitCode.WRONG, "wrong-database", _SAME_DATABASE),
     (WrongRing, ExitCode.WRONG, "wrong-cluster", "both rings must have the same ID"),
     (
         VersionMismatch,
@@ -196,7 +199,7 @@ def _unreachable(error: OSError, where: str) -> Failure:
     return Failure(ExitCode.UNREACHABLE, "unreachable", f"cannot reach {where}: {error.strerror or error}", hint)
 
 
-def of_start(error: ClusterError) -> Failure:
+def of_start(error: ClusterError) -> Failure:  # noqa: PLR0911 - one for each kind of error
     """Create the failure for a node that could not start or join."""
     match error:
         case ListenError():
@@ -204,6 +207,8 @@ def of_start(error: ClusterError) -> Failure:
             return Failure(ExitCode.REFUSED, "listen", str(error), hint)
         case AuthFailed():
             return Failure(ExitCode.COOKIE, "cookie", f"the seed refused the cookie ({error})", SAME_COOKIE)
+        case WrongDatabase():
+            return Failure(ExitCode.WRONG, "wrong-database", str(error), _SAME_DATABASE)
         case WrongRing():
             hint = "--ring must be the ring of the seed: `clusterkit -H HOST -p PORT ping` shows it"
             return Failure(ExitCode.WRONG, "wrong-ring", str(error), hint)

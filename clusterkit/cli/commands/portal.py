@@ -94,11 +94,11 @@ def portal(
 ) -> int:
     """Serve keys and values to programs in any language, until Ctrl-C or SIGTERM.
 
-    Alone it keeps the keys in memory or in a file. With --ring it is the node NAME@HOST:PORT of a ring: every Portal of the ring
+    Alone it keeps the keys in memory, in a file or in a --database. With --ring it is the node NAME@HOST:PORT of a ring: every Portal of the ring
     serves the same keys, and they survive the death of any member.
     """
     from clusterkit.cli.run.packages import check_packages  # noqa: PLC0415 - so that a command costs only what it needs
-    from clusterkit.cli.run.portal import run_alone, run_member  # noqa: PLC0415
+    from clusterkit.cli.run.portal import run_alone, run_member, run_with_database  # noqa: PLC0415
     from clusterkit.transport.capacity import raise_file_limit  # noqa: PLC0415
 
     check_packages("`clusterkit portal`", {"google.protobuf": "protobuf"})
@@ -107,6 +107,10 @@ def portal(
     if ring is None:
         _check_alone()
         servers = [*_servers(portal, _choose_tls(tls, tls_of(settings, options))), *more]
+        if data is None and options["database"]:
+            return run_with_database(options["database"], servers, debug=settings.debug)
+        if options["database"] and _is_given("database"):
+            raise usage("--data and --database exclude each other", _ALONE)
         return run_alone(data, servers, debug=settings.debug)
     if data is not None:
         raise usage("--data and --ring exclude each other", "on a ring, --state-dir DIR keeps the keys on disk")
@@ -144,12 +148,17 @@ def _choose_tls(wanted: bool | None, given: "TLS | None") -> "TLS | None":
     return None if wanted is False else given
 
 
+def _is_given(option: str) -> bool:
+    """Return whether an option is on the command line or in the file of --config."""
+    source = click.get_current_context().get_parameter_source(option)
+    return source in {ParameterSource.COMMANDLINE, ParameterSource.DEFAULT_MAP}
+
+
 def _check_alone() -> None:
     """Reject options that have no effect without a ring. Variables may be set for other commands."""
     context = click.get_current_context()
     for option in context.command.params:
-        source = context.get_parameter_source(str(option.name))
-        if option.name in _OF_A_MEMBER and source in {ParameterSource.COMMANDLINE, ParameterSource.DEFAULT_MAP}:
+        if option.name in _OF_A_MEMBER and _is_given(str(option.name)):
             name = option.opts[0] if isinstance(option, click.Option) else "NAME@HOST:PORT"
             raise usage(f"{name} needs --ring ID", _ALONE)
     if (file := context.meta.get(SETTINGS_OF_FILE)) and file.values:

@@ -123,6 +123,12 @@ MEMBER_OPTIONS = (
         help="Directory for state kept between restarts.",
     ),
     click.option(
+        "--database",
+        envvar="CLUSTERKIT_DATABASE",
+        metavar="URL",
+        help="Keep stores, actors and locks in this database: sqlite:///FILE or postgresql://USER@HOST/NAME.",
+    ),
+    click.option(
         "--cookie-file",
         multiple=True,
         metavar="FILE",

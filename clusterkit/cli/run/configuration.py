@@ -16,9 +16,10 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import table
 from clusterkit.core.identity import format_host_port
 from clusterkit.core.text import one_line
+from clusterkit.errors import ConfigError
 from clusterkit.wire.proof import VERSION
 
-_OF_START = ("address", "ring", "listen", "seeds", "state_dir")
+_OF_START = ("address", "ring", "listen", "seeds", "state_dir", "database")
 _NONE = "-"
 
 
@@ -64,7 +65,19 @@ def _no_color(settings: Settings, environ: Mapping[str, str]) -> Setting:
 
 def _of_variable(environ: Mapping[str, str], name: str) -> Setting:
     variable = f"CLUSTERKIT_{name.upper()}"
-    return Setting(environ[variable], variable) if environ.get(variable) else Setting(None, "default")
+    if not environ.get(variable):
+        return Setting(None, "default")
+    return Setting(_shown_database(environ) if name == "database" else environ[variable], variable)
+
+
+def _shown_database(environ: Mapping[str, str]) -> str:
+    """Return the URL of the database without its password."""
+    from clusterkit.store.sql.url import find_url  # noqa: PLC0415 - so that a command costs only what it needs
+
+    try:
+        return str(find_url(None, environ))
+    except ConfigError:
+        return "not a valid URL"
 
 
 def _of_config(environ: Mapping[str, str]) -> dict[str, Setting]:

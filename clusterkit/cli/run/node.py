@@ -52,6 +52,7 @@ class StartPlan:
     app_name: str = ""
     join_timeout: float = 10.0
     state_dir: str | None = None
+    database: str | None = field(default=None, repr=False)  # it may have a password
     metrics: tuple[str, int] | None = None
     tls: TLS | None = None
     config: Config = field(default_factory=Config)
@@ -169,7 +170,13 @@ async def _run(plan: StartPlan, cookies: list[bytes]) -> None:
 
 def _node(plan: StartPlan, cookies: list[bytes]) -> Node:
     return Node(
-        plan.address, listen=plan.listen, cookie=cookies, tls=plan.tls, config=plan.config, state_dir=plan.state_dir
+        plan.address,
+        listen=plan.listen,
+        cookie=cookies,
+        tls=plan.tls,
+        config=plan.config,
+        state_dir=plan.state_dir,
+        database=plan.database,
     )
 
 

@@ -1,4 +1,4 @@
-"""``clusterkit portal``: servers for the keys of one store, which is a file, memory, or that of a ring.
+"""``clusterkit portal``: servers for the keys of one store, which is a file, memory, a database, or a ring's store.
 
 Rules: the first line contains the address (programs read it); each server is one function, which gets the store, and yields
 the line to print once it serves; all of them close before the store does.
@@ -11,6 +11,7 @@ from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import TypeAlias
+from zlib import crc32
 
 from clusterkit.cli.ask.failure import ExitCode, of_start, usage
 from clusterkit.cli.run.node import StartPlan, log_warnings, run_node, say
@@ -20,10 +21,12 @@ from clusterkit.node import Node
 from clusterkit.runtime import Tasks
 from clusterkit.signals import wait_for_signal
 from clusterkit.store.local import LocalStore
+from clusterkit.store.sql.url import find_url
 from clusterkit.store.store import Store
 from clusterkit.transport.tls import TLS
 
 Server: TypeAlias = Callable[[LocalStore | Store], AbstractAsyncContextManager[str]]
+OpenStore: TypeAlias = Callable[[], AbstractAsyncContextManager[LocalStore | Store]]
 
 STORE = "portal"
 """The name of the ring's store that all Portals serve."""
@@ -88,23 +91,42 @@ def run_member(plan: StartPlan, servers: Sequence[Server]) -> int:
 
 def run_alone(data: str | None, servers: Sequence[Server], *, debug: bool) -> int:
     """Serve a file, or memory, until a signal; raises `Failure`."""
-    if not debug:
-        log_warnings()
     path = None if data is None else Path(data)
     if path is not None and path.is_dir():
         path /= _FILE
+    return _run_store(lambda: LocalStore(path), servers, debug=debug)
+
+
+def run_with_database(database: str, servers: Sequence[Server], *, debug: bool) -> int:
+    """Serve the keys in a database until a signal; raises `Failure`.
+
+    The Portals of this machine that have the same database form a group, so that they wake each other's watchers.
+    """
+
+    @asynccontextmanager
+    async def open_store() -> AsyncIterator[Store]:
+        group = f"portal-{crc32(str(find_url(database, {})).encode()):08x}"
+        async with Node(group, database=database) as node:
+            yield node.store(STORE)
+
+    return _run_store(open_store, servers, debug=debug)
+
+
+def _run_store(open_store: OpenStore, servers: Sequence[Server], *, debug: bool) -> int:
+    if not debug:
+        log_warnings()
     try:
-        asyncio.run(_run(path, servers))
+        asyncio.run(_run(open_store, servers))
     except ClusterError as error:
         raise of_start(error) from error
     return ExitCode.OK
 
 
-async def _run(path: Path | None, servers: Sequence[Server]) -> None:
+async def _run(open_store: OpenStore, servers: Sequence[Server]) -> None:
     tasks = Tasks("portal", logged=False)
     signalled = tasks.spawn(wait_for_signal(), "signal")
     try:
-        async with LocalStore(path) as store:
+        async with open_store() as store:
             serving = tasks.spawn(_serve(store, servers), "servers")
             await asyncio.wait({signalled, serving}, return_when=asyncio.FIRST_COMPLETED)
             if serving.done():

@@ -101,7 +101,7 @@ async def test_a_process_that_has_ended_is_known(registers: OneMachine, tmp_path
     try:
         assert not other.has_ended("a/1")
         assert not other.has_ended("b/1")  # unknown
-        registers._sessions["a/1"].close()  # as the system does when the process ends
+        registers._sessions._own["a/1"].close()  # as the system does when the process ends
         assert other.has_ended("a/1")
     finally:
         await other.aclose()
@@ -113,7 +113,7 @@ async def test_a_process_that_has_ended_is_known(registers: OneMachine, tmp_path
 async def test_sessions_of_ended_processes_are_freed_at_the_start(registers: OneMachine, tmp_path: Path) -> None:
     await registers.begin("a/1")
     await registers.change("session/a/1", Versioned(0, None), b"lease", durable=False)
-    registers._sessions["a/1"].close()
+    registers._sessions._own["a/1"].close()
     await (await open_at(tmp_path / "locks")).aclose()
     assert (await registers.read("session/a/1")).value is None
 

@@ -1,0 +1,85 @@
+"""`DatabaseRegisters`: the registers of the locks in the node's SQLite or PostgreSQL database.
+
+They are rows in the table of the stores, and `clusterkit.store.sql.plan` has their rules. Every change is durable.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+from clusterkit.locks.files import explained
+from clusterkit.locks.registers import Registers, Versioned
+from clusterkit.locks.session import register_of
+from clusterkit.locks.session_files import SessionFiles
+from clusterkit.runtime import Threads
+from clusterkit.store.protocol.operations import OK, KeyOperation
+from clusterkit.store.sql.database import Database, key_range
+from clusterkit.store.sql.dialect import USED_REGISTERS
+from clusterkit.store.sql.plan import CHANGE_REGISTER, READ_REGISTER, REGISTER
+from clusterkit.store.sql.url import SqliteUrl
+
+T = TypeVar("T")
+
+
+class DatabaseRegisters:
+    """Registers in a database that the node has opened, and closes."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        url = database.url
+        self._files = SessionFiles(Path(f"{url.path}-sessions")) if isinstance(url, SqliteUrl) else None
+        self._thread = Threads(1, "clusterkit/locks")
+
+    async def read(self, key: str) -> Versioned:
+        """Return what a register has."""
+        _, value, version, *_ = await self._database.submit(KeyOperation(READ_REGISTER, 0, REGISTER + key))
+        return Versioned(int(version), value)
+
+    async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:  # noqa: ARG002
+        """Replace a value if its version is still the one that was seen."""
+        operation = KeyOperation(CHANGE_REGISTER, 0, REGISTER + key, value, version=str(seen.version))
+        code, value, version, *_ = await self._database.submit(operation)
+        return code == OK, Versioned(int(version), value)
+
+    async def keys(self, prefix: str, most: int) -> list[str]:
+        """List the registers that have a value."""
+        rows = await self._database.query(USED_REGISTERS, *key_range(REGISTER + prefix), most)
+        return [key.decode().removeprefix(REGISTER) for (key,) in rows]
+
+    def has_ended(self, session: str) -> bool:
+        """Return whether the process of a session has ended. With PostgreSQL only its lease tells."""
+        return self._files is not None and self._files.has_ended(session)
+
+    async def begin(self, session: str) -> None:
+        """Lock a file for a session, and free the registers of those whose process has ended."""
+        if (files := self._files) is None:
+            return
+        await self._run(files, partial(files.folder.mkdir, mode=0o700, exist_ok=True))
+        for ended in await self._run(files, files.ended):
+            key = register_of(ended)
+            await self.change(key, await self.read(key), None, durable=False)
+            await self._run(files, partial(files.forget, ended))
+        await self._run(files, partial(files.begin, session))
+
+    async def end(self, session: str) -> None:
+        """Release the file of a session."""
+        if self._files is not None:
+            await self._run(self._files, partial(self._files.end, session))
+
+    async def aclose(self) -> None:
+        """Release the files of all sessions."""
+        if self._files is not None:
+            await self._run(self._files, self._files.close)
+
+    async def _run(self, files: SessionFiles, work: Callable[[], T]) -> T:
+        def explain() -> T:
+            with explained(files.folder):
+                return work()
+
+        return await self._thread.run(explain)
+
+
+async def open_registers(database: Database) -> tuple[Registers, str]:
+    """Return the registers in a database and their identity, for `clusterkit.locks.places.LockPlace.default`."""
+    return DatabaseRegisters(database), database.identity

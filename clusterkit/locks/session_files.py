@@ -1,0 +1,63 @@
+"""How the processes of one machine know immediately that a holder of locks has ended.
+
+Each session has a file that its process keeps locked. The system releases the lock of a process that ends, so its locks
+are free immediately. A stopped process keeps it: there the lease counts. The methods block, and raise `OSError`.
+"""
+
+from pathlib import Path
+
+from clusterkit.forks import keep_from_children
+from clusterkit.storage.local_group import LockedFile
+
+_NEW = ".new"
+
+
+class SessionFiles:
+    """The files of all sessions, in a folder that exists."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self._own: dict[str, LockedFile] = {}
+
+    def _path(self, session: str) -> Path:
+        return self.folder / session.replace("/", "@")
+
+    def begin(self, session: str) -> None:
+        """Lock a file for a session, until it or this process ends."""
+        path = self._path(session)
+        new = path.with_name(f"{path.name}{_NEW}")
+        file = LockedFile(new)
+        keep_from_children(file)
+        new.rename(path)  # so that others only see it locked
+        self._own[session] = file
+
+    def end(self, session: str) -> None:
+        """Release and remove the file of a session of this process."""
+        if (file := self._own.pop(session, None)) is not None:
+            self.forget(session)
+            file.close()
+
+    def has_ended(self, session: str) -> bool:
+        """Return whether the process of a session has ended: nobody locks its file."""
+        path = self._path(session)
+        if not path.exists():
+            return False
+        try:
+            LockedFile(path, shared=True).close()
+        except OSError:
+            return False
+        return True
+
+    def ended(self) -> list[str]:
+        """List the sessions whose process has ended."""
+        sessions = (path.name.replace("@", "/") for path in self.folder.iterdir() if path.suffix != _NEW)
+        return [session for session in sessions if self.has_ended(session)]
+
+    def forget(self, session: str) -> None:
+        """Remove the file of a session."""
+        self._path(session).unlink(missing_ok=True)
+
+    def close(self) -> None:
+        """End all sessions of this process."""
+        for session in list(self._own):
+            self.end(session)

@@ -1,0 +1,85 @@
+"""Keeps other processes from discarding the write-ahead log of a shared SQLite file while this process uses it.
+
+SQLite marks a database as in use with POSIX locks, and a process loses those when it closes *any* descriptor of the file:
+after a backup job in a web worker has copied the folder, for example. The next process to close the database would
+delete the log, and with it later writes of this one. So the same bytes are locked here once more, with locks that belong
+to one descriptor. Only Linux has such locks; elsewhere a pin does nothing.
+
+The offsets are in https://sqlite.org/fileformat.html ("The Lock-Byte Page") and in SQLite's os_unix.c (UNIX_SHM_DMS).
+"""
+
+import os
+import struct
+import sys
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from clusterkit.forks import run_in_children
+
+_RANGES = {"": (0x40000002, 510), "-shm": (128, 1)}  # the first byte and the length, by the suffix of the file
+
+
+class _Pins:
+    """The descriptors of this process, by device and inode. Closing one would drop the locks of its other connections."""
+
+    def __init__(self) -> None:
+        self.descriptors: dict[tuple[int, int], list[int]] = {}
+        self.forget()
+
+    def forget(self) -> None:
+        """Start again in a forked child, which must not keep the locks of its parent."""
+        for descriptors in self.descriptors.values():
+            for descriptor in descriptors:
+                os.close(descriptor)
+        self.guard = threading.Lock()
+        self.descriptors = {}
+        self.users: Counter[tuple[int, int]] = Counter()
+
+
+_PINS = _Pins()
+run_in_children(_PINS.forget)
+
+
+class WalPin:
+    """Pins a database in WAL mode that a connection of this process has read. Raises `OSError`."""
+
+    def __init__(self, path: Path) -> None:
+        status = path.stat()
+        self._file: tuple[int, int] | None = status.st_dev, status.st_ino
+        with _PINS.guard:
+            if sys.platform == "linux" and not _PINS.users[self._file]:
+                descriptors = _PINS.descriptors.setdefault(self._file, [])
+                for suffix, (first, length) in _RANGES.items():
+                    descriptors.append(os.open(f"{path}{suffix}", os.O_RDONLY))
+                    _lock(descriptors[-1], first, length, is_held=True)
+            _PINS.users[self._file] += 1
+
+    @contextmanager
+    def released(self) -> Iterator[None]:
+        """End the pin. Close the connections in the block: the last one of all processes then removes the log."""
+        with _PINS.guard:
+            descriptors = []
+            if self._file is not None:
+                _PINS.users[self._file] -= 1
+                if not _PINS.users[self._file]:
+                    del _PINS.users[self._file]
+                    descriptors = _PINS.descriptors.pop(self._file, [])
+                self._file = None
+            for descriptor in descriptors:
+                _lock(descriptor, 0, 0, is_held=False)
+            try:
+                yield
+            finally:
+                for descriptor in descriptors:
+                    os.close(descriptor)
+
+
+def _lock(descriptor: int, first: int, length: int, *, is_held: bool) -> None:
+    import fcntl  # noqa: PLC0415 - POSIX only
+
+    kind = fcntl.F_RDLCK if is_held else fcntl.F_UNLCK
+    with suppress(OSError, AttributeError):  # some sandboxes do not have these locks
+        fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, struct.pack("hhqqi4x", kind, os.SEEK_SET, first, length, 0))

@@ -1,0 +1,106 @@
+"""The lock that the writers of a shared SQLite file take in turn: ``<file>-lock``.
+
+SQLite before 3.51.3 can corrupt a WAL database when two connections write or checkpoint at the same instant
+(https://sqlite.org/wal.html, "The WAL-Reset Bug"). A checkpoint runs inside the commit that triggers it, so a lock around
+each transaction keeps them all apart. Closing a connection needs no lock: it checkpoints only when it has the database
+to itself.
+
+The system releases the lock when its process ends. All functions block.
+"""
+
+import os
+import re
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from clusterkit.forks import keep_from_children
+from clusterkit.runtime import machine_time
+
+try:
+    import fcntl
+except ImportError:  # Windows, where only SQLite's own locks apply
+    fcntl = None  # type: ignore[assignment]
+
+_PAUSE = threading.Event()  # never set: a thread waits for it between two attempts
+_FIRST_PAUSE, _LAST_PAUSE = 0.0001, 0.002  # seconds
+
+
+class WriterLock:
+    """One connection's handle of the lock of a file. Use it from one thread at a time. Raises `OSError`."""
+
+    def __init__(self, database: Path) -> None:
+        self.path = Path(f"{os.path.realpath(database)}-lock")
+        self._descriptor = -1
+        self._descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT, _mode_of(database))
+        self._pid = b"%10d\n" % os.getpid()
+        keep_from_children(self)
+
+    def fileno(self) -> int:
+        """Return the descriptor; -1 when it is closed."""
+        return self._descriptor
+
+    @contextmanager
+    def held(self, timeout: float | None = None) -> Iterator[None]:
+        """Hold the lock during a block. After ``timeout`` seconds, raise a `TimeoutError` that names the holder."""
+        if fcntl is None:
+            yield
+            return
+        if timeout is None:
+            fcntl.flock(self._descriptor, fcntl.LOCK_EX)
+        else:
+            self._poll(machine_time() + timeout)
+        try:
+            with suppress(OSError):  # a full disk is for SQLite to report
+                os.pwrite(self._descriptor, self._pid, 0)
+            yield
+        finally:
+            with suppress(OSError):  # a child that was forked in the block no longer has the descriptor
+                fcntl.flock(self._descriptor, fcntl.LOCK_UN)
+
+    def _poll(self, deadline: float) -> None:
+        pause = _FIRST_PAUSE
+        while True:
+            with suppress(BlockingIOError):
+                return fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if machine_time() > deadline:
+                raise TimeoutError(self.describe_holder())
+            _PAUSE.wait(pause)
+            pause = min(2 * pause, _LAST_PAUSE)
+
+    def describe_holder(self) -> str:
+        """Say who holds the lock, for a process that waits for it. Any thread may call this."""
+        pid = self._listed_holder() or self._noted_holder()
+        who = f"process {pid}" if pid else "another process"
+        return f"{who} holds the write lock {self.path}: if it is stopped, continue or kill it"
+
+    def _listed_holder(self) -> str:
+        """Ask Linux, which also knows a holder that was stopped before it could note its process id."""
+        with suppress(OSError):
+            listed = rf"^\d+: FLOCK +ADVISORY +WRITE +([1-9]\d*) \w+:\w+:{self.path.stat().st_ino} "
+            if found := re.search(listed, Path("/proc/locks").read_text(), re.MULTILINE):
+                return found[1]
+        return ""
+
+    def _noted_holder(self) -> str:
+        with suppress(OSError, ValueError):
+            return str(int(self.path.read_bytes()))
+        return ""
+
+    def close(self) -> None:
+        """Close the handle. May be called twice."""
+        descriptor, self._descriptor = self._descriptor, -1
+        if descriptor >= 0:
+            os.close(descriptor)
+
+    def __del__(self) -> None:
+        self.close()
+
+
+def _mode_of(database: Path) -> int:
+    """Return the permissions of a database: every user who may write to it needs its lock."""
+    try:
+        return database.stat().st_mode & 0o666
+    except FileNotFoundError:
+        return 0o600

@@ -1,0 +1,220 @@
+"""The `clusterkit.store.backend.Backend` that keeps a node's stores in its database.
+
+A member that watches stores says so in its ring entry, as a set of bits with one for each store. After a commit the
+writer wakes those members through the mesh, which unlike LISTEN also works with SQLite and behind a pooler. A message
+that is lost, or a writer outside the ring, costs only the time until the next poll.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import lru_cache, partial
+from zlib import crc32
+
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.handlers import cast
+from clusterkit.actors.host import Host
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import ClusterError, NoQuorum, UsageError
+from clusterkit.kernel.address import Address
+from clusterkit.runtime import Tasks, rng
+from clusterkit.store.client.pages import Page, Scope
+from clusterkit.store.client.pending import OnOutcome
+from clusterkit.store.client.status import Holding, StoreStatus
+from clusterkit.store.client.watch import Source
+from clusterkit.store.limits import MAX_VALUE
+from clusterkit.store.protocol.fencing import MARK, NamedToken
+from clusterkit.store.protocol.operations import SILENT, KeyOperation, Outcome
+from clusterkit.store.replication.placement import USUAL_COPIES
+from clusterkit.store.sql import dialect as sql
+from clusterkit.store.sql.database import Database, key_range
+from clusterkit.store.sql.feed import Feed, read_page
+from clusterkit.store.sql.plan import RowChange
+
+SERVER = "clusterkit.database"
+"""The name of the actor that is woken, and the key of the watched stores in a member's metadata."""
+_OVERHEAD = 4_096  # bytes of a message in addition to one value
+_WAKE_TIMEOUT = 0.001  # seconds: a member whose outbox is full does not delay the others
+_TIDY = 0.25  # seconds between two looks for expired keys, on the first member
+_TIDY_OTHERS = 20  # the other members look this many times less often, in case that the first one is stuck
+
+
+class WakeServer(GenServer):
+    """Takes the notices of members that have committed changes."""
+
+    def __init__(self, backend: "SqlBackend") -> None:
+        self._backend = backend
+
+    @cast
+    async def wake(self, stores: int) -> None:
+        """Let the feeds of some stores read the change log."""
+        self._backend.wake(stores)
+
+
+class SqlBackend:
+    """The stores of a node that has a database. ``copies`` and partitions mean nothing here, and are ignored."""
+
+    def __init__(self, node: Host, database: Database) -> None:
+        self.max_value = min(MAX_VALUE, node.kernel.config.message_limit - _OVERHEAD)
+        """As in the ring, so that data can move there, and fits into an answer to the command line."""
+        self.operations: Counter[tuple[str, int]] = Counter()
+        self.new_request = database.new_request
+        self._kernel = node.kernel
+        self._ring = node.ring
+        self._database = database
+        self._tasks = Tasks(f"stores/{node.kernel.id.name}")
+        self._feeds: dict[str, Feed] = {}  # by the name of their store
+        self._watching: dict[str, tuple[NodeId, int]] = {}  # the other members, with the stores that they watch
+        self._is_closing = False
+        database.on_commit = self._committed
+        node.ring.presence.follow(self._look)
+        node.spawn(WakeServer(self), SERVER)
+        self._tasks.spawn(self._tidy(), "tidy")
+
+    @property
+    def is_used(self) -> bool:
+        """True: an earlier run may have stored something."""
+        return True
+
+    # -- single keys
+
+    async def do(self, operation: KeyOperation, timeout: float | None = None) -> Outcome:
+        """Read or write one key. Raises `NoQuorum` if the database does not answer in time, and `StoreError`."""
+        self._kernel.check_loop()
+        try:
+            outcome = await self._database.submit(operation, timeout)
+        except NoQuorum:
+            self.operations[operation.kind, SILENT] += 1
+            raise
+        self.operations[operation.kind, outcome[0]] += 1
+        return outcome
+
+    def submit(self, operation: KeyOperation, timeout: float, callback: OnOutcome) -> None:
+        """Start `do` without a task; ``callback`` gets the outcome or the error."""
+        try:
+            self._database.submit(operation, timeout).add_done_callback(partial(self._report, operation.kind, callback))
+        except UsageError as error:
+            self._kernel.loop.call_soon(callback, error)
+
+    def _report(self, kind: str, callback: OnOutcome, future: asyncio.Future[Outcome]) -> None:
+        if (error := future.exception()) is None:
+            self.operations[kind, future.result()[0]] += 1
+        elif isinstance(error, NoQuorum):
+            self.operations[kind, SILENT] += 1
+        callback(error or future.result())
+
+    async def stale(self, part: int, key: str) -> Outcome:
+        """Read a key: a database has no quicker way than the usual one."""
+        self._kernel.check_loop()
+        return await self._database.submit(KeyOperation("get", part, key))
+
+    # -- many keys
+
+    async def page(self, scope: Scope, after: str, timeout: float | None = None) -> Page:
+        """Return the first keys after one, in order."""
+        self._kernel.check_loop()
+        return await read_page(self._database, scope.prefix, after, timeout)
+
+    async def fences(self, copies: int, after: str, timeout: float | None = None) -> list[NamedToken]:  # noqa: ARG002
+        """Return the first fences after one, in order."""
+        self._kernel.check_loop()
+        page = await read_page(self._database, MARK, MARK + max(after, "\1"), timeout)  # the locks' rows come before
+        return [(update.key.removeprefix(MARK), int(update.packed or 0)) for update in page.updates]
+
+    async def copies_in_use(self) -> list[int]:
+        """Return one number: each lists all keys."""
+        return [USUAL_COPIES]
+
+    async def status(self, scope: Scope) -> StoreStatus:
+        """Count the keys. No member holds data, so any one may be stopped."""
+        self._kernel.check_loop()
+        try:
+            [(keys,)] = await self._database.query(sql.COUNT, *_range_of(scope))
+        except NoQuorum:
+            return StoreStatus(0, 1, 0, 0, unavailable=1, can_stop=False)
+        return StoreStatus(keys, 1, 0, 0, 0, can_stop=True)
+
+    def holding(self) -> Holding | None:
+        """Return None: this node holds no replicas."""
+        return None
+
+    # -- watches
+
+    async def watch(self, scope: Scope) -> Source:
+        """Begin to watch the keys of a scope. Raises `NoQuorum`."""
+        self._kernel.check_loop()
+        if self._is_closing:
+            raise UsageError(f"node {self._kernel.id.name} is closing: nothing can be watched any more")
+        store = scope.prefix.partition("\0")[0]
+        if (feed := self._feeds.get(store)) is None:
+            feed = self._feeds[store] = Feed(self._database, f"{store}\0", partial(self._drop_feed, store))
+            self._tasks.spawn(feed.follow(), "feed")
+            self._announce()
+        return await feed.enter(scope.prefix)
+
+    def _drop_feed(self, store: str) -> None:
+        del self._feeds[store]
+        self._announce()
+
+    def _announce(self) -> None:
+        with suppress(UsageError):  # the metadata is full: the feeds still poll
+            self._ring.presence.put(SERVER, sum({_bit_of(store.encode()) for store in self._feeds}) or None)
+
+    def _look(self, name: str) -> None:
+        member = self._ring.member(name)
+        stores = member.meta.get(SERVER) if member is not None and not member.is_out else None
+        if member is None or not isinstance(stores, int) or name == self._kernel.id.name:
+            self._watching.pop(name, None)
+        elif self._watching.get(name) != (member.node, stores):
+            self._watching[name] = member.node, stores
+            self._wake_others([member.node], stores)  # for what was committed before its announcement arrived
+
+    def _committed(self, changes: Sequence[RowChange]) -> None:
+        if self._feeds or self._watching:
+            stores = sum({_bit_of(change.key.partition(b"\0")[0]) for change in changes})
+            self.wake(stores)
+            self._wake_others([node for node, watched in self._watching.values() if watched & stores], stores)
+
+    def wake(self, stores: int) -> None:
+        """Let the feeds of some stores read the change log."""
+        for store, feed in self._feeds.items():
+            if _bit_of(store.encode()) & stores:
+                feed.news.set()
+
+    def _wake_others(self, nodes: list[NodeId], stores: int) -> None:
+        if nodes and not self._is_closing:
+            self._tasks.spawn(self._send(nodes, stores), "wake")
+
+    async def _send(self, nodes: list[NodeId], stores: int) -> None:
+        for node in nodes:
+            with suppress(ClusterError):
+                await self._kernel.cast(Address(node, SERVER), "wake", (stores,), {}, _WAKE_TIMEOUT)
+
+    # -- upkeep and the end
+
+    async def _tidy(self) -> None:
+        """Remove expired keys and old history. Any member may do it, but one is enough."""
+        chance = rng(f"tidy:{self._kernel.id.name}")
+        while True:
+            await asyncio.sleep(_TIDY)
+            if self._ring.alive[0].name == self._kernel.id.name or not chance.randrange(_TIDY_OTHERS):
+                while await self._database.tidy():
+                    pass
+
+    async def aclose(self) -> None:
+        """End the watches. Single operations continue until the node closes its database."""
+        self._is_closing = True
+        for feed in self._feeds.values():
+            feed.close()
+        await self._tasks.aclose()
+
+
+def _range_of(scope: Scope) -> tuple[bytes, bytes]:
+    """Return the bounds of the keys of a scope. Without a prefix these are the keys of all stores, without marks."""
+    return key_range(scope.prefix) if scope.prefix else (b"\1", b"\xff")
+
+
+@lru_cache(1_024)
+def _bit_of(store: bytes) -> int:
+    return 1 << crc32(store) % 63 if store else 0

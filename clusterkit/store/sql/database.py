@@ -1,0 +1,189 @@
+"""`Database`: the operations of one node on its SQLite or PostgreSQL database, in batches and with deadlines."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Sequence
+from itertools import count
+from typing import Any
+
+from clusterkit.errors import ClusterError, NoQuorum, UsageError
+from clusterkit.runtime import Tasks, entropy, now, until
+from clusterkit.store.protocol.operations import KeyOperation, Outcome
+from clusterkit.store.sql import dialect as sql
+from clusterkit.store.sql.dialect import Attempt, Dialect, Unavailable
+from clusterkit.store.sql.lane import Job, Lane, retry_delays
+from clusterkit.store.sql.plan import EXPIRE, NOTHING_READ, READ_REGISTER, Plan, Row, RowChange, Snapshot, keys_to_read
+from clusterkit.store.sql.url import DatabaseUrl
+
+logger = logging.getLogger("clusterkit.store")
+
+_NO_KEY = b"\0"  # of a change that only records a request id
+
+
+def key_range(prefix: str) -> tuple[bytes, bytes]:
+    """Return the first key that begins with a prefix, and a bound above all that do."""
+    first = prefix.encode(errors="surrogatepass")
+    return first, first + b"\xff"  # UTF-8 has no such byte
+
+
+class Database:
+    """An open database. ``timeout`` is the number of seconds that an operation may take by default."""
+
+    def __init__(self, url: DatabaseUrl, dialect: Dialect, timeout: float) -> None:
+        self.url = url
+        self.identity = dialect.identity
+        self.timeout = timeout
+        self.on_commit: Callable[[Sequence[RowChange]], object] = lambda _: None
+        self._dialect = dialect
+        self._tasks = Tasks("database")
+        self._prefix = entropy(8)
+        self._numbers = count(1)
+        self._in_doubt: list[bytes] = []  # the ids of attempts that may still commit
+        self._is_closed = False
+        self._reads = Lane(self._read, self._explain, self._tasks)
+        self._writes = Lane(self._write, self._explain, self._tasks)
+        self._locks = Lane(self._write, self._explain, self._tasks)  # a lease is renewed however many puts wait
+        self._lanes = {"get": self._reads, READ_REGISTER: self._reads} | dict.fromkeys(
+            ("put", "delete", "fence", EXPIRE), self._writes
+        )
+
+    def __repr__(self) -> str:
+        return f"<Database {self.url}>"
+
+    def new_request(self) -> bytes:
+        """Return an id that no other write has."""
+        return self._prefix + next(self._numbers).to_bytes(6)
+
+    def submit(self, operation: KeyOperation, timeout: float | None = None) -> asyncio.Future[Outcome]:
+        """Begin an operation. The future raises `NoQuorum` if the database does not answer in time, and `StoreError`."""
+        self._check_open()
+        lane = self._lanes.get(operation.kind, self._locks)
+        if not operation.request and lane is not self._reads:
+            operation = operation._replace(request=self.new_request())
+        return lane.add(operation, self.timeout if timeout is None else timeout)
+
+    async def query(self, statement: str, *arguments: Any, timeout: float | None = None) -> Sequence[Sequence[Any]]:
+        """Run a statement of `clusterkit.store.sql.dialect` that reads. Raises `NoQuorum` and `StoreError`."""
+        delays, failure = None, ""
+        try:
+            async with asyncio.timeout(self.timeout if timeout is None else timeout):
+                while True:
+                    self._check_open()
+                    try:
+                        return await self._dialect.query(statement, *arguments)
+                    except Unavailable as error:
+                        failure, delays = str(error), delays or retry_delays()
+                    await asyncio.sleep(delays.next())
+        except TimeoutError:
+            raise NoQuorum(self._explain(failure)) from None
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise UsageError("the node is closed, and so is its database")
+
+    def _explain(self, failure: str) -> str:
+        cause = self._dialect.obstacle() or failure
+        return f"database {self.url} did not answer in time{f': {cause}' if cause else ''}"
+
+    # -- batches
+
+    async def _load(self, keys: Collection[str], requests: list[bytes]) -> Snapshot:
+        rows, applied, time = {}, set(), 0.0
+        found = await self._dialect.query(sql.LOAD, [key.encode() for key in keys], requests)
+        for key, value, version, expires in found:
+            if key is not None:
+                rows[key.decode()] = Row(value, version, expires)
+            elif version is not None:
+                applied.add(version)
+            else:
+                time = expires
+        return Snapshot(rows, applied, time)
+
+    async def _read(self, batch: Sequence[Job]) -> Sequence[Outcome]:
+        operations = [job.operation for job in batch]
+        return Plan(operations, await self._load(keys_to_read(operations), [])).outcomes
+
+    async def _write(self, batch: Sequence[Job]) -> Sequence[Outcome]:
+        """Decide and commit a batch, and start again whenever another process was faster."""
+        await self._settle()
+        operations = [job.operation for job in batch]
+        keys, requests = keys_to_read(operations), [operation.request for operation in operations]
+        plan = Plan(operations, await self._load(keys, requests) if keys else NOTHING_READ)
+        while plan.changes and not await self._commit(plan, batch):
+            plan = Plan(operations, await self._load(keys, requests))
+        return plan.outcomes
+
+    async def _commit(self, plan: Plan, batch: Sequence[Job]) -> bool:
+        attempt = Attempt(self.new_request())
+        try:
+            is_committed = await self._dialect.commit(plan, attempt)
+        except BaseException:
+            if not attempt.abandon():
+                self._in_doubt.append(attempt.id)
+                written = {change.request for change in plan.changes}
+                for job in batch:
+                    if job.operation.request in written:
+                        job.executed = "maybe"
+            raise
+        if is_committed:
+            self.on_commit(plan.changes)
+        return is_committed
+
+    async def _settle(self) -> None:
+        """Make sure that no earlier attempt commits from now on.
+
+        A statement can outlive its connection. Otherwise a write could be decided again, be reported as a conflict,
+        and then be applied by its first attempt.
+        """
+        for attempt_id in tuple(self._in_doubt):
+            plan = Plan((), NOTHING_READ)
+            plan.changes.append(RowChange(_NO_KEY, None, attempt_id))
+            attempt = Attempt(self.new_request())
+            if not await self._dialect.commit(plan, attempt) and not (await self._load((), [attempt_id])).applied:
+                raise Unavailable("another transaction was faster")
+            if attempt_id in self._in_doubt:  # the other lane may have removed it
+                self._in_doubt.remove(attempt_id)
+
+    # -- upkeep
+
+    async def tidy(self) -> bool:
+        """Remove some expired keys and old history. Return whether more is left. Failures are logged."""
+        try:
+            return await self._expire() | await until(now() + self.timeout, self._trim())
+        except (ClusterError, TimeoutError) as error:
+            logger.debug("database %s was not tidied: %s", self.url, error)
+            return False
+
+    async def _expire(self) -> bool:
+        keys = [key.decode() for (key,) in await self.query(sql.EXPIRED)]
+        await asyncio.gather(*(self.submit(KeyOperation(EXPIRE, 0, key)) for key in keys))
+        return len(keys) == sql.MAX_ROWS
+
+    async def _trim(self) -> bool:
+        [(newest, first_change, first_request, age)] = await self._dialect.query(sql.HISTORY)
+        has_more = False
+        if first_change < newest and age > sql.KEPT_CHANGES + 1:  # so this happens about once a second
+            # The changes of a range are removed together, so that the log has no holes even if the clock has jumped.
+            [(end,)] = await self._dialect.query(
+                sql.OLD_CHANGES, first_change, min(newest, first_change + sql.TRIM_STEP)
+            )
+            await self._dialect.execute(sql.TRIM_CHANGES, first_change, end)
+            has_more = end == first_change + sql.TRIM_STEP
+        if newest - first_request > sql.KEPT_REQUESTS + sql.TRIM_STEP:
+            await self._dialect.execute(sql.TRIM_REQUESTS, first_request, first_request + sql.TRIM_STEP)
+            has_more = True
+        return has_more
+
+    async def aclose(self) -> None:
+        """Fail the operations that are left, and close the connections."""
+        self._is_closed = True
+        await self._tasks.aclose()
+        for lane in (self._reads, self._writes, self._locks):
+            lane.close()
+        await self._dialect.aclose()
+
+
+def database_of(node: object) -> Database | None:
+    """Return the database of a `Node`, which the layers below it know only as a `clusterkit.actors.host.Host`."""
+    database: Database | None = getattr(node, "database", None)
+    return database

@@ -1,0 +1,148 @@
+"""What SQLite and PostgreSQL each provide, and the statements that they share.
+
+Both have these tables, in schema version 1:
+
+======================  ==================================================================================
+``clusterkit_meta``     one row: the schema version and a random id
+``clusterkit_entry``    the rows of `clusterkit.store.sql.plan`, by key
+``clusterkit_change``   the recent changes, for watchers; the last one is never removed
+``clusterkit_request``  the ids of the last `KEPT_REQUESTS` changes, so that a repeated write happens once
+======================  ==================================================================================
+
+Each change has a *stamp*, one more than the change before it. Stamps are given out under a lock that lasts until the
+commit, so they become visible in order and without gaps, which the values of a PostgreSQL sequence do not.
+
+Keys are UTF-8 bytes. They sort as Python's strings do, whatever the database's collation, and may contain NUL.
+"""
+
+import threading
+from collections.abc import Sequence
+from typing import Any, Protocol
+
+from clusterkit.errors import ClusterError, StoreError
+from clusterkit.store.sql.plan import VERSION_SIZE, Plan
+
+SCHEMA_VERSION = 1
+KEPT_REQUESTS = 250_000
+KEPT_CHANGES = 30.0  # seconds; a watcher that is further behind reads its keys again
+MAX_ROWS = 1_000  # of a page, or of one read of the change log
+MAX_BYTES = 4 << 20  # of their values, apart from the last one
+TRIM_STEP = 10_000  # rows that one statement removes
+
+
+class Unavailable(ClusterError):
+    """The database did not answer, and may do so later. Programs see `NoQuorum` when their time is over."""
+
+
+class Attempt:
+    """One try to commit a plan. It decides what a caller is told when the try fails or takes too long."""
+
+    def __init__(self, attempt_id: bytes) -> None:
+        self.id = attempt_id
+        """Once this id is in the table of requests, the attempt cannot commit."""
+        self.is_rolled_back = False
+        self._claim = threading.Lock()
+
+    def begin(self) -> bool:
+        """Call this, in any thread, before anything is written. False means that the attempt was abandoned."""
+        return self._claim.acquire(blocking=False)
+
+    def abandon(self) -> bool:
+        """Give the attempt up. Return True if it is certain that it has written nothing and never will."""
+        return self.is_rolled_back or self._claim.acquire(blocking=False)
+
+
+class Dialect(Protocol):
+    """An open database. The methods raise `Unavailable` and `StoreError`, have no timeout, and may be cancelled.
+
+    Statements are written as for PostgreSQL, and ``NOW`` stands for the database's Unix time.
+    """
+
+    identity: str
+    """Equal for the members that use the same database; see `clusterkit.wire.proof.Party.database`."""
+
+    async def query(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
+        """Run a statement that only reads, on one snapshot that has every acknowledged commit."""
+
+    async def execute(self, sql: str, *arguments: Any) -> None:
+        """Run a statement that writes, and that does no harm if it is lost or repeated."""
+
+    async def commit(self, plan: Plan, attempt: Attempt) -> bool:
+        """Apply all changes of a plan durably, or none and return False if a guard fails or a request is known."""
+
+    def obstacle(self) -> str:
+        """Say what is known to keep this process from writing, if anything."""
+
+    async def aclose(self) -> None:
+        """Close all connections."""
+
+
+def check_schema(version: int, where: object) -> None:
+    """Raise `StoreError` for tables of another release."""
+    if version != SCHEMA_VERSION:
+        raise StoreError(
+            f"{where} has schema version {version}, and this clusterkit reads version {SCHEMA_VERSION}: upgrade clusterkit",
+            reason="format",
+        )
+
+
+# The statements are made of the constants in this file alone. Keys, names and values are always parameters.
+# ruff: noqa: S608
+
+_NEWEST = "(SELECT coalesce(max(stamp), 0) FROM clusterkit_change)"
+_OLDEST = "(SELECT coalesce(min(stamp), 1) FROM clusterkit_change)"
+_LIVE = "(expires IS NULL OR expires > NOW)"
+
+
+def _first(table: str, order: str, condition: str) -> str:
+    """Select the ``order`` column of the first rows, up to `MAX_ROWS` and until their values have `MAX_BYTES`."""
+    return f"""
+        SELECT {order} FROM (
+            SELECT {order}, sum(size) OVER (ORDER BY {order}) - size AS earlier FROM (
+                SELECT {order}, coalesce(length(value), 0) AS size FROM {table}
+                WHERE {condition} ORDER BY {order} LIMIT {MAX_ROWS}
+            ) AS sizes
+        ) AS sums WHERE earlier < {MAX_BYTES}"""
+
+
+def is_full(values: Sequence[bytes | None]) -> bool:
+    """Return whether `PAGE` or `CHANGES` may have left rows out, given the values that it returned."""
+    return len(values) >= MAX_ROWS or sum(len(value or b"") for value in values) >= MAX_BYTES
+
+
+NEWEST = f"SELECT {_NEWEST}"
+
+LOAD = """
+    SELECT key, value, version, expires FROM clusterkit_entry WHERE key = ANY($1)
+    UNION ALL SELECT NULL, NULL, id, NULL FROM clusterkit_request WHERE id = ANY($2)
+    UNION ALL SELECT NULL, NULL, NULL, NOW"""
+
+PAGE = f"""
+    SELECT key, value, version, 0 FROM clusterkit_entry
+    WHERE key IN ({_first("clusterkit_entry", "key", f"key >= $1 AND key < $2 AND {_LIVE}")})
+    UNION ALL SELECT NULL, NULL, NULL, {_NEWEST}"""
+
+CHANGES = f"""
+    SELECT stamp, key, value, request, expired, 0 FROM clusterkit_change
+    WHERE stamp IN ({_first("clusterkit_change", "stamp", "stamp > $1 AND key >= $2 AND key < $3")})
+    UNION ALL SELECT {_NEWEST}, NULL, NULL, NULL, NULL, {_OLDEST}"""
+
+COUNT = f"SELECT count(*) FROM clusterkit_entry WHERE key >= $1 AND key < $2 AND {_LIVE}"
+
+USED_REGISTERS = f"""
+    SELECT key FROM clusterkit_entry WHERE key >= $1 AND key < $2 AND length(value) > {VERSION_SIZE}
+    ORDER BY key LIMIT $3"""
+
+EXPIRED = f"SELECT key FROM clusterkit_entry WHERE expires <= NOW ORDER BY expires LIMIT {MAX_ROWS}"
+
+HISTORY = f"""
+    SELECT {_NEWEST}, {_OLDEST}, (SELECT coalesce(min(stamp), 1) FROM clusterkit_request),
+        (SELECT NOW - written FROM clusterkit_change ORDER BY stamp LIMIT 1)"""
+
+OLD_CHANGES = f"""
+    SELECT coalesce(max(stamp) + 1, 0) FROM clusterkit_change
+    WHERE stamp >= $1 AND stamp < $2 AND written < NOW - {KEPT_CHANGES}"""
+
+TRIM_CHANGES = "DELETE FROM clusterkit_change WHERE stamp >= $1 AND stamp < $2"
+
+TRIM_REQUESTS = "DELETE FROM clusterkit_request WHERE stamp >= $1 AND stamp < $2"

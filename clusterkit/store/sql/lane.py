@@ -1,0 +1,151 @@
+"""Group commit: a `Lane` runs one batch of operations at a time, and collects the next one meanwhile.
+
+Rules:
+
+- Each operation ends by its own deadline. One that has time left is tried again when its batch fails for a reason that
+  may pass. Request ids make that safe.
+- ``executed`` is "no" only if no attempt that contained the operation can have committed.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from math import inf
+from typing import TypeAlias
+
+from clusterkit.core.backoff import Backoff
+from clusterkit.errors import ClusterError, Executed, NoQuorum, StoreError, UsageError
+from clusterkit.runtime import Tasks, now, rng
+from clusterkit.store.protocol.operations import KeyOperation, Outcome
+from clusterkit.store.sql.dialect import Unavailable
+
+MAX_BATCH = 200  # operations
+_MAX_BATCH_BYTES = 4 << 20  # of their values, apart from the last one
+_FIRST_RETRY, _LAST_RETRY = 0.02, 0.5  # seconds
+
+
+def retry_delays() -> Backoff:
+    """Return the delays between the tries to reach a database."""
+    return Backoff(_FIRST_RETRY, _LAST_RETRY, rng("database"))
+
+
+class Job:
+    """An operation that waits for its outcome, which goes to ``future``. ``deadline`` is in loop time."""
+
+    __slots__ = ("deadline", "executed", "future", "operation")
+
+    def __init__(self, operation: KeyOperation, deadline: float, future: asyncio.Future[Outcome]) -> None:
+        self.operation = operation
+        self.deadline = deadline
+        self.future = future
+        self.executed: Executed = "no"
+
+    def fail(self, error: Exception) -> None:
+        """Raise an error in the caller, unless that was cancelled."""
+        if not self.future.done():
+            self.future.set_exception(error)
+
+
+RunBatch: TypeAlias = Callable[[Sequence[Job]], Awaitable[Sequence[Outcome]]]
+
+
+class Lane:
+    """A queue of operations. ``explain`` makes the message of a timeout from the last failure, which may be empty."""
+
+    def __init__(self, run: RunBatch, explain: Callable[[str], str], tasks: Tasks) -> None:
+        self._run = run
+        self._explain = explain
+        self._tasks = tasks
+        self._loop = asyncio.get_running_loop()
+        self._waiting: deque[Job] = deque()
+        self._is_running = False
+        self._failure = ""
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = inf
+
+    def add(self, operation: KeyOperation, timeout: float) -> asyncio.Future[Outcome]:
+        """Queue an operation. If the future is cancelled before its batch begins, the operation is left out."""
+        job = Job(operation, self._loop.time() + timeout, self._loop.create_future())
+        self._waiting.append(job)
+        if job.deadline < self._timer_at:
+            self._set_timer(job.deadline)
+        if not self._is_running:
+            self._is_running = True
+            self._tasks.spawn(self._work(), "lane")
+        return job.future
+
+    async def _work(self) -> None:
+        delays = None
+        try:
+            while batch := self._take():
+                if await self._try(batch):
+                    delays = None
+                    await asyncio.sleep(0)  # the callers that were answered add their next operations first
+                else:
+                    self._waiting.extendleft(reversed(batch))
+                    self._time_out()
+                    delays = delays or retry_delays()
+                    await asyncio.sleep(delays.next())
+        finally:
+            self._is_running = False
+
+    def _take(self) -> list[Job]:
+        batch: list[Job] = []
+        size = 0
+        while self._waiting and len(batch) < MAX_BATCH and size < _MAX_BATCH_BYTES:
+            job = self._waiting.popleft()
+            if not job.future.done():
+                batch.append(job)
+                size += len(job.operation.packed or b"")
+        return batch
+
+    async def _try(self, batch: list[Job]) -> bool:
+        """Run a batch until its earliest deadline. Return False if it has to be tried again."""
+        try:
+            async with asyncio.timeout_at(min(job.deadline for job in batch)):
+                outcomes = await self._run(batch)
+        except (Unavailable, TimeoutError) as error:
+            self._failure = str(error) or self._failure
+            return False
+        except asyncio.CancelledError:
+            self._waiting.extend(batch)  # for `close`
+            raise
+        except Exception as error:  # noqa: BLE001 - every caller gets it
+            reason = error.reason if isinstance(error, StoreError) else "unusable"
+            text = str(error) if isinstance(error, ClusterError) else f"the database cannot be used: {error!r}"
+            for job in batch:
+                job.fail(StoreError(text, reason=reason, executed=job.executed))
+            return True
+        self._failure = ""
+        for job, outcome in zip(batch, outcomes, strict=True):
+            if not job.future.done():
+                job.future.set_result(outcome)
+        return True
+
+    def _set_timer(self, at: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_at = at
+        self._timer = self._loop.call_at(at, self._time_out) if at < inf else None
+
+    def _time_out(self) -> None:
+        """Fail the waiting operations whose time is over."""
+        limit = now() + 0.001  # timers round to milliseconds
+        late = [job for job in self._waiting if job.deadline <= limit]
+        if late:
+            self._waiting = deque(job for job in self._waiting if job.deadline > limit)
+            text = self._explain(self._failure)
+            for job in late:
+                job.fail(NoQuorum(text, executed=job.executed, request=job.operation.request))
+        self._set_timer(min((job.deadline for job in self._waiting), default=inf))
+
+    def close(self) -> None:
+        """Fail all operations that are left. The owner has ended the lane's task."""
+        self._set_timer(inf)
+        text = "the node was closed before the database answered"
+        while self._waiting:
+            job = self._waiting.popleft()
+            is_unknown = job.executed == "maybe"
+            job.fail(
+                NoQuorum(text, executed="maybe", request=job.operation.request) if is_unknown else UsageError(text)
+            )

@@ -1,0 +1,136 @@
+"""Opens the database of a node, and refuses a start at which the node's earlier data would silently be missing.
+
+Members with different databases never meet: see `clusterkit.wire.proof.Party.database`. The checks here are for a ring
+that was stopped as a whole, where only the state directory knows how it ran before. It has the ring's replicas, or a
+note that names the database.
+"""
+
+import asyncio
+import logging
+import shutil
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+from importlib import import_module
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from clusterkit.config import Config
+from clusterkit.errors import ConfigError, StateError, StoreError
+from clusterkit.runtime import entropy, environment, in_thread, now, until
+from clusterkit.store.protocol.fencing import MARK
+from clusterkit.store.replication.placement import PARTITIONS
+from clusterkit.store.replication.replica_file import FILE, ReplicaFile
+from clusterkit.store.sql import dialect as sql
+from clusterkit.store.sql.database import Database
+from clusterkit.store.sql.dialect import Dialect, Unavailable
+from clusterkit.store.sql.lane import retry_delays
+from clusterkit.store.sql.sqlite import SqliteDialect
+from clusterkit.store.sql.url import DatabaseUrl, SqliteUrl
+
+logger = logging.getLogger("clusterkit.store")
+
+NOTE = "database.txt"
+_OPEN = 10.0  # seconds at least for a database to answer at first: many workers may start together
+_MOVE = """Move the data first:
+    clusterkit store export shop.backup    # while the ring runs {before}
+    clusterkit store import shop.backup    # while a node runs {after}, and without this state_dir"""
+
+
+async def open_database(url: DatabaseUrl, config: Config) -> Database:
+    """Open a database, and create its tables if they are missing. Raises `StoreError` and `ConfigError`."""
+    timeout = max(_OPEN, config.call_timeout)
+    deadline, delays, failure = now() + timeout, retry_delays(), "no answer"
+    while now() < deadline:
+        try:
+            return Database(url, await _open_dialect(url, config, deadline), config.call_timeout)
+        except (Unavailable, TimeoutError) as error:
+            failure = str(error) or failure
+        await asyncio.sleep(delays.next())
+    raise StoreError(f"cannot open database {url} within {timeout:g} s: {failure}")
+
+
+async def _open_dialect(url: DatabaseUrl, config: Config, deadline: float) -> Dialect:
+    if isinstance(url, SqliteUrl):
+        return await SqliteDialect.open(url.path, deadline - now())
+    try:
+        postgres = await in_thread(partial(import_module, "clusterkit.store.sql.postgres"))
+    except ModuleNotFoundError as error:
+        raise ConfigError(f"PostgreSQL needs the extra [postgres]: pip install {error.name}") from error
+    dialect: Dialect = await until(deadline, postgres.PostgresDialect.open(url, config.connect_timeout))
+    return dialect
+
+
+async def check_state_directory(directory: Path, database: Database | None) -> None:
+    """Raise `ConfigError` if the directory shows that the node's data is somewhere else than it would now look."""
+    note = directory / NOTE
+    former_identity, _, former = (await in_thread(partial(_read_note, note))).partition(" ")
+    if database is None:
+        if former:
+            raise ConfigError(
+                f"the node of state_dir {directory} kept its data in {former}, and now has no database: set database= or"
+                f" CLUSTERKIT_DATABASE again. To keep the data in the ring instead, delete {note} afterwards. "
+                + _MOVE.format(before="with the database", after="without it")
+            )
+        return
+    if former_identity == _lasting_part(database.identity):
+        return
+    [(newest,)] = await database.query(sql.NEWEST)
+    if not newest and former:
+        raise ConfigError(
+            f"database {database.url} is empty, and the node of state_dir {directory} kept its data in another one, at"
+            f" {former}. To start without that data, delete {note}. "
+            + _MOVE.format(before="with the former database", after="with the new one")
+        )
+    if not newest and await in_thread(partial(_holds_data, directory, environment().wall_time)):
+        raise ConfigError(
+            f"database {database.url} is empty, and state_dir {directory} still holds the data of its stores and actors."
+            f" To start without that data, move {directory / FILE}* away. "
+            + _MOVE.format(before="without the database", after="with the database")
+        )
+    if newest and await in_thread((directory / FILE).exists):
+        logger.warning("%s is no longer used: this node keeps its data in %s", directory / FILE, database.url)
+
+
+async def note_database(directory: Path, database: Database) -> None:
+    """Let the state directory of a node that has started remember its database. Raises `StateError`."""
+    text = f"{_lasting_part(database.identity)} {database.url}\n"
+    await in_thread(partial(_write_note, directory / NOTE, text, entropy(8).hex()))
+
+
+def _holds_data(directory: Path, wall_time: Callable[[], float]) -> bool:
+    """Return whether the ring's replicas have keys of stores.
+
+    It reads a copy: opening the file itself would lock it against the other workers, and could convert its format.
+    """
+    if not (directory / FILE).exists():
+        return False
+    try:
+        with TemporaryDirectory(dir=directory) as folder:
+            for path in directory.glob(f"{FILE}*"):
+                shutil.copy2(path, folder)
+            with closing(ReplicaFile.open(Path(folder), "copy", "copy", wall_time)) as file:
+                replicas = [replica for part, replica in file.load().items() if part >= PARTITIONS]
+    except (OSError, StoreError):
+        return True  # it cannot be shown to be empty
+    return any(not key.startswith(MARK) for replica in replicas for key in replica.entries)
+
+
+def _lasting_part(identity: str) -> str:
+    """Drop what differs after a restart of the machine."""
+    return "-".join(identity.split("-")[:2])
+
+
+def _read_note(note: Path) -> str:
+    with suppress(FileNotFoundError, NotADirectoryError, PermissionError):  # opening the directory reports the last two
+        return note.read_text(errors="replace").strip()
+    return ""
+
+
+def _write_note(note: Path, text: str, unique: str) -> None:
+    new = note.with_name(f"{note.name}.{unique}")
+    try:
+        new.write_text(text)
+        new.replace(note)
+    except OSError as error:
+        raise StateError(f"cannot write {note}: {error.strerror or error}") from None

@@ -1,0 +1,201 @@
+r"""Decides a batch of operations from the rows that were read for it. Pure.
+
+The outcomes are those of `clusterkit.store.protocol.operations`. No lock is held while a plan is made, so it lists the
+versions on which its changes depend, its *guards*, and is committed only if they still hold. An operation that changes
+nothing needs no guard: it takes effect at the moment of the read.
+
+The version of a value is the id of the request that wrote it. So it is known before the commit, and is never given out
+again, even after the database was restored from a backup.
+
+=====================  ===========================================================================================
+``<store>\0<key>``     a packed value
+``\0<store>\0<lock>``  a fence mark: the highest token that a store has seen for a lock, in decimal
+``\0\0r<key>``         a register of the locks: its version in 8 bytes, then its value unless it is free
+``\0\0lowest``         in decimal, the version of every register without a row: at least that of any removed one
+=====================  ===========================================================================================
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from math import inf
+from typing import Final, NamedTuple
+
+from clusterkit.store.protocol.operations import CONFLICT, OK, STALE, KeyOperation, Outcome
+
+REGISTER: Final = "\0\0r"
+LOWEST: Final = "\0\0lowest"
+VERSION_SIZE: Final = 8  # bytes at the start of a register's row
+ANY_VERSION: Final = b""
+"""As a guard: the key must have a row, whatever its version."""
+
+# The kinds of operation that a database has besides "get", "put", "delete" and "fence":
+EXPIRE: Final = "expire"  # removes the row of a key if it has expired
+READ_REGISTER: Final = "read register"
+CHANGE_REGISTER: Final = "change register"  # its `version` is the register's number, in decimal
+
+_KEEP_FREE = 3_600.0  # seconds for which a free register keeps its row
+_DONE: Outcome = OK, None, "", None, None
+
+
+class Row(NamedTuple):
+    """The value of a key. ``expires`` is Unix time on the database's clock."""
+
+    value: bytes
+    version: bytes
+    expires: float | None
+
+
+class Snapshot(NamedTuple):
+    """The result of one read: rows by key, the requests that were applied before, and the database's time."""
+
+    rows: Mapping[str, Row]
+    applied: Collection[bytes]
+    now: float
+
+
+NOTHING_READ = Snapshot({}, (), 0.0)
+
+
+class RowChange(NamedTuple):
+    """A write of one row; without a ``value`` it deletes the row. ``request`` is unique, and becomes the version."""
+
+    key: bytes
+    value: bytes | None
+    request: bytes
+    expires: float | None = None
+    expired: bool = False
+
+
+def keys_to_read(operations: Iterable[KeyOperation]) -> set[str]:
+    """Return the keys on which some operations depend. A plain put depends on none, and saves the read."""
+    keys = set()
+    for operation in operations:
+        if operation.fence is not None:
+            keys.add(operation.fence[0])
+        if operation.kind != "put" or operation.version is not None or operation.ttl is not None:
+            keys.add(operation.key)
+            if operation.key.startswith(REGISTER):
+                keys.add(LOWEST)
+    return keys
+
+
+class Plan:
+    r"""The outcomes of some operations, in their order, and the changes that must be committed before they are reported.
+
+    >>> put = KeyOperation("put", 0, "carts\0ada", b"x", version="", request=b"a")
+    >>> plan = Plan([put, put._replace(request=b"b")], NOTHING_READ)
+    >>> [outcome[:3] for outcome in plan.outcomes], list(plan.guards.values())
+    ([(0, None, '61'), (1, b'x', '61')], [None])
+    """
+
+    def __init__(self, operations: Iterable[KeyOperation], snapshot: Snapshot) -> None:
+        self.changes: list[RowChange] = []
+        self.guards: dict[bytes, bytes | None] = {}
+        """The version that each of these keys must have at the commit; None for no row."""
+        self.valid_until = inf
+        """When the first value expires that a change depends on."""
+        self._snapshot = snapshot
+        self._applied = set(snapshot.applied)
+        self._written: dict[str, RowChange] = {}
+        self.outcomes = [self._decide(operation) for operation in operations]
+
+    def _decide(self, operation: KeyOperation) -> Outcome:
+        kind = operation.kind
+        if kind == "get":
+            return self._outcome(OK, self._live(operation.key))
+        if kind in (READ_REGISTER, CHANGE_REGISTER):
+            return self._register(operation)
+        if kind == EXPIRE:
+            return self._expire(operation.key, operation.request)
+        if operation.request in self._applied:
+            return OK, None, operation.request.hex() if kind == "put" else "", None, None
+        if operation.fence is not None:
+            mark, token = operation.fence
+            if (highest := self._number(mark)) > token:
+                return STALE, None, str(highest), None, None
+            self._raise(mark, token, operation.request)
+        return _DONE if kind == "fence" else self._write(operation)
+
+    def _write(self, operation: KeyOperation) -> Outcome:
+        key, ttl, version = operation.key, operation.ttl, operation.version
+        is_delete = operation.kind == "delete"
+        expires = None if ttl is None else self._snapshot.now + ttl
+        if is_delete or version is not None or ttl == -1:
+            row = self._live(key)
+            if version is not None and version != (row.version.hex() if row else ""):
+                return self._outcome(CONFLICT, row)
+            if is_delete and row is None:
+                return _DONE
+            self._guard(key, is_exact=not is_delete or version is not None)
+            if ttl == -1:
+                expires = row.expires if row else None
+        if operation.fence is not None:
+            self._guard(operation.fence[0])
+        self._change(key, None if is_delete else operation.packed, operation.request, expires)
+        return _DONE if is_delete else (OK, None, operation.request.hex(), None, None)
+
+    def _expire(self, key: str, request: bytes) -> Outcome:
+        if (row := self._row(key)) is not None and self._live(key) is None:
+            if key.startswith(REGISTER):
+                self._raise(LOWEST, int.from_bytes(row.value[:VERSION_SIZE]), request)
+            self._guard(key)
+            self._change(key, None, request, expired=True)
+        return _DONE
+
+    def _register(self, operation: KeyOperation) -> Outcome:
+        """Read a register, or change it if it has the expected version. Its row counts until it is removed."""
+        key, value = operation.key, operation.packed
+        row = self._row(key)
+        version = self._number(LOWEST) if row is None else int.from_bytes(row.value[:VERSION_SIZE])
+        current = (row.value[VERSION_SIZE:] or None) if row else None
+        if operation.version is None:
+            return OK, current, str(version), None, None
+        expected = int(operation.version)
+        if operation.request not in self._applied:
+            if expected != version:
+                return CONFLICT, current, str(version), None, None
+            self._guard(key)
+            if row is None:
+                self._guard(LOWEST)
+            expires = self._snapshot.now + _KEEP_FREE if value is None else None
+            self._change(key, (expected + 1).to_bytes(VERSION_SIZE) + (value or b""), operation.request, expires)
+        return OK, value, str(expected + 1), None, None
+
+    # -- rows, with the changes of this plan
+
+    def _row(self, key: str) -> Row | None:
+        if (change := self._written.get(key)) is None:
+            return self._snapshot.rows.get(key)
+        return None if change.value is None else Row(change.value, change.request, change.expires)
+
+    def _live(self, key: str) -> Row | None:
+        row = self._row(key)
+        return row if row is None or row.expires is None or row.expires > self._snapshot.now else None
+
+    def _number(self, key: str) -> int:
+        return 0 if (row := self._row(key)) is None else int(row.value)
+
+    def _outcome(self, code: int, row: Row | None) -> Outcome:
+        if row is None:
+            return code, None, "", None, None
+        left = None if row.expires is None else row.expires - self._snapshot.now
+        return code, row.value, row.version.hex(), left, None
+
+    def _raise(self, key: str, number: int, request: bytes) -> None:
+        if number > self._number(key):
+            self._guard(key)
+            self._change(key, b"%d" % number, request + b"/%d" % number)
+
+    def _guard(self, key: str, *, is_exact: bool = True) -> None:
+        if key in self._written:  # it no longer depends on what was read
+            return
+        row = self._snapshot.rows.get(key)
+        self.guards[key.encode()] = None if row is None else row.version if is_exact else ANY_VERSION
+        if row is not None and row.expires is not None and row.expires > self._snapshot.now:
+            self.valid_until = min(self.valid_until, row.expires)
+
+    def _change(
+        self, key: str, value: bytes | None, request: bytes, expires: float | None = None, *, expired: bool = False
+    ) -> None:
+        change = self._written[key] = RowChange(key.encode(), value, request, expires, expired)
+        self._applied.add(request)
+        self.changes.append(change)

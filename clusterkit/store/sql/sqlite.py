@@ -1,0 +1,341 @@
+"""The SQLite dialect: one WAL database that all workers of a machine open.
+
+One thread writes, under the lock of `clusterkit.storage.writers`, and syncs before it answers. Two more read. A thread
+has to get the interpreter's lock back after every step of a statement, which takes milliseconds while the event loop
+computes. So a commit is a single INSERT into the change log, and a trigger updates the other tables.
+"""
+
+import os
+import re
+import sqlite3
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
+from functools import lru_cache, partial
+from hashlib import sha256
+from itertools import chain
+from pathlib import Path
+from typing import Any, Self, TypeVar
+
+from clusterkit.errors import StoreError
+from clusterkit.forks import give_up_in_children, no_fork
+from clusterkit.runtime import Threads, entropy, environment, now, until
+from clusterkit.storage.sqlite import find_fault, never_close, sync_directory, transaction
+from clusterkit.storage.wal_pin import WalPin
+from clusterkit.storage.writers import WriterLock
+from clusterkit.store.sql.dialect import SCHEMA_VERSION, Attempt, Unavailable, check_schema
+from clusterkit.store.sql.lane import MAX_BATCH
+from clusterkit.store.sql.plan import ANY_VERSION, Plan
+
+T = TypeVar("T")
+
+_APPLICATION = 0x636B6462  # "ckdb"
+_READERS = 2
+_IDLE = 5.0  # seconds after which an unused thread ends
+_BUSY = 1.0  # seconds to wait for a program that does not take the writers' lock, such as the sqlite3 shell
+_CLOSE = 2.0  # seconds to wait for a running statement when the node closes
+_SCHEMA = (
+    f"PRAGMA application_id = {_APPLICATION}",
+    "CREATE TABLE clusterkit_meta (schema_version INTEGER NOT NULL, id TEXT NOT NULL)",
+    """CREATE TABLE clusterkit_entry (
+        key BLOB PRIMARY KEY, version BLOB NOT NULL, expires REAL, value BLOB NOT NULL
+    )""",
+    "CREATE INDEX clusterkit_entry_expires ON clusterkit_entry (expires) WHERE expires IS NOT NULL",
+    """CREATE TABLE clusterkit_change (
+        stamp INTEGER PRIMARY KEY, written REAL NOT NULL, key BLOB NOT NULL, request BLOB NOT NULL, expires REAL,
+        expired INTEGER NOT NULL, value BLOB
+    )""",
+    "CREATE TABLE clusterkit_request (stamp INTEGER PRIMARY KEY, id BLOB NOT NULL UNIQUE)",
+    """CREATE TRIGGER clusterkit_apply AFTER INSERT ON clusterkit_change BEGIN
+        INSERT INTO clusterkit_request VALUES (NEW.stamp, NEW.request);
+        DELETE FROM clusterkit_entry WHERE NEW.value IS NULL AND key = NEW.key;
+        INSERT INTO clusterkit_entry SELECT NEW.key, NEW.request, NEW.expires, NEW.value WHERE NEW.value IS NOT NULL
+            ON CONFLICT (key) DO UPDATE SET version = excluded.version, expires = excluded.expires, value = excluded.value;
+    END""",
+)
+_ADVICE = {
+    "full": "free some space",
+    "damaged": "stop all workers and restore a backup",
+    "unusable": "check the disk, and that this user may write the file and its folder",
+}
+
+
+class SqliteDialect:
+    """An open SQLite database; see `clusterkit.store.sql.dialect.Dialect`. Create it with `open`."""
+
+    def __init__(self, path: Path) -> None:
+        self.identity = ""
+        self._path = path
+        self._wall_time = environment().wall_time
+        self._writer = Threads(1, "clusterkit/database writer", idle=_IDLE)
+        self._readers = Threads(_READERS, "clusterkit/database reader", idle=_IDLE)
+        self._connections: list[sqlite3.Connection] = []  # all that are open
+        self._idle: list[sqlite3.Connection] = []  # those that no thread uses
+        self._guard = threading.Lock()  # of the two lists and `_is_closed`
+        self._lock: WriterLock | None = None
+        self._pin: WalPin | None = None
+        self._db: sqlite3.Connection | None = None  # the writer's
+        self._inode = 0
+        self._is_waiting = False  # for the writers' lock
+        self._is_closed = False
+        give_up_in_children(self)
+
+    @classmethod
+    async def open(cls, path: Path, timeout: float) -> Self:
+        """Open a database, or create it. Raises `StoreError` and `Unavailable`."""
+        self = cls(path)
+        try:
+            await self._writer.run(partial(self._explained, partial(self._open, entropy(16).hex(), timeout)))
+        except BaseException:
+            await self.aclose()
+            raise
+        return self
+
+    def _open(self, new_id: str, timeout: float) -> None:
+        path = self._path
+        with suppress(FileExistsError):
+            os.close(os.open(path, os.O_CREAT | os.O_EXCL, 0o600))
+        with no_fork:
+            db = self._db = self._connect()
+            is_ready = self._has_tables(db) and db.execute("PRAGMA journal_mode").fetchone()[0] == "wal"
+        lock = self._lock = WriterLock(path)
+        if not is_ready:
+            with lock.held(timeout), no_fork:
+                self._prepare(db, new_id)
+        with no_fork:
+            version, database_id = db.execute("SELECT schema_version, id FROM clusterkit_meta").fetchall()[0]
+            self._pin = WalPin(path)
+        check_schema(version, path)
+        self._inode = path.stat().st_ino  # a copy of the file is another database
+        self.identity = f"sqlite-{_digest(f'{database_id} {self._inode}')[:12]}-{_digest(_boot_id())[:4]}"
+
+    def _connect(self) -> sqlite3.Connection:
+        db = sqlite3.connect(
+            f"{self._path.as_uri()}?mode=rw",
+            timeout=_BUSY,
+            isolation_level=None,
+            check_same_thread=False,
+            cached_statements=2 * MAX_BATCH,  # the text of a statement depends on the size of its batch
+            uri=True,
+        )
+        try:
+            db.execute("PRAGMA synchronous = FULL")
+            db.execute("PRAGMA fullfsync = ON")
+            db.execute("PRAGMA temp_store = MEMORY")
+            db.execute(f"PRAGMA journal_size_limit = {64 << 20}")
+        except BaseException:
+            db.close()
+            raise
+        with self._guard:
+            self._connections.append(db)
+        return db
+
+    def _has_tables(self, db: sqlite3.Connection) -> bool:
+        """Return whether the file has our tables, and False if it is empty. Raise `StoreError` for any other file."""
+        [(application, tables)] = db.execute(
+            "SELECT application_id, (SELECT count(*) FROM sqlite_master) FROM pragma_application_id"
+        )
+        if application != _APPLICATION and (application or tables):
+            raise StoreError(
+                f"{self._path} is the database of another program, whose writes would not take clusterkit's write lock:"
+                " give clusterkit a file of its own"
+            )
+        return bool(application)
+
+    def _prepare(self, db: sqlite3.Connection, new_id: str) -> None:
+        if db.execute("PRAGMA journal_mode = WAL").fetchone()[0] != "wal":
+            raise StoreError(f"{self._path} cannot have a write-ahead log: put it on a local disk")
+        with transaction(db):
+            if not self._has_tables(db):
+                for statement in _SCHEMA:
+                    db.execute(statement)
+                db.execute("INSERT INTO clusterkit_meta VALUES (?, ?)", (SCHEMA_VERSION, new_id))
+        sync_directory(self._path.parent)
+
+    # -- reading
+
+    async def query(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
+        """Run a statement that reads."""
+        return await self._readers.run(partial(self._explained, partial(self._query, sql, arguments)))
+
+    def _query(self, sql: str, arguments: Sequence[Any]) -> list[Any]:
+        with no_fork, self._reader() as db:
+            return db.execute(*self._bind(sql, arguments)).fetchall()
+
+    @contextmanager
+    def _reader(self) -> Iterator[sqlite3.Connection]:
+        with self._guard:
+            if self._is_closed:
+                raise Unavailable("it is closed")
+            db = self._idle.pop() if self._idle else None
+        if db is None:
+            self._check_file()
+            db = self._connect()
+        try:
+            yield db
+        finally:
+            with self._guard:
+                self._idle.append(db)
+            if self._is_closed:
+                self._close_idle()
+
+    def _bind(self, sql: str, arguments: Sequence[Any]) -> tuple[str, list[Any]]:
+        text, needs_time = _translate(sql, tuple(len(arg) if type(arg) is list else -1 for arg in arguments))
+        values = list(chain.from_iterable(arg if type(arg) is list else (arg,) for arg in arguments))
+        if needs_time:
+            values.append(self._wall_time())
+        return text, values
+
+    # -- writing
+
+    async def execute(self, sql: str, *arguments: Any) -> None:
+        """Run a statement that writes."""
+        await self._write(lambda db: db.execute(*self._bind(sql, arguments)).rowcount)
+
+    async def commit(self, plan: Plan, attempt: Attempt) -> bool:
+        """Apply a plan if its guards hold."""
+        values = list(chain.from_iterable(plan.changes))
+        return await self._write(lambda db: attempt.begin() and self._apply(db, plan, values, attempt))
+
+    async def _write(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        def locked() -> T:
+            if self._lock is None or self._db is None:
+                raise Unavailable("it is closed")
+            self._check_file()
+            self._is_waiting = True
+            with self._lock.held(), no_fork:  # the caller has the deadline: a blocking lock is quicker and fairer
+                self._is_waiting = False
+                if not self._is_closed:
+                    return work(self._db)
+            self._close()  # `aclose` may have given up waiting for this thread
+            raise Unavailable("it is closed")
+
+        return await self._writer.run(partial(self._explained, locked))
+
+    def _apply(self, db: sqlite3.Connection, plan: Plan, values: list[Any], attempt: Attempt) -> bool:
+        try:
+            with transaction(db) if plan.guards else nullcontext():
+                time = self._wall_time()
+                if plan.guards and (time >= plan.valid_until or _is_outdated(db, plan)):
+                    attempt.is_rolled_back = True
+                    return False
+                db.execute(_insert(len(plan.changes)), [time, *values])
+        except sqlite3.IntegrityError:  # one of the requests was applied before
+            attempt.is_rolled_back = True
+            return False
+        except sqlite3.Error as error:
+            attempt.is_rolled_back = find_fault(error) in ("in use", "full")
+            raise
+        return True
+
+    def _check_file(self) -> None:
+        """Refuse to continue with a file that has lost its name: the next start would not find what is written to it."""
+        with suppress(FileNotFoundError):
+            if self._path.stat().st_ino == self._inode:
+                return
+        raise StoreError(f"{self._path} was removed or replaced while it was in use: restart all workers")
+
+    def obstacle(self) -> str:
+        """Name the process that holds the write lock, if this one waits for it."""
+        return self._lock.describe_holder() if self._lock is not None and self._is_waiting else ""
+
+    def _explained(self, work: Callable[[], T]) -> T:
+        try:
+            return work()
+        except sqlite3.Error as error:
+            if (fault := find_fault(error)) == "in use":
+                raise Unavailable(f"another program has locked {self._path}") from None
+            raise StoreError(f"cannot use {self._path}: {error}; {_ADVICE[fault]}", reason=fault) from error
+        except TimeoutError as error:
+            raise Unavailable(str(error)) from None
+        except OSError as error:
+            raise StoreError(
+                f"cannot use {error.filename or self._path}: {error.strerror or error}; its folder must exist, and this"
+                " user must be able to write there"
+            ) from error
+
+    # -- the end
+
+    async def aclose(self) -> None:
+        """Close the database. A thread that still waits for a stopped process does it when that continues or ends."""
+        with self._guard:
+            self._is_closed = True
+        try:
+            with suppress(TimeoutError):
+                await until(now() + _CLOSE, self._writer.run(self._close))
+        finally:
+            self._writer.close()
+            self._readers.close()
+
+    def _close(self) -> None:
+        with no_fork:
+            if self._db is not None:
+                with self._guard:
+                    self._idle.append(self._db)
+                self._db = None
+            self._close_idle()
+        if self._lock is not None:
+            self._lock.close()
+
+    def _close_idle(self) -> None:
+        with self._guard:
+            is_last = len(self._idle) == len(self._connections)
+            with self._pin.released() if is_last and self._pin is not None else nullcontext():
+                while self._idle:
+                    db = self._idle.pop()
+                    self._connections.remove(db)
+                    db.close()
+
+    def give_up(self) -> None:
+        """Become closed in a forked child, without closing sqlite."""
+        self._is_closed = True
+        for db in self._connections:
+            never_close(db)
+
+
+@lru_cache(4 * MAX_BATCH)
+def _translate(sql: str, lengths: tuple[int, ...]) -> tuple[str, bool]:
+    """Rewrite a shared statement for SQLite; return it, and whether it takes the time as a last parameter.
+
+    ``lengths`` has the length of each argument that is a list, and -1 for the others.
+
+    >>> _translate("SELECT NOW WHERE a = ANY($1) AND b < $2", (2, -1))
+    ('SELECT ?4 WHERE a IN (?1, ?2) AND b < ?3', True)
+    """
+    number = 1
+    for place, length in enumerate(lengths, 1):
+        if length < 0:
+            sql = sql.replace(f"${place}", f"?{number}")
+        else:
+            sql = sql.replace(
+                f"= ANY(${place})", f"IN ({', '.join(f'?{number + offset}' for offset in range(length))})"
+            )
+        number += abs(length)
+    text, uses = re.subn(r"\bNOW\b", f"?{number}", sql)
+    return text, uses > 0
+
+
+@lru_cache(MAX_BATCH)
+def _insert(rows: int) -> str:
+    values = ", ".join(["(?1, ?, ?, ?, ?, ?)"] * rows)
+    return f"INSERT INTO clusterkit_change (written, key, value, request, expires, expired) VALUES {values}"  # noqa: S608
+
+
+def _is_outdated(db: sqlite3.Connection, plan: Plan) -> bool:
+    guards = ", ".join(["(?, ?)"] * len(plan.guards))
+    statement = f"""
+        SELECT count(*) FROM (VALUES {guards}) AS guard LEFT JOIN clusterkit_entry ON key = guard.column1
+        WHERE CASE guard.column2 WHEN ? THEN key IS NULL ELSE version IS NOT guard.column2 END"""  # noqa: S608
+    return bool(db.execute(statement, [*chain.from_iterable(plan.guards.items()), ANY_VERSION]).fetchall()[0][0])
+
+
+def _digest(text: str) -> str:
+    return sha256(text.encode()).hexdigest()
+
+
+def _boot_id() -> str:
+    """Return what the containers of one machine have in common, and other machines do not; empty outside Linux."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text()
+    except OSError:
+        return ""

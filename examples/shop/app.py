@@ -1,0 +1,156 @@
+"""A shop: carts are actors, sessions and the stock are stores, and every browser sees the stock change.
+
+$ pip install fastapi uvicorn
+$ uvicorn examples.shop.app:app --workers 4
+
+SHOP_STORAGE chooses where the data is kept: a database URL (the default is sqlite:///shop.db), a directory for the
+replicas of the ring, or "memory". docs/storage.md compares them.
+"""
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from secrets import token_urlsafe  # noqa: TID251
+from typing import Annotated, Any, Literal, get_args
+
+from fastapi import Cookie, Depends, FastAPI, HTTPException, Request, Response
+from fastapi.responses import FileResponse, JSONResponse, StreamingResponse
+from pydantic import BaseModel, Field
+
+from clusterkit import ClusterError, Conflict, GenServer, KeyPut, Node, Topic, call, web
+
+Product = Literal["apples", "pears", "plums"]
+SESSION_TTL = 7 * 24 * 3_600
+MAX_LINES = 500
+
+
+class Cart(GenServer):
+    """The cart of one customer. Its fields are saved before a call returns."""
+
+    lines: list[dict[str, Any]]
+    added: int = 0
+
+    @call
+    async def add(self, product: str, note: str) -> bool:
+        if len(self.lines) >= MAX_LINES:
+            return False
+        self.added += 1
+        self.lines.append({"number": self.added, "product": product, "note": note})
+        return True
+
+    @call
+    async def read(self) -> list[dict[str, Any]]:
+        return self.lines
+
+    @call
+    async def check_out(self) -> list[dict[str, Any]]:
+        """Buy what is in stock, and return the lines that stay in the cart."""
+        self.lines = [line for line in self.lines if not await self.buy(line)]
+        return self.lines
+
+    async def buy(self, line: dict[str, Any]) -> bool:
+        # The stock and the cart are two writes. If the worker dies between them, the customer checks out again, and the
+        # stock knows this sale already.
+        sale = f"{self.key}/{line['number']}"
+
+        def sell(stock: dict[str, Any]) -> dict[str, Any]:
+            if sale in stock["sales"] or not stock["left"]:
+                return stock
+            return {"left": stock["left"] - 1, "sales": [*stock["sales"], sale]}
+
+        return sale in (await self.node.store("stock").update(line["product"], sell))["sales"]
+
+
+def stock_topic(node: Node) -> Topic:
+    """Return the topic of this worker's browsers. A new browser gets its last message first."""
+    return node.topic(f"stock:{node.id.name}", history=1)
+
+
+async def publish_stock(node: Node) -> None:
+    left = {}
+    async with node.store("stock").watch() as changes:
+        async for change in changes:
+            if isinstance(change, KeyPut):
+                left[change.key] = change.value["left"]
+                await stock_topic(node).publish(dict(left))
+
+
+@asynccontextmanager
+async def open_shop(app: FastAPI) -> AsyncIterator[None]:
+    node: Node = app.state.node
+    app.state.carts = node.actors(Cart)
+    for product in get_args(Product):
+        with suppress(Conflict):  # it is there from an earlier run, or from another worker
+            await node.store("stock").put(product, {"left": 100, "sales": []}, version="")
+    async with asyncio.TaskGroup() as tasks:
+        publishing = tasks.create_task(publish_stock(node))
+        yield
+        publishing.cancel()
+
+
+def storage_settings(storage: str) -> dict[str, Any]:
+    return {} if storage == "memory" else {"database": storage} if "://" in storage else {"state_dir": storage}
+
+
+settings = storage_settings(os.environ.get("SHOP_STORAGE", "sqlite:///shop.db"))
+app = FastAPI(title="Shop", lifespan=web.lifespan("shop", app_lifespan=open_shop, **settings))
+
+
+class Login(BaseModel):
+    name: str = Field(pattern=r"^[\w-]{1,40}$")
+
+
+class Line(BaseModel):
+    product: Product
+    note: str = Field("", max_length=100)
+
+
+async def customer_of(request: Request, session: Annotated[str, Cookie(max_length=100)] = "") -> str:
+    name: str | None = await request.state.node.store("sessions").get(session) if session else None
+    if name is None:
+        raise HTTPException(401, "log in first")
+    return name
+
+
+Customer = Annotated[str, Depends(customer_of)]
+
+
+@app.exception_handler(ClusterError)
+async def unavailable(_: Request, error: ClusterError) -> JSONResponse:
+    return JSONResponse({"detail": "try again later", "executed": getattr(error, "executed", "maybe")}, 503)
+
+
+@app.get("/")
+async def page() -> FileResponse:
+    return FileResponse(Path(__file__).with_name("page.html"))
+
+
+@app.post("/login")
+async def log_in(request: Request, response: Response, login: Login) -> None:
+    """Start a session. A real shop would check a password here."""
+    session = token_urlsafe()
+    await request.state.node.store("sessions").put(session, login.name, ttl=SESSION_TTL)
+    response.set_cookie("session", session, max_age=SESSION_TTL, httponly=True, samesite="strict")
+
+
+@app.get("/cart")
+async def read_cart(customer: Customer) -> dict[str, Any]:
+    return {"customer": customer, "lines": await app.state.carts[customer].read()}
+
+
+@app.post("/cart", status_code=204)
+async def add_to_cart(customer: Customer, line: Line) -> None:
+    if not await app.state.carts[customer].add(line.product, line.note):
+        raise HTTPException(409, "the cart is full")
+
+
+@app.post("/checkout")
+async def check_out(customer: Customer) -> dict[str, Any]:
+    return {"sold_out": await app.state.carts[customer].check_out()}
+
+
+@app.get("/stock")
+async def stock(request: Request) -> StreamingResponse:
+    return StreamingResponse(web.event_stream(stock_topic(request.state.node).subscribe()), headers=web.SSE_HEADERS)

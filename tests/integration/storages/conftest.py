@@ -1,0 +1,97 @@
+"""The storages that a node can have, behind one fixture."""
+
+import pytest
+import trustme
+
+from clusterkit import Node
+from tests.integration.web_servers import own_group
+from tests.support.nodes import QUICK
+from tests.support.postgres import run_pgbouncer, run_postgres
+
+DATABASES = ("sqlite", "postgresql", "pgbouncer", "tls")
+
+
+@pytest.fixture(scope="session")
+def authority(tmp_path_factory):
+    made = trustme.CA()
+    path = tmp_path_factory.mktemp("authority") / "ca.pem"
+    made.cert_pem.write_to_path(path)
+    return made, path
+
+
+@pytest.fixture(scope="session")
+def postgres(authority):
+    with run_postgres(
+        certificate=authority[0].issue_cert("127.0.0.1").private_key_and_cert_chain_pem.bytes()
+    ) as server:
+        yield server
+
+
+@pytest.fixture(scope="session")
+def pgbouncer(postgres):
+    with run_pgbouncer(postgres) as port:
+        yield port
+
+
+@pytest.fixture(autouse=True)
+def _own_group(tmp_path, monkeypatch):
+    own_group(tmp_path, monkeypatch)
+    monkeypatch.delenv("CLUSTERKIT_DATABASE", raising=False)
+
+
+class Storage:
+    """Where the nodes of one test keep their data."""
+
+    def __init__(self, kind, folder, url):
+        self.kind = kind
+        self.url = url
+        self.folder = folder
+        self.nodes = []
+
+    def settings(self, number):
+        """Return the arguments of `Node` for one member."""
+        return {"state_dir": str(self.folder / f"state-{number}")} if self.kind == "disk" else {"database": self.url}
+
+    async def start(self, count=1, *, group="shop", config=QUICK):
+        """Start members, one after the other."""
+        for _ in range(count):
+            self.nodes.append(await Node(group, config=config, **self.settings(len(self.nodes))).open())
+        return self.nodes[-count:]
+
+    async def stop(self):
+        while self.nodes:
+            await self.nodes.pop().aclose(leave=self.kind != "disk")
+
+
+@pytest.fixture
+async def make_storage(request, tmp_path):
+    made = []
+
+    def make(kind):
+        folder, url = tmp_path / f"storage-{len(made)}", ""
+        folder.mkdir()
+        if kind == "sqlite":
+            url = f"sqlite:///{folder}/shop.db"
+        elif kind == "postgresql":
+            url = request.getfixturevalue("postgres").new_database(options="?sslmode=disable")
+        elif kind == "pgbouncer":
+            url = request.getfixturevalue("postgres").new_database(request.getfixturevalue("pgbouncer"))
+        elif kind == "tls":
+            options = f"?sslmode=verify-full&sslrootcert={request.getfixturevalue('authority')[1]}"
+            url = request.getfixturevalue("postgres").new_database(options=options)
+        made.append(Storage(kind, folder, url))
+        return made[-1]
+
+    yield make
+    for storage in made:
+        await storage.stop()
+
+
+@pytest.fixture(params=("memory", "disk", *DATABASES))
+def storage(request, make_storage):
+    return make_storage(request.param)
+
+
+@pytest.fixture(params=DATABASES[:2])
+def database(request, make_storage):
+    return make_storage(request.param)

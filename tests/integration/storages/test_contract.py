@@ -1,0 +1,159 @@
+"""What stores, actors by key and locks promise, whichever storage keeps them."""
+
+import asyncio
+from datetime import timedelta
+
+import pytest
+
+from clusterkit import (
+    Conflict,
+    GenServer,
+    KeyDeleted,
+    KeyPut,
+    LockTimeout,
+    MessageTooLarge,
+    NoQuorum,
+    StaleToken,
+    Synced,
+    call,
+)
+from tests.support.carts import Cart
+
+ODD_KEYS = ["'; DROP TABLE clusterkit_entry; --", "$1", "%", "NOW", "a\0b", "A", "a", "é", "\uffff", "😀", "k" * 1024]
+
+
+async def test_values_versions_and_repeated_writes(storage):
+    a, b, _ = (node.store("carts") for node in await storage.start(3))
+    assert await a.get("ada", "nothing") == "nothing"
+    first = await a.put("ada", {"pears": 1}, version="")
+    assert (await b.item("ada")).version == first
+    with pytest.raises(Conflict) as refused:
+        await b.put("ada", 2, version="")
+    assert refused.value.current.value == {"pears": 1}
+    second = await b.put("ada", None, version=first)
+    assert (await a.item("ada")).exists
+    with pytest.raises(Conflict):
+        await a.delete("ada", version=first)
+    await a.delete("ada", version=second)
+    await a.delete("ada")
+    assert await a.put("ada", 3) not in (first, second)
+    with pytest.raises(MessageTooLarge):
+        await a.put("ada", bytes(2 << 20))
+
+    retry = NoQuorum("", executed="maybe", request=storage.nodes[0].store.backend.new_request())
+    once = await a.put("bob", 1, retry=retry)
+    await b.put("bob", 2)
+    assert await a.put("bob", 1, retry=retry) == await b.put("bob", 1, version="", retry=retry) == once
+    assert await a.get("bob") == 2
+
+    outcomes = await asyncio.gather(*(s.put("one", 0, version="") for s in (a, b) * 10), return_exceptions=True)
+    assert sorted(type(outcome).__name__ for outcome in outcomes) == ["Conflict"] * 19 + ["str"]
+    await asyncio.gather(*(s.update("count", lambda count: (count or 0) + 1) for s in (a, b) * 15))
+    assert await a.get("count") == 30
+
+
+async def test_items_are_in_order_whatever_the_keys_and_sizes(storage):
+    one, two, _ = await storage.start(3)
+    store = one.store("things")
+    expected = {key: key for key in ODD_KEYS} | {f"n{number:04}": number for number in range(1_100)}
+    expected |= {f"large{number}": bytes([number]) * 900_000 for number in range(6)}
+    await asyncio.gather(*(store.put(key, value) for key, value in expected.items()))
+    await one.store("things2").put("other", 1)
+    await one.store("thing").put("other", 1)
+    assert [item async for item in two.store("things").items()] == sorted(expected.items())
+    assert [key async for key, _ in store.items("a")] == ["a", "a\0b"]
+    assert [key async for key, _ in store.items("%")] == ["%"]
+    assert [key async for key, _ in store.items("n", after="n1097")] == ["n1098", "n1099"]
+
+
+async def test_a_watcher_gets_the_state_then_every_change_and_expiry(storage):
+    nodes = await storage.start(3)
+    a, b, c = (node.store("stock") for node in nodes)
+    version = await a.put("fruit/apple", 0)
+    async with c.watch("fruit/") as changes, asyncio.timeout(120):
+        assert [await anext(changes), await anext(changes)] == [KeyPut("fruit/apple", 0, version), Synced()]
+
+        async def count(store, key):
+            for number in range(40):
+                await store.put(key, number)
+                await store.put("other", number)
+
+        await asyncio.gather(count(a, "fruit/a"), count(b, "fruit/b"), count(c, "fruit/c"))
+        events = [await anext(changes) for _ in range(120)]
+        for key in ("fruit/a", "fruit/b", "fruit/c"):
+            assert [event.value for event in events if event.key == key] == list(range(40))
+        await a.delete("fruit/missing")
+        await a.delete("fruit/apple")
+        assert await anext(changes) == KeyDeleted("fruit/apple")
+        await b.put("fruit/a", "ripe", ttl=0.2)
+        assert (await anext(changes)).value == "ripe"
+        assert await anext(changes) == KeyDeleted("fruit/a", expired=True)
+    assert not (await a.item("fruit/a")).exists
+
+    await a.put("session", 1, ttl=1_000)
+    await b.update("session", lambda value: value + 1)
+    assert 500 < (await c.item("session")).ttl <= 1_000
+    await b.put("session", 3)
+    assert (await c.item("session")).ttl is None
+
+
+async def test_locks_fences_and_jobs(storage):
+    one, two, _ = await storage.start(3)
+    async with one.lock("report") as first:
+        await one.store("reports").put("day", 1, fence=first)
+        old = first.name, first.token
+        with pytest.raises(LockTimeout):
+            async with two.lock("report", wait=0):
+                pass
+        assert [lock["name"] for lock in await two.locks.list()] == ["report"]
+    async with two.lock("report") as second:
+        assert second.token > old[1]
+        await two.store("reports").put("week", 2, fence=second)
+    with pytest.raises(StaleToken):
+        await one.store("reports").put("day", 3, fence=old)
+    with pytest.raises(StaleToken):
+        await one.store("reports").delete("week", fence=old)
+    assert [item async for item in one.store("reports").items()] == [("day", 1), ("week", 2)]
+    assert [name for name, _ in await one.store.backend.fences(3, "")] == ["reports\0report"]
+
+    runs = []
+
+    async def job():
+        runs.append(1)
+
+    assert sorted(await asyncio.gather(*(node.once("job", job) for node in storage.nodes))) == [False, False, True]
+    assert runs == [1]
+
+
+class Timer(GenServer):
+    rings: int = 0
+
+    @call
+    async def set(self, delay: float) -> None:
+        self.remind_at(timedelta(seconds=delay), "ring")
+
+    @call
+    async def count(self) -> int:
+        return self.rings
+
+    async def handle_info(self, info):
+        self.rings += 1
+        await self.node.store("rung").put(self.key, self.rings)
+
+
+async def test_state_alarms_and_jobs_survive_a_restart(storage):
+    nodes = await storage.start(3)
+    carts = [node.actors(Cart) for node in nodes]
+    timers = [node.actors(Timer) for node in nodes]
+    await asyncio.gather(*(each[f"cart{key}"].add("pear") for each in carts for key in range(10)))
+    assert await nodes[0].once("job", lambda: asyncio.sleep(0))
+    await timers[0]["egg"].set(1.0)
+    if storage.url:  # the ring's own restarts have tests of their own
+        await storage.stop()
+        nodes = await storage.start(1)
+        nodes[0].actors(Timer)
+    for key in range(10):
+        assert await nodes[0].actors(Cart)[f"cart{key}"].read() == {"pear": 3}
+    assert not await nodes[0].once("job", lambda: asyncio.sleep(0))
+    async with nodes[0].store("rung").watch() as changes, asyncio.timeout(120):
+        assert await anext(change.key async for change in changes if change != Synced()) == "egg"

@@ -1,0 +1,184 @@
+"""PostgreSQL under restarts and lost connections, and what its errors may say."""
+
+import asyncio
+import logging
+import traceback
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+import asyncpg
+import pytest
+import trustme
+
+from clusterkit import Conflict, Node, NoQuorum, StoreError, Synced
+from tests.integration.storages.test_sqlite import check_sample
+from tests.support.nodes import QUICK, eventually
+from tests.support.postgres import PASSWORD, name_of
+
+
+class Wire:
+    """Stands between a node and the server, and breaks the connection of the next commit."""
+
+    def __init__(self, port):
+        self.port = port
+        self.fault = None  # "lose the answer", "hold the commit" or "silence"
+        self.release = asyncio.Event()
+        self.is_answered = False  # a commit whose client is gone
+        self.tasks = set()
+
+    async def serve(self, reader, writer):
+        self.tasks.add(asyncio.current_task())
+        from_server, to_server = await asyncio.open_connection("127.0.0.1", self.port)
+        answers = asyncio.create_task(self.forward(from_server, writer))
+        with suppress(OSError, asyncio.CancelledError):
+            while data := await reader.read(1 << 20):
+                if self.fault and b"trigger" in data and b"payload" in data:
+                    fault, self.fault = self.fault, None
+                    answers.cancel()
+                    await asyncio.wait([answers])
+                    if fault != "silence":
+                        writer.close()
+                    if fault == "hold the commit":
+                        await self.release.wait()
+                    to_server.write(data)
+                    await from_server.read(1 << 20)
+                    self.is_answered = True
+                else:
+                    to_server.write(data)
+        answers.cancel()
+        writer.close()
+        to_server.close()
+
+    async def forward(self, reader, writer):
+        with suppress(OSError):
+            while data := await reader.read(1 << 20):
+                writer.write(data)
+        writer.close()
+
+
+@asynccontextmanager
+async def wired(postgres):
+    wire = Wire(postgres.port)
+    async with await asyncio.start_server(wire.serve, "127.0.0.1", 0) as server:
+        url = postgres.new_database(server.sockets[0].getsockname()[1], "?sslmode=disable")
+        try:
+            async with Node("shop", database=url, config=QUICK) as node:
+                yield node, wire
+        finally:
+            for task in wire.tasks:
+                task.cancel()
+            await asyncio.wait(wire.tasks)
+
+
+async def test_a_write_whose_answer_is_lost_happens_once(postgres):
+    async with wired(postgres) as (node, wire):
+        wire.fault = "lose the answer"
+        assert await node.store("s").update("trigger", lambda text: (text or "") + "payload") == "payload"
+        assert wire.fault is None
+        assert await node.store("s").get("trigger") == "payload"
+
+
+async def test_a_write_without_an_answer_may_have_happened_and_can_be_repeated(postgres):
+    async with wired(postgres) as (node, wire):
+        wire.fault = "silence"
+        with pytest.raises(NoQuorum) as unknown:
+            await node.store.find("s", None, 2.0).put("trigger", "payload")
+        assert unknown.value.executed == "maybe"
+        await eventually(lambda: wire.is_answered)
+        await node.store("s").put("trigger", "later")
+        await node.store("s").put("trigger", "payload", retry=unknown.value)
+        assert await node.store("s").get("trigger") == "later"
+
+
+async def test_a_commit_that_arrives_after_its_write_was_refused_does_nothing(postgres):
+    async with wired(postgres) as (node, wire):
+        wire.fault = "hold the commit"
+        store = node.store("s")
+        first = asyncio.create_task(store.put("trigger", "payload", version=""))
+        await eventually(lambda: wire.fault is None)
+        first.cancel()  # so that it is not tried again, as if another write had made it a conflict
+        await store.put("trigger", "other")
+        await store.delete("trigger")
+        wire.release.set()
+        await eventually(lambda: wire.is_answered)
+        assert await store.get("trigger") is None
+
+
+@pytest.mark.parametrize("kind", ["postgresql", "pgbouncer"])
+async def test_writes_and_watches_continue_after_a_restart(postgres, make_storage, kind):
+    one, two = await make_storage(kind).start(2)
+    async with two.store("s").watch() as changes, asyncio.timeout(120):
+        await one.store("s").put("key", 1)
+        await asyncio.to_thread(postgres.stop, "immediate")
+        try:
+            await asyncio.sleep(0.05)  # the node reads the end of its connections
+            with pytest.raises(NoQuorum, match="postgresql://app@127.0.0.1") as refused:
+                await one.store.find("s", None, 0.3).put("refused", 1, version="")
+            assert refused.value.executed == "no"
+            waiting = asyncio.create_task(one.store("s").update("key", lambda value: value + 1))
+        finally:
+            await asyncio.to_thread(postgres.start)
+        assert await waiting == 2
+        assert await anext(changes) == Synced()
+        assert [(await anext(changes)).value for _ in range(2)] == [1, 2]
+    assert await two.store("s").get("refused") is None
+
+
+@pytest.mark.parametrize("level", ["repeatable read", "serializable"])
+async def test_a_stricter_default_isolation_changes_nothing(postgres, make_storage, level):
+    storage = make_storage("postgresql")
+    postgres.sql(f"ALTER DATABASE {name_of(storage.url)} SET default_transaction_isolation = '{level}'")
+
+    async def count(store):
+        for _ in range(30):
+            with suppress(Conflict):
+                await store.update("count", lambda value: (value or 0) + 1)
+                counted.append(1)
+
+    counted = []
+    await asyncio.gather(*(count(node.store("s")) for node in await storage.start(3)))
+    assert await storage.nodes[0].store("s").get("count") == len(counted) > 60
+
+
+async def test_no_error_or_log_has_the_password(postgres, make_storage, caplog, tmp_path):
+    caplog.set_level(logging.DEBUG)
+    url, texts = make_storage("postgresql").url, []
+    trustme.CA().cert_pem.write_to_path(tmp_path / "other.pem")
+    for wrong, cause in [
+        (url.replace(PASSWORD, f"{PASSWORD}x"), "password authentication failed"),
+        (url.replace("/shop", "/missing"), "does not exist"),
+        (url.replace("disable", "sometimes"), "sslmode"),
+        (url.replace("disable", f"verify-full&sslrootcert={tmp_path}/other.pem"), "CERTIFICATE_VERIFY_FAILED"),
+        (url.replace(name_of(url), "postgres"), "permission denied"),
+        (f"{url}&work_mem={PASSWORD}", "work_mem"),
+    ]:
+        with pytest.raises(StoreError, match=cause) as refused:
+            await Node("shop", database=wrong, config=QUICK).open()
+        texts += traceback.format_exception(refused.value)
+    async with Node("shop", database=url, config=QUICK) as node:
+        texts += [repr(node), repr(node.database), repr(node._life._plan), str(node.ring.members)]
+    assert PASSWORD not in "".join(texts) + caplog.text
+
+
+async def test_all_tables_have_the_prefix_and_a_later_schema_is_refused(postgres, make_storage):
+    storage = make_storage("postgresql")
+    [node] = await storage.start()
+    name = name_of(storage.url)
+    tables = postgres.sql("SELECT relname FROM pg_class WHERE relnamespace = 'public'::regnamespace", name).split()
+    assert {table.partition("_")[0] for table in tables} == {"clusterkit"}
+    postgres.sql("UPDATE clusterkit_meta SET schema_version = 2", name)
+    with pytest.raises(StoreError, match="schema version 2") as refused:
+        await storage.start()
+    assert refused.value.reason == "format"
+    postgres.sql("DROP TABLE clusterkit_entry", name)
+    with pytest.raises(StoreError, match="clusterkit_entry") as refused:
+        await node.store("s").put("key", 1)
+    assert refused.value.executed == "no"
+
+
+async def test_schema_version_1_opens(postgres, make_storage):
+    storage = make_storage("postgresql")
+    connection = await asyncpg.connect(storage.url)
+    await connection.execute((Path(__file__).parent / "samples" / "database_1.sql").read_text())
+    await connection.close()
+    await check_sample(*await storage.start())

@@ -1,0 +1,158 @@
+"""A PostgreSQL server, and PgBouncer in front of it, on loopback in a temporary folder."""
+
+import os
+import pwd
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+
+from clusterkit.testing.ports import hold_port
+
+PASSWORD = "p4ss-w0rd-of-the-tests"
+PATIENCE = 120.0  # seconds
+
+
+def which(name):
+    folders = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
+    return shutil.which(name, path=os.pathsep.join([*map(str, folders), os.environ["PATH"], "/usr/sbin"]))
+
+
+def find_program(name, package):
+    """Return the path of a server's program; skip the test without it, or fail where the servers are required."""
+    if found := which(name):
+        return Path(found).resolve()
+    import pytest  # noqa: PLC0415 - benchmarks use this module too
+
+    reason = f"needs {name}: apt-get install {package}"
+    if os.environ.get("CLUSTERKIT_TEST_REQUIRE_SERVERS") == "1":
+        pytest.fail(reason)
+    return pytest.skip(reason)
+
+
+def _as_user():
+    """Return the arguments of `subprocess.run` for a server: neither of them runs as root."""
+    if os.getuid():
+        return {}
+    user = pwd.getpwnam("nobody")
+    return {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
+
+
+def _write(path, content=None):
+    """Write a private file of the server's user; without content, only hand it over."""
+    if content is not None:
+        path.write_bytes(content if isinstance(content, bytes) else content.encode())
+        path.chmod(0o600)
+    if user := _as_user():
+        os.chown(path, user["user"], user["group"])
+
+
+class Postgres:
+    """A server with the user ``app``, who has a password and no special rights."""
+
+    def __init__(self, folder, port):
+        self.folder = folder
+        self.port = port
+        self._programs = find_program("initdb", "postgresql").parent
+        self._names = count(1)
+
+    def run(self, program, *arguments):
+        done = subprocess.run(
+            [self._programs / program, *map(str, arguments)],
+            cwd=self.folder,
+            env={"PATH": os.environ["PATH"], "PGHOST": str(self.folder), "PGPORT": str(self.port), "PGUSER": "admin"},
+            capture_output=True,
+            text=True,
+            timeout=PATIENCE,
+            check=False,
+            **_as_user(),
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout.strip()
+
+    def sql(self, statement, database="postgres"):
+        """Run a statement as the administrator."""
+        return self.run("psql", "-XAtq", "-v", "ON_ERROR_STOP=1", "-d", database, "-c", statement)
+
+    def start(self):
+        self.run("pg_ctl", "-D", "data", "-l", "log", "-w", "-t", int(PATIENCE), "start")
+
+    def stop(self, mode="fast"):
+        """Stop the server; "immediate" is a crash."""
+        self.run("pg_ctl", "-D", "data", "-m", mode, "-w", "-t", int(PATIENCE), "stop")
+
+    def new_database(self, port=None, options=""):
+        """Create a database, and return its URL."""
+        name = f"shop{next(self._names)}"
+        self.sql(f"CREATE DATABASE {name} OWNER app")
+        return f"postgresql://app:{PASSWORD}@127.0.0.1:{port or self.port}/{name}{options}"
+
+
+def name_of(url):
+    return url.partition("?")[0].rpartition("/")[2]
+
+
+@contextmanager
+def run_postgres(*, certificate=None, durable=False):
+    """Run a server. ``certificate`` has its key and chain as PEM; only ``durable`` syncs to disk."""
+    in_memory = not durable and Path("/dev/shm").is_dir() and shutil.disk_usage("/dev/shm").free > 4 << 30
+    parent = "/dev/shm" if in_memory else None  # each database has 300 files, which some disks remove slowly
+    with tempfile.TemporaryDirectory(prefix="clusterkit-pg-", dir=parent) as name, hold_port() as held:
+        folder = Path(name)  # not below tmp_path, which another user cannot enter
+        _write(folder)
+        server = Postgres(folder, held.getsockname()[1])
+        server.run("initdb", "-D", "data", "-U", "admin", "-N", "-E", "UTF8", "--locale=C", "--auth-local=trust", "--auth-host=scram-sha-256")  # fmt: skip
+        settings = [
+            "listen_addresses = '127.0.0.1'",
+            f"port = {server.port}",
+            f"unix_socket_directories = '{folder}'",
+            f"fsync = {'on' if durable else 'off'}",
+        ]
+        if certificate is not None:
+            _write(folder / "server.pem", certificate)
+            settings += ["ssl = on", "ssl_cert_file = '../server.pem'", "ssl_key_file = '../server.pem'"]
+        with (folder / "data" / "postgresql.conf").open("a") as file:
+            file.write("\n".join(settings) + "\n")
+        server.start()
+        try:
+            server.sql(f"CREATE ROLE app LOGIN PASSWORD '{PASSWORD}'")
+            yield server
+        finally:
+            if (folder / "data" / "postmaster.pid").exists():
+                server.stop("immediate")
+
+
+@contextmanager
+def run_pgbouncer(server):
+    """Run PgBouncer in transaction mode with two server connections, used in turn; yield its port."""
+    program = find_program("pgbouncer", "pgbouncer")
+    with hold_port() as held:
+        port = held.getsockname()[1]
+        _write(server.folder / "users.txt", f'"app" "{PASSWORD}"\n')
+        _write(
+            server.folder / "pgbouncer.ini",
+            f"[databases]\n* = host=127.0.0.1 port={server.port}\n"
+            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
+            "auth_type = scram-sha-256\nauth_file = users.txt\npool_mode = transaction\n"
+            "default_pool_size = 2\nserver_round_robin = 1\nserver_login_retry = 1\nserver_idle_timeout = 2\n",
+        )
+        with subprocess.Popen([program, "-q", "pgbouncer.ini"], cwd=server.folder, **_as_user()) as process:
+            try:
+                deadline = time.monotonic() + PATIENCE
+                while not listens(port):
+                    assert process.poll() is None
+                    assert time.monotonic() < deadline
+                    time.sleep(0.02)
+                yield port
+            finally:
+                process.send_signal(signal.SIGKILL)
+
+
+def listens(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
