@@ -27,7 +27,7 @@ from benchmarks.cache_rivals import free_port
 from benchmarks.side_by_side import machine
 from clusterkit import Node
 from clusterkit.runtime import memory
-from clusterkit.store.replication.placement import USUAL_COPIES, parts_of
+from clusterkit.store.protocol.placement import USUAL_COPIES, parts_of
 
 COOKIE = "the cookie of a benchmark"
 VALUE = bytes(100)
@@ -242,7 +242,7 @@ async def grow(keys: int) -> None:
 
 def holders(node: Node) -> dict[int, frozenset[str]]:
     """Return the members that should hold each partition."""
-    member = node.store.backend._member
+    member = node.store.backend.service.member
     assert member is not None
     return {part: frozenset(member.placement.wanted(part)) for part in parts_of(USUAL_COPIES)}
 

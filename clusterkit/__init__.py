@@ -128,6 +128,7 @@ if TYPE_CHECKING:
     from clusterkit.kernel.events import LinkUp as LinkUp
     from clusterkit.kernel.events import Refused as Refused
     from clusterkit.kernel.events import StoreConflict as StoreConflict
+    from clusterkit.kernel.events import StoreDataLoss as StoreDataLoss
     from clusterkit.kernel.listeners import EventStream as EventStream
     from clusterkit.kernel.mailbox import From as From
     from clusterkit.kernel.mailbox import Mailbox as Mailbox
@@ -154,6 +155,7 @@ if TYPE_CHECKING:
     from clusterkit.store.changes import Synced as Synced
     from clusterkit.store.client.status import StoreStatus as StoreStatus
     from clusterkit.store.local import LocalStore as LocalStore
+    from clusterkit.store.replication.recovery import RecoveryPlan as RecoveryPlan
     from clusterkit.store.store import Store as Store
     from clusterkit.store.table import Item as Item
     from clusterkit.topics.delivery import Sent as Sent
@@ -259,6 +261,7 @@ __all__ = [
     "PeerPicker",
     "PortalDown",
     "ProtocolError",
+    "RecoveryPlan",
     "Ref",
     "Refused",
     "Registration",
@@ -281,6 +284,7 @@ __all__ = [
     "Stop",
     "Store",
     "StoreConflict",
+    "StoreDataLoss",
     "StoreError",
     "StoreStatus",
     "Subscriber",
@@ -416,7 +420,15 @@ _HOMES = {
         "WrongNode",
         "WrongRing",
     ),
-    "clusterkit.kernel.events": ("ActorStopped", "DeadLetter", "LinkDown", "LinkUp", "Refused", "StoreConflict"),
+    "clusterkit.kernel.events": (
+        "ActorStopped",
+        "DeadLetter",
+        "LinkDown",
+        "LinkUp",
+        "Refused",
+        "StoreConflict",
+        "StoreDataLoss",
+    ),
     "clusterkit.kernel.mailbox": ("From", "Mailbox"),
     "clusterkit.kernel.monitors": ("Monitor",),
     "clusterkit.kernel.listeners": ("EventStream",),
@@ -451,6 +463,7 @@ _HOMES = {
     "clusterkit.store.changes": ("KeyDeleted", "KeyPut", "Resynced", "Synced"),
     "clusterkit.store.backup.transfer": ("BackupReport",),
     "clusterkit.store.local": ("LocalStore",),
+    "clusterkit.store.replication.recovery": ("RecoveryPlan",),
     "clusterkit.store.store": ("Store",),
     "clusterkit.store.client.status": ("StoreStatus",),
     "clusterkit.store.table": ("Item",),

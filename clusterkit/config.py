@@ -19,6 +19,7 @@ _ORDERED = (
     ("proof_timeout", "handshake_timeout"),
 )
 _ETCD_FILES = ("etcd_ca", "etcd_cert", "etcd_key")
+_MAX_ZONE = 64  # bytes
 _VALUE_LIMIT, _MAX_VALUE_LIMIT = 256 << 20, 1 << 30
 
 
@@ -216,6 +217,10 @@ class Config:
     """Seconds that the event loop may be blocked before a thread logs the handler that blocks it; None: no thread.
     After 3 s other members consider the node down."""
 
+    zone: str = ""
+    """What fails together with this node, such as a rack or a data centre. The replicas of a key go to different zones when
+    there are enough. Without it, the zone is the host in the node's address."""
+
     # The names that the program gave. `dataclasses.replace` passes every field, and with them the value of this
     # argument, which it reads from the attribute of the same name.
     _given: InitVar[frozenset[str] | None] = None
@@ -235,7 +240,7 @@ class Config:
                 if not isinstance(value, bool):
                     raise ConfigError(f"tracebacks is {value!r}: it must be True or False")
                 continue
-            if each.name == "voters" or each.name.startswith("etcd"):
+            if each.name in ("voters", "zone") or each.name.startswith("etcd"):
                 continue
             if each.name == "timers":
                 if not isinstance(value, Timers):
@@ -248,6 +253,7 @@ class Config:
                 )
         self._check_sizes()
         self._check_locks()
+        self._check_zone()
         for less, more in _ORDERED:
             if not getattr(self, less) <= getattr(self, more):
                 raise ConfigError(f"{less} is {getattr(self, less)}, over {more}, which is {getattr(self, more)}")
@@ -279,6 +285,10 @@ class Config:
                 f"value_limit is {self.value_limit}: it must be {self.message_limit:,} (message_limit)"
                 f" to {_MAX_VALUE_LIMIT:,} bytes"
             )
+
+    def _check_zone(self) -> None:
+        if not isinstance(self.zone, str) or not self.zone.isprintable() or len(self.zone.encode()) > _MAX_ZONE:
+            raise ConfigError(f"zone is {self.zone!r:.80}: it must be printable text of at most {_MAX_ZONE} bytes")
 
     def _check_locks(self) -> None:
         voters = self.voters

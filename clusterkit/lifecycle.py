@@ -183,7 +183,7 @@ class Lifecycle:
             for capability in reversed(self._capabilities):
                 yield _Step(capability.aclose)
             if reason is Reason.LEAVE:
-                yield _Step(partial(self._hand_over, ring, timeout / 4), drains=True)
+                yield _Step(partial(self._hand_over, ring, timeout), drains=True)
             kernel.links.leaving = True
             yield _Step(lambda: self._actors.stop_all(self.deadline, drain=self._drain), drains=True)
             yield _Step(lambda: ring.aclose(leave=reason is Reason.LEAVE, deadline=self.deadline))
@@ -200,8 +200,11 @@ class Lifecycle:
             self.watchdog.close()
 
     async def _hand_over(self, ring: GossipRing, timeout: float) -> None:
+        """Give caches and the like a quarter of the time, and the store all of it. That is not taken from the actors."""
         if self._drain:
-            await ring.presence.hand_over(now() + timeout)
+            await ring.presence.hand_over(now() + timeout / 4, now() + timeout)
+        if self._drain:
+            self.deadline = max(self.deadline, now() + timeout * 3 / 4)
 
     async def _close(self, reason: Reason, timeout: float) -> None:
         """Run all steps; then raise the first error. Later errors are logged."""

@@ -277,8 +277,8 @@ class Node:
     def on(self, kind: type[E], callback: Callable[[E], object]) -> Callable[[], None]:
         """Call ``callback`` with each event of a type.
 
-        The types: `ActorStopped`, `DeadLetter`, `Refused`, `LinkUp`, `LinkDown` and `StoreConflict`. Events of the ring
-        come from ``node.ring.on``. Returns a function that ends this. Raises `UsageError` for another type.
+        The types: `ActorStopped`, `DeadLetter`, `Refused`, `LinkUp`, `LinkDown`, `StoreConflict` and `StoreDataLoss`.
+        Events of the ring come from ``node.ring.on``. Returns a function that ends this. Raises `UsageError` for another type.
         """
         return self.kernel.events.on(kind, callback)
 

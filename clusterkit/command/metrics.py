@@ -170,6 +170,7 @@ class Metrics:
         yield "clusterkit_store_partitions", "held", holding.partitions
         yield "clusterkit_store_partitions", "led", holding.partitions_led
         yield "clusterkit_store_under_replicated_partitions", holding.under_replicated
+        yield "clusterkit_store_forced_partitions_total", holding.forced
         for operation in ("get", "put", "delete", "fence"):
             for code, outcome in _OUTCOMES.items():
                 count = self._node.store.operations[operation, code]

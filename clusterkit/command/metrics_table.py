@@ -97,7 +97,12 @@ METRICS: Final = (
     Metric(
         "clusterkit_store_under_replicated_partitions",
         "gauge",
-        "Partitions that this node leads and that lack an up-to-date copy.",
+        "Partitions that this node leads and that lack an up-to-date replica.",
+    ),
+    Metric(
+        "clusterkit_store_forced_partitions_total",
+        "counter",
+        "Partitions that this node has continued without a quorum: acknowledged writes may be lost.",
     ),
     Metric(
         "clusterkit_store_operations_total",

@@ -19,6 +19,7 @@ from clusterkit.runtime import Tasks, entropy, now
 from clusterkit.store.changes import Resynced, StoreEvent, Synced
 from clusterkit.store.client.watch import RingWatch
 from clusterkit.store.limits import check_key
+from clusterkit.store.replication.recovery import RecoveryPlan
 from clusterkit.store.store import Store
 from clusterkit.store.stores import Stores
 from clusterkit.store.table import Item
@@ -34,6 +35,9 @@ OPTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "watch": ("prefix", "watch", "wait"),
     "status": (),
     "names": (),
+    "plan": (),
+    "recover": ("partitions", "members", "replicas"),
+    "acknowledge": (),
     **backups.OPTIONS,
 }
 """The commands, each with its options; all have ``copies`` too."""
@@ -64,9 +68,9 @@ class StoreCommands:
             raise ConfigError(f"options is {show(options)}: it must be a map")
         if unknown := options.keys() - {*known, "copies"}:
             raise ConfigError(f"unknown option {show(min(unknown))} of {command}")
-        if command == "status":
-            return {"used": self._stores.is_used} | asdict(await self._stores.status())
         given = {each: options.get(each) for each in known}
+        if command in ("status", "plan", "recover", "acknowledge"):
+            return await self._operate(command, given, timeout)
         if command in backups.OPTIONS:
             return cast("Answer", await getattr(self._backups, command)(**given))
         if command == "names":
@@ -75,13 +79,32 @@ class StoreCommands:
         answer: Answer = await getattr(self, f"_{command}")(store, **given)
         return answer
 
+    async def _operate(self, command: str, options: Mapping[str, Any], timeout: float) -> Answer:
+        """Run a command that concerns the replicas of all stores."""
+        if command == "status":
+            status = await self._stores.status()
+            losses = [loss._asdict() for loss in status.losses]
+            return {"used": self._stores.is_used} | asdict(status) | {"losses": losses}
+        if command == "plan":
+            return asdict(await self._stores.recovery_plan())
+        if command == "acknowledge":
+            await self._stores.acknowledge_losses()
+            return {}
+        for name, kind in (("partitions", int), ("members", str), ("replicas", str)):
+            if not isinstance(options[name], list | tuple) or not all(type(item) is kind for item in options[name]):
+                raise ConfigError(f"{name} is {show(options[name])}: it must be a list, as the command plan returns it")
+        await self._stores.recover(
+            RecoveryPlan(**{name: tuple(items) for name, items in options.items()}), timeout=timeout
+        )
+        return {}
+
     async def _names(self, timeout: float) -> Answer:
-        found = await self._stores.names(timeout=timeout) if self._stores.is_used else []
+        found = await self._stores.names(timeout=timeout) if self._stores.may_have_data else []
         return {"stores": [{"name": name, "copies": copies} for name, copies in found]}
 
     async def _get(self, store: Store, key: Any) -> Answer:
         key = check_key(key)
-        item = await store.item(key) if self._stores.is_used else _MISSING
+        item = await store.item(key) if self._stores.may_have_data else _MISSING
         return {
             "exists": item.exists,
             "value": item.value,
@@ -102,7 +125,7 @@ class StoreCommands:
         items: list[tuple[str, Any]] = []
         room = self._room
         found = store.items(prefix or "", after=after or "")
-        if self._stores.is_used:
+        if self._stores.may_have_data:
             async for item in found:
                 room -= len(encode(item))
                 if items and (room < 0 or len(items) == _MOST_KEYS):

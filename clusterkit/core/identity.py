@@ -14,6 +14,7 @@ from clusterkit.errors import AddressError, ConfigError
 NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _EPOCH_MS = 1_577_836_800_000  # 2020-01-01 UTC: 42 bits of milliseconds last until 2159
 _CHANCE_BITS = 22
+_AUTOMATIC = 0x3FFFF0  # the random bits of the fence of an automatic removal
 
 
 def check_name(name: str, what: str = "node name") -> str:
@@ -45,6 +46,22 @@ def draw_incarnation(wall_ms: int, chance: int, after: int = 0) -> int:
     if high >> 42:
         raise ConfigError("no incarnation is greater than the one known: its name cannot be used any more")
     return (high << _CHANCE_BITS) | (chance & ((1 << _CHANCE_BITS) - 1))
+
+
+def automatic_fence(incarnation: int) -> int:
+    """Return the fence that removes a run and says that no operator asked for it.
+
+    The random bits of a fence carry no other meaning, so members of every release pass this mark on.
+
+    >>> is_automatic_fence(automatic_fence((5 << 22) | 7)), is_automatic_fence((5 << 22) | 7)
+    (True, False)
+    """
+    return incarnation + (_AUTOMATIC - incarnation) % (1 << _CHANCE_BITS)
+
+
+def is_automatic_fence(fence: int) -> bool:
+    """Return whether a fence comes from `automatic_fence`."""
+    return fence % (1 << _CHANCE_BITS) == _AUTOMATIC
 
 
 def is_same_start(one: int, other: int) -> bool:

@@ -191,6 +191,8 @@ class Stopped:
     """This run is over: it was removed, or superseded by a later one."""
 
     verdict: Verdict
+    is_automatic: bool = False
+    """Whether it was removed for being down too long, and not by an operator."""
 
 
 @dataclass(frozen=True, slots=True)

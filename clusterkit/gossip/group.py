@@ -55,6 +55,9 @@ class Ring(Protocol):
     async def join(self, ring_id: str, seeds: Seeds, *, alone: bool) -> None:
         """Join through any seed; start a ring if none is up."""
 
+    def belong_to_group(self, seeds: Seeds) -> None:
+        """Rejoin through these seeds after an automatic removal."""
+
 
 class Group:
     """The group of one node. `enter` it before the node listens, and `leave` it when the node has closed."""
@@ -141,6 +144,7 @@ class Group:
         place = self._place
         assert place is not None
         await uninterrupted(in_thread)(lambda: place.announce(str(node)))  # `leave` closes the file that it writes
+        ring.belong_to_group(self.find)
         found = await self.find()
         await ring.join(self.name, self.find if found else (), alone=True)
 

@@ -8,8 +8,8 @@ it was removed. All of this happens one at a time, under one lock.
 import asyncio
 import logging
 import os
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from clusterkit.core.identity import NodeId, check_name
@@ -43,6 +43,7 @@ from clusterkit.wire.proof import MAX_RING_WITH_DATABASE
 logger = logging.getLogger("clusterkit.ring")
 
 LEAVE_TIMEOUT = 2.0  # seconds that all members have to acknowledge a leave
+_REJOIN_TIMEOUT = 10.0  # seconds
 
 
 class JoinedRing:
@@ -72,6 +73,9 @@ class JoinedRing:
         self._accepted: dict[str, None] = {}  # the members that took this run in
         self._left = asyncio.Event()
         self._changing = asyncio.Lock()
+        self._joining = 0  # calls of `join` that have not returned
+        self.group_seeds: Seeds | None = None
+        """The seeds of the node's group, through which it rejoins after an automatic removal; None outside a group."""
 
     @property
     def id(self) -> str:
@@ -88,6 +92,19 @@ class JoinedRing:
         """The ids of all members by name; only this node outside a ring."""
         running = self.membership
         return [self._kernel.id] if running is None else [member.node for member in running.members.values()]
+
+    @property
+    def exclusion(self) -> str:
+        """Why this node must not act as if it were alone or a member; empty if it may."""
+        if self._joining:
+            return "is joining its ring"
+        return "was removed from its ring" if self.driver is not None and self.membership is None else ""
+
+    @property
+    def has_former_ring(self) -> bool:
+        """Whether the state directory knows other members, which this node has not tried to join yet."""
+        saved = self._state_directory.load() if not self._joined_before else None
+        return saved is not None and len(saved.entries) > 1
 
     def check(self) -> Driver:
         """Return the driver of the ring; raise `UsageError` outside a ring."""
@@ -108,13 +125,24 @@ class JoinedRing:
         if ring_id is None:
             raise ConfigError("no ring id: call join('my-ring') or set CLUSTERKIT_RING")
         seeds = self._check_join(ring_id, seeds, timeout)
-        if self.id != ring_id:
-            async with self._changing:
-                await self._enter(ring_id, has_seeds=bool(seeds))
-        if seeds:
-            self.dialer.add(seeds, lambda: self.nodes)
-        if self.dialer.searching:
-            await self._until_accepted(ring_id, timeout, alone=alone, wait=wait)
+        with self._while_joining():
+            if self.id != ring_id:
+                async with self._changing:
+                    await self._enter(ring_id, has_seeds=bool(seeds))
+            if seeds:
+                self.dialer.add(seeds, lambda: self.nodes)
+            if self.dialer.searching:
+                await self._until_accepted(ring_id, timeout, alone=alone, wait=wait)
+
+    @contextmanager
+    def _while_joining(self) -> Iterator[None]:
+        self._joining += 1
+        self._presence.changed(self._kernel.id.name)
+        try:
+            yield
+        finally:
+            self._joining -= 1
+            self._presence.changed(self._kernel.id.name)
 
     def _check_join(self, ring_id: str, seeds: Seeds, timeout: float) -> Seeds:
         if self._kernel.closed:
@@ -211,6 +239,19 @@ class JoinedRing:
                 await self._enter(self._kernel.links.me.ring, has_seeds=True)
                 self.dialer.add((str(peer),), lambda: self.nodes)
 
+    async def _rejoin(self, seeds: Seeds, former: list[str]) -> None:
+        """Join the group again after an automatic removal: this node was only paused or cut off."""
+        with self._while_joining():
+            async with self._changing:
+                if self.driver is None or self.membership is not None:  # it has left or joined in the meantime
+                    return
+                logger.info("node %s was removed automatically, and rejoins its group", self._kernel.id.name)
+                await self._enter(self._kernel.links.me.ring, has_seeds=True)
+                for each in (seeds, former):
+                    self.dialer.add(each, lambda: self.nodes)
+            with suppress(JoinTimeout):  # it keeps dialling
+                await self.dialer.joined(_REJOIN_TIMEOUT, alone=True, wait=False)
+
     # -- merge
 
     async def meet(self, node: NodeLike, timeout: float) -> None:
@@ -288,8 +329,11 @@ class JoinedRing:
                 self.dialer.news.set()
             case StartAgain(after=after):
                 self._tasks.spawn(self._outbid(after), "renew")
-            case Stopped(verdict=verdict):
+            case Stopped(verdict=verdict, is_automatic=is_automatic):
+                former = [link.peer.address for link in self._kernel.links if link.peer.port]
                 self._stopped(verdict)
+                if is_automatic and self.group_seeds is not None:
+                    self._tasks.spawn(self._rejoin(self.group_seeds, former), "rejoin")
             case JoinAgain(name=name):
                 self._tasks.spawn(self._join_again(name), "invited")
             case LeaveAcknowledged():

@@ -17,7 +17,7 @@ is checked against the state of its seed, before its own state counts.
 from collections.abc import Callable, Mapping
 
 from clusterkit.config import Timers
-from clusterkit.core.identity import NodeId, is_same_start
+from clusterkit.core.identity import NodeId, is_automatic_fence, is_same_start
 from clusterkit.core.rng import Rng
 from clusterkit.errors import UsageError
 from clusterkit.gossip import messages
@@ -232,7 +232,8 @@ class Membership:
         its removal: it counts as removed too.
         """
         if self.settled:
-            self._stop_run(Verdict.REMOVED if is_same_start(known, self.me.incarnation) else verdict)
+            verdict = Verdict.REMOVED if is_same_start(known, self.me.incarnation) else verdict
+            self._stop_run(verdict, is_automatic=verdict is Verdict.REMOVED and is_automatic_fence(known))
         else:
             self._start_again(known)
 
@@ -240,7 +241,7 @@ class Membership:
         self._is_over = True
         self._effects.add(StartAgain(max(known, self.me.incarnation)))
 
-    def _stop_run(self, verdict: Verdict) -> None:
+    def _stop_run(self, verdict: Verdict, *, is_automatic: bool = False) -> None:
         self.stopped = verdict
         me = self.members.get(self.me.name, Member(self.me))
         for name in list(self.members):
@@ -251,7 +252,7 @@ class Membership:
         self._view.members[me.name] = me
         if verdict is Verdict.REMOVED:
             self._effects.add(Notify(MemberRemoved(me)))
-        self._effects.add_last(Stopped(verdict))
+        self._effects.add_last(Stopped(verdict, is_automatic))
 
     def _leave(self) -> None:
         alive = [name for name in self._peers if (known := self.members.get(name)) and known.state is State.ALIVE]

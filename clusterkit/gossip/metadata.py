@@ -11,12 +11,14 @@ of all members: a megabyte for 256 members.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 from clusterkit.errors import ConfigError, UnsupportedPayload, UsageError
+from clusterkit.gossip.members import Member
 from clusterkit.gossip.replication.packing import MOST_META
-from clusterkit.runtime import Tasks, now
+from clusterkit.runtime import Tasks, now, until
 from clusterkit.wire.payload import decode_without_messages, encode
 
 logger = logging.getLogger("clusterkit.ring")
@@ -36,6 +38,9 @@ class Presence:
         self._publish = publish
         self._followers: dict[Callable[[str], object], None] = {}
         self._leaving: dict[Work, None] = {}
+        self._essential: set[Work] = set()
+        self.removed: Callable[[Member], object] = lambda _: None
+        """Called with each member that this node's program has removed from the ring."""
 
     def announce(self, key: str, value: Any) -> None:
         """Set a value of the user's; None removes it."""
@@ -45,7 +50,12 @@ class Presence:
 
     def put(self, key: str, value: Any) -> None:
         """Set a value; None removes it. If it raises, nothing has changed."""
-        meta = {each: kept for each, kept in {**self.meta, key: value}.items() if kept is not None}
+        self.put_all({key: value})
+
+    def put_all(self, values: Mapping[str, Any]) -> None:
+        """Set several values in one change of the ring."""
+        key = next(iter(values))
+        meta = {each: kept for each, kept in {**self.meta, **values}.items() if kept is not None}
         packed = encode(meta, "meta") if meta else b""
         if packed and encode(decode_without_messages(packed)) != packed:
             raise UnsupportedPayload(
@@ -70,22 +80,31 @@ class Presence:
             except Exception:
                 logger.exception("a follower of the members failed")
 
-    def before_leave(self, work: Work) -> Callable[[], None]:
-        """Await ``work(deadline)`` before this node leaves a ring; returns a function that cancels this."""
+    def before_leave(self, work: Work, *, essential: bool = False) -> Callable[[], None]:
+        """Await ``work(deadline)`` before this node leaves a ring; returns a function that cancels this.
+
+        Work is ``essential`` if data is lost or unavailable without it. It may get more time.
+        """
         self._leaving[work] = None
+        if essential:
+            self._essential.add(work)
         return lambda: self._leaving.pop(work, None)
 
-    async def hand_over(self, deadline: float) -> None:
-        """Let all services hand over their data, concurrently, until the deadline."""
+    async def hand_over(self, deadline: float, essential_deadline: float = 0.0) -> None:
+        """Let all services hand over their data, concurrently, each until its deadline."""
         if not self._leaving:
             return
-        tasks = Tasks("hand over")
-        each = [tasks.spawn(_run(work, deadline), "service") for work in self._leaving]
+        tasks, latest = Tasks("hand over"), max(deadline, essential_deadline)
+        running = [
+            tasks.spawn(_run(work, latest if work in self._essential else deadline), "service")
+            for work in self._leaving
+        ]
         try:
-            await asyncio.wait(each, timeout=max(0.0, deadline - now()))
+            await asyncio.wait(running, timeout=max(0.0, latest - now()))
         finally:
             await tasks.aclose()
 
 
 async def _run(work: Work, deadline: float) -> None:
-    await work(deadline)
+    with suppress(TimeoutError):
+        await until(deadline, work(deadline))

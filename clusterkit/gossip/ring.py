@@ -253,6 +253,38 @@ class GossipRing:
         await self._tasks.aclose()
         self.end_streams()
 
+    # -- for the node's own services
+
+    def belong_to_group(self, seeds: Seeds) -> None:
+        """Rejoin through these seeds after an automatic removal."""
+        self._joined.group_seeds = seeds
+
+    @property
+    def is_group(self) -> bool:
+        """Whether this node belongs to a group, as ``Node("shop")`` does."""
+        return self._joined.group_seeds is not None
+
+    @property
+    def exclusion(self) -> str:
+        """Why this node must not answer for shared state now, for a message; empty if it may."""
+        return self._joined.exclusion
+
+    @property
+    def has_former_ring(self) -> bool:
+        """Whether the state directory knows other members, which this node has not tried to join yet."""
+        return self._joined.has_former_ring
+
+    @property
+    def is_discovering(self) -> bool:
+        """Whether this node has found nodes of its group that are not members yet."""
+        members = {(node.host, node.port) for node in self.nodes}
+        return self.is_group and any((seed.host, seed.port) not in members for seed in self._joined.dialer.answering)
+
+    def last_removed(self, name: str) -> int:
+        """Return the last incarnation of a name that has left the ring or was removed from it; 0 for none."""
+        running = self._joined.membership
+        return 0 if running is None else running.ring.fence(name)
+
     # -- changes to other members
 
     async def insert(self, *nodes: NodeLike, weight: int | None = None) -> None:
@@ -275,15 +307,20 @@ class GossipRing:
     async def remove(self, *nodes: NodeLike) -> None:
         """Remove members from the ring. A member that runs gets `MemberRemoved` for itself, and stops taking part.
 
+        Their replicas of stores are given up: a partition that is left without a quorum continues from what remains, and
+        reports `StoreDataLoss`.
+
         Raises `UnknownNode` if one is not a member, and `UsageError` for this node itself (use `leave`); no
         member is removed then.
         """
         driver = self._joined.check()
-        names = [self._known(node).name for node in nodes]
+        names = list(dict.fromkeys(self._known(node).name for node in nodes))
         if self._kernel.id.name in names:
             raise UsageError("a node cannot remove itself: call `await node.ring.leave()`")
         for name in names:
+            member = self._known(name)
             driver.step(Remove(name))
+            self.presence.removed(member)
 
     async def update(self, node: NodeLike, *, weight: int) -> None:
         """Set the weight of a member, 1 to 1,000: its share of the keys. Raises `UnknownNode`, `ConfigError`."""

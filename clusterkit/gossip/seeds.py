@@ -92,6 +92,11 @@ class SeedDialer:
         return bool(self._incomplete or self._dialling or any(callable(each) for each in self._sources))
 
     @property
+    def answering(self) -> list[SeedAddress]:
+        """The seeds whose last dial has succeeded, or has not ended yet."""
+        return [address for address, error in self._outcomes.items() if error is None]
+
+    @property
     def refusal(self) -> JoinError | None:
         """Why no seed is left to dial."""
         return self.fatal or self._wrong_database() or next(iter(self._refused.values()), None)

@@ -45,4 +45,4 @@ class Upkeep:
         decides = reachable[:1] == [self._ring.me.name] and 2 * len(reachable) > len(self._view.members)
         if self._auto_remove_after is None or not decides:
             return []
-        return [self._ring.remove(name) for name in self._view.down_for(self._auto_remove_after, now)]
+        return [self._ring.remove(name, automatic=True) for name in self._view.down_for(self._auto_remove_after, now)]

@@ -1,4 +1,4 @@
-"""Events of a node, for ``node.on``: undeliverable messages, stopped actors, links, conflicts in a store."""
+"""Events of a node, for ``node.on``: undeliverable messages, stopped actors, links, conflicts and losses in a store."""
 
 from typing import Any, TypeVar
 
@@ -104,5 +104,18 @@ class StoreConflict:
     """All of them, the latest first; empty if this program cannot read them, because it has not imported their classes."""
 
 
-NodeEvent = DeadLetter | Refused | LinkUp | LinkDown | ActorStopped | StoreConflict
-E = TypeVar("E", DeadLetter, Refused, LinkUp, LinkDown, ActorStopped, StoreConflict)
+@dataclass(frozen=True, slots=True)
+class StoreDataLoss:
+    """Partitions of the ring's store continue without a quorum, so acknowledged writes may be lost.
+
+    That happens when the missing replicas were in the memory of processes that have ended, or an operator has given them up.
+    The member that takes the partitions over reports it.
+    """
+
+    partitions: int
+    members: tuple[str, ...]
+    """The members whose replicas are missing."""
+
+
+NodeEvent = DeadLetter | Refused | LinkUp | LinkDown | ActorStopped | StoreConflict | StoreDataLoss
+E = TypeVar("E", DeadLetter, Refused, LinkUp, LinkDown, ActorStopped, StoreConflict, StoreDataLoss)

@@ -68,7 +68,7 @@ class ActorOwners:
         """Return the owner of a key; None if no member holds the class. Raises `ConfigError` for an invalid key."""
         place = self._ring_key(key)
         if place not in self._owners:
-            ranked = self._ring.range(place, len(self._ring) - len(self.holders) + 1)
+            ranked = self._ring.range(place, max(1, len(self._ring) - len(self.holders) + 1))
             self._owners[place] = next(
                 (self.holders[each.name][0] for each in ranked if each.name in self.holders), None
             )

@@ -16,7 +16,7 @@ from clusterkit.store.limits import pack
 from clusterkit.store.names import MAX_NAME
 from clusterkit.store.protocol.entries import from_fields
 from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome
-from clusterkit.store.replication.placement import USUAL_COPIES
+from clusterkit.store.protocol.placement import USUAL_COPIES
 from clusterkit.store.stores import Stores
 
 STATES, ALARMS = "clusterkit.actors.", "clusterkit.alarms."

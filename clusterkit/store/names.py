@@ -1,7 +1,7 @@
 """The identity of a store: its name and its number of copies."""
 
 from clusterkit.errors import ConfigError
-from clusterkit.store.replication.placement import MAX_COPIES
+from clusterkit.store.protocol.placement import MAX_COPIES
 
 MAX_NAME = 64  # bytes
 

@@ -18,8 +18,8 @@ from clusterkit.store.protocol.entries import from_fields
 from clusterkit.store.protocol.fencing import MARK, Fencing, check_fence, stale_token
 from clusterkit.store.protocol.merging import Merge, merged
 from clusterkit.store.protocol.operations import CONFLICT, OK, STALE, KeyOperation, Outcome
+from clusterkit.store.protocol.placement import ring_key_of
 from clusterkit.store.protocol.records import unpack_entry
-from clusterkit.store.replication.placement import ring_key_of
 from clusterkit.store.table import Item
 from clusterkit.store.updates import Access, Updates
 

@@ -16,12 +16,13 @@ from clusterkit.store.backup.source import Source, list_stores
 from clusterkit.store.backup.target import NodeTarget
 from clusterkit.store.backup.transfer import BackupReport, Progress, export_archive, import_archive
 from clusterkit.store.client.pages import ALL
-from clusterkit.store.client.ring import RingBackend
 from clusterkit.store.client.status import Holding, StoreStatus
 from clusterkit.store.copies_check import CopiesCheck
 from clusterkit.store.names import check_store
 from clusterkit.store.protocol.merging import Merge, check_merge
-from clusterkit.store.replication.placement import USUAL_COPIES
+from clusterkit.store.protocol.placement import USUAL_COPIES
+from clusterkit.store.replication.recovery import RecoveryPlan
+from clusterkit.store.ring import RingBackend
 from clusterkit.store.sql.backend import SqlBackend
 from clusterkit.store.sql.database import database_of
 from clusterkit.store.store import Store
@@ -42,6 +43,7 @@ class Stores:
     """
 
     def __init__(self, node: Host) -> None:
+        self._ring = node.ring
         self._merges: dict[str, Merge] = {}
         self._copies: dict[str, int] = {}  # of the stores that do not have the usual number
         database = database_of(node)
@@ -111,6 +113,11 @@ class Stores:
         """Whether this node takes part in the stores of its ring: all members do as soon as one uses them."""
         return self.backend.is_used
 
+    @property
+    def may_have_data(self) -> bool:
+        """Whether a read could find anything: the stores are in use, or this node is outside its ring and cannot tell."""
+        return self.is_used or bool(self._ring.exclusion) or self._ring.has_former_ring
+
     async def status(self) -> StoreStatus:
         """Return how well all stores are replicated: as `Store.status`, whatever their numbers of copies.
 
@@ -151,6 +158,29 @@ class Stores:
         self._kernel.check_loop()
         target, copies = self.backup_target, copies or {}
         return _logged(await import_archive(file, target, progress, keep_existing=keep_existing, copies=copies))
+
+    async def recovery_plan(self) -> RecoveryPlan:
+        """Return the partitions that have no quorum, and the members that they are waiting for. Changes nothing."""
+        ring = self._replicated()
+        return RecoveryPlan() if ring is None else await ring.recovery_plan()
+
+    async def recover(self, plan: RecoveryPlan, *, timeout: float = 60.0) -> None:
+        """Give up the members of a plan, and let its partitions continue from the best data that the others have.
+
+        Acknowledged writes may be lost, and `StoreDataLoss` is reported. If a member returns after all, its data is merged.
+        Raises `NoQuorum` if partitions still have no leader after ``timeout`` seconds.
+        """
+        if plan and (ring := self._replicated()) is not None:
+            await ring.recover(plan, timeout)
+
+    async def acknowledge_losses(self) -> None:
+        """Clear `StoreStatus.losses`, so that ``clusterkit status`` no longer fails because of them."""
+        if (ring := self._replicated()) is not None:
+            await ring.acknowledge_losses()
+
+    def _replicated(self) -> RingBackend | None:
+        """Return the back end if there are replicas, which a database does not have."""
+        return self.backend if isinstance(self.backend, RingBackend) and self.is_used else None
 
     def holding(self) -> Holding | None:
         """Count the replicas and keys on this node; None if it takes no part. O(partitions)."""

@@ -130,7 +130,7 @@ async def test_a_watch_that_nobody_reads_ends(
     monkeypatch.setattr(commands, "_MOST_WATCHES", 1)
     await three[0].store("carts").put("ada", 1)
     first = await client.call("store", "watch", "carts", {"wait": 0.5})
-    readers = await three[0].store.backend.readers()
+    readers = three[0].store.backend._readers
     await eventually(lambda: not readers._feeds)
     second = await client.call("store", "watch", "carts", {"watch": first["watch"], "wait": 0.5})
     assert second["events"][0] == {"type": "Resynced"}
@@ -165,7 +165,7 @@ async def test_without_a_majority_the_silent_members_are_named(three: list[Node]
     await client.call("store", "put", "carts", {"key": "ada", "value": 1})
     for node in three[1:]:
         await node.aclose(leave=False)
-    with pytest.raises(NoQuorum, match=r"copies of 'ada' in time"):
+    with pytest.raises(NoQuorum, match=r"replicas of 'ada' in time"):
         await client.call("store", "get", "carts", {"key": "ada"}, timeout=2.0)
     async with asyncio.timeout(SOON):
         while not (status := await client.call("store", "status"))["unavailable"]:

@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 
 from clusterkit import Config, Node, NoQuorum, StateError, StoreError
-from clusterkit.runtime import wall_time
 from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.replication.replica_file import FILE, ReplicaFile
 from tests.conftest import COOKIE, QUICK, eventually
@@ -63,9 +62,12 @@ async def three(start: Start) -> list[Node]:
 
 
 def member(node: Node) -> StoreMember:
-    found = node.store.backend._member
-    assert found is not None
-    return found
+    return node.store.backend.service.member
+
+
+def candidates(node: Node) -> set[str]:
+    view = member(node).view
+    return {peer.name for peer in view.peers.values() if view.is_candidate(peer.replica)}
 
 
 async def spoil(node: Node, statement: str) -> None:
@@ -121,23 +123,23 @@ async def test_a_killed_member_comes_back_and_gets_only_what_it_missed(
     calls: Counter[str] = Counter()
     answer = StoreMember.answer
 
-    async def count(self: StoreMember, holder: str, method: str, *rest: Any) -> Any:
-        calls[method] += 1
-        return await answer(self, holder, method, *rest)
+    async def count(self: StoreMember, replica: str, request: Any) -> Any:
+        calls[type(request).__name__] += 1
+        return await answer(self, replica, request)
 
     monkeypatch.setattr(StoreMember, "answer", count)
     c = await start("c", a, port=port)
-    copies = member(c).replicas.copies
+    copies = member(c).replicas
     assert any(replica.entries for replica in copies.values())  # before others sent anything
     await eventually(lambda: {part: replica.last for part, replica in copies.items()} == tips(a, b, c))
     assert await read(c) == [2, *[1] * (len(KEYS) - 1)]
     assert await c.store("carts").get("from c") == 1
-    assert not calls["copy_from"] + calls["values"]
+    assert not calls["Download"] + calls["ReadValues"]
 
 
 def tips(*nodes: Node) -> dict[int, Any]:
     """The last change of each partition, as the member has it that leads it."""
-    return {part: led.replica.last for node in nodes for part, led in member(node).leadership.led.items()}
+    return {part: led.replica.last for node in nodes for part, led in member(node).leaders.items()}
 
 
 async def test_files_that_cannot_be_used_are_refused_when_the_node_starts(start: Start, tmp_path: Path) -> None:
@@ -161,7 +163,9 @@ async def test_files_that_cannot_be_used_are_refused_when_the_node_starts(start:
     file.unlink()  # as the message says
     c = await start("c", nodes[0])
     assert await read(c) == [1] * len(KEYS)
-    await eventually(lambda: sum(len(replica.entries) for replica in member(c).replicas.copies.values()) == len(KEYS))
+    await eventually(
+        lambda: sum(len(replica.entries) for part, replica in member(c).replicas.items() if part) == len(KEYS)
+    )
 
 
 async def test_a_member_with_a_full_disk_stands_aside(start: Start, caplog: pytest.LogCaptureFixture) -> None:
@@ -170,12 +174,12 @@ async def test_a_member_with_a_full_disk_stands_aside(start: Start, caplog: pyte
     await spoil(nodes[2], "PRAGMA max_page_count = 1")  # sqlite reports the same error for a full disk
     await fill(nodes[2], "x" * 2_000)  # through the others, once its own disk is full
     assert await read(nodes[2]) == ["x" * 2_000] * len(KEYS)
-    assert "holds no copies any more, until it is started again: no room for the store" in caplog.text
-    assert not member(nodes[2]).leadership.led
-    assert member(nodes[0]).placement.holders.keys() == {"a", "b"}
+    assert "holds no replicas any more, until it is restarted: no room for the store" in caplog.text
+    assert nodes[2].store.holding().partitions == 0
+    assert candidates(nodes[0]) == {"a", "b"}
     await nodes[2].aclose(leave=False)
     c = await start("c", nodes[0])
-    await eventually(lambda: len(member(c).placement.holders) == 3)
+    await eventually(lambda: len(candidates(c)) == 3)
     assert await read(c) == ["x" * 2_000] * len(KEYS)
 
 
@@ -184,14 +188,14 @@ async def test_a_disk_that_hangs_at_the_end_leaves_no_task_behind(
 ) -> None:
     a = await start("a")
     await a.store("carts").put(KEYS[0], 1)
-    store, hangs = member(a), asyncio.Event()
+    store, hangs = a.store.backend.service, asyncio.Event()
 
     async def hang() -> None:
         hangs.set()
         await asyncio.Event().wait()
 
     with monkeypatch.context() as patched:
-        patched.setattr(store._journal, "aclose", hang)
+        patched.setattr(store.member._journal, "aclose", hang)
         closing = asyncio.create_task(store.aclose())
         await hangs.wait()
         closing.cancel()
@@ -209,21 +213,40 @@ async def test_the_error_of_the_disk_is_reported_where_no_other_member_is(start:
             await carts.put(KEYS[0], 2)
 
 
-async def test_who_leaves_hands_its_copies_over_and_forgets_them(start: Start, tmp_path: Path) -> None:
+def keys_in(directory: Path) -> int:
+    file = ReplicaFile.open(directory, "", "", lambda: 0.0)
+    try:
+        return sum(len(replica.entries) for part, replica in file.load().items() if part)
+    finally:
+        file.close()
+
+
+async def test_a_leaver_deletes_its_data_only_when_three_other_disks_have_it(start: Start, tmp_path: Path) -> None:
     a, b, c = await three(start)
     await fill(a, 1)
     await c.aclose()
-    file = ReplicaFile.open(tmp_path / "c", "c", "", wall_time)
-    assert not [replica for replica in file.load().values() if replica.entries]
-    file.close()
+    assert keys_in(tmp_path / "c") == len(KEYS)
     await a.store("carts").delete(KEYS[0])
-    c = await start("c", a)
+    c, d = await start("c", a), await start("d", a)
     assert await read(c) == [None, *[1] * (len(KEYS) - 1)]
-    await b.ring.leave(timeout=60.0)  # and goes on alone, without the carts of the others
-    assert await b.store("carts").get(KEYS[1]) is None
+    await eventually(lambda: all(len(candidates(node)) == 4 for node in (a, b, c, d)))
+    await c.aclose()
+    assert keys_in(tmp_path / "c") == 0
+
+
+async def test_leaving_in_turn_shrinks_the_replica_sets_to_the_last_member(start: Start) -> None:
+    a, b, c = await three(start)
+    await fill(a, 1)
+    await b.ring.leave(timeout=60.0)
+    with pytest.raises(NoQuorum) as refused:  # it does not take the store for empty
+        await b.store.find("carts", None, timeout=0.3).get(KEYS[1])
+    assert set(refused.value.silent) == {"a", "c"}
     await a.aclose()
-    while (status := await c.store.status()).moving or status.unavailable:
-        await asyncio.sleep(0.05)
-    await c.aclose()  # nobody is left to take its copies
-    c = await start("c")
-    assert await read(c) == [None, *[1] * (len(KEYS) - 1)]
+    await c.store("carts").delete(KEYS[0])
+    await c.aclose()
+    a = await start("a")
+    with pytest.raises(NoQuorum) as refused:  # the data that it has kept does not vote
+        await a.store.find("carts", None, timeout=0.3).get(KEYS[0])
+    assert refused.value.silent == ("c",)
+    await start("c", a)
+    assert await read(a) == [None, *[1] * (len(KEYS) - 1)]

@@ -10,26 +10,25 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from random import Random
-from typing import Any
 
 import pytest
 
 from clusterkit import ClusterError, Config, Conflict, Node
-from clusterkit.actors.host import Host
 from clusterkit.runtime import now, rng
-from clusterkit.store.client import ring as stores
+from clusterkit.store import ring
 from clusterkit.store.protocol.entries import StoreEntry
+from clusterkit.store.protocol.events import Header
 from clusterkit.store.protocol.replica import Replica
-from clusterkit.store.replication.journal import Disk, Header
 from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.store import Store
 from clusterkit.testing.history import History, Operation
 from clusterkit.testing.linearizability import Register, linearizable
+from clusterkit.testing.machine import here
 from clusterkit.testing.path import Conditions
 from clusterkit.testing.sim_cluster import SimCluster
 
@@ -43,8 +42,7 @@ class SimDisk:
     """What a member has on disk, which outlives it."""
 
     def __init__(self, name: str) -> None:
-        self.id = f"disk-{name}"
-        self.replica = f"{name}/{self.id}"
+        self.replica = f"{name}/d0000{ord(name[0]):04x}"
         self.clock = 0.0
         self.entries: dict[tuple[int, str], StoreEntry] = {}
         self.headers: dict[int, Header] = {}
@@ -103,9 +101,8 @@ class Evidence:
 
 async def members_that_fail() -> Evidence:
     """Let members with disks crash, stand still and be cut off: the same ones hold the copies all the time."""
-    evidence, chance, disks = Evidence(), rng("faults"), dict[str, SimDisk]()
-    with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(stores, "StoreMember", partial(_with_disk, disks))
+    evidence, chance = Evidence(), rng("faults")
+    with disks_for("abcde"):
         async with _cluster(chance, "abcde"[: chance.choice((3, 3, 4, 5))]) as sim:
 
             async def befall() -> None:
@@ -138,7 +135,7 @@ async def leaders_that_are_cut_off() -> Evidence:
 
 
 def _leads(node: Node) -> bool:
-    return node.store.backend._member is not None and bool(node.store.backend._member.leadership.led)
+    return bool((holding := node.store.holding()) and holding.partitions_led)
 
 
 async def members_that_move() -> Evidence:
@@ -162,8 +159,22 @@ def _cluster(chance: Random, names: str) -> SimCluster:
     return SimCluster(names, config=CONFIG, conditions=Conditions(latency, latency))
 
 
-def _with_disk(disks: dict[str, SimDisk], node: Host, _: Disk | None, *rest: Any) -> StoreMember:
-    return StoreMember(node, disks.setdefault(node.kernel.id.name, SimDisk(node.kernel.id.name)), *rest)
+@contextmanager
+def disks_for(names: Iterable[str]) -> Iterator[None]:
+    """Give the simulated members of these names a disk that outlives them."""
+    disks: dict[str, SimDisk] = {}
+
+    async def open_disk(_: object, name: str) -> SimDisk | None:
+        return disks.setdefault(name, SimDisk(name)) if name in names else None
+
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(ring, "open_disk", open_disk)
+        patched.setattr(ring, "has_file", lambda _: here().name in disks)
+        yield
+
+
+def member_of(node: Node) -> StoreMember:
+    return node.store.backend.service.member
 
 
 async def _play(
@@ -240,22 +251,25 @@ async def _move(sim: SimCluster, evidence: Evidence, chance: Random, absent: lis
 async def _recover(sim: SimCluster, evidence: Evidence) -> None:
     """Wait until each partition has all the copies that it should have."""
     deadline = now() + 60
-    while (left := list(_unfinished(sim))) and now() < deadline:
+    while (left := list(unfinished(sim))) and now() < deadline:
         await asyncio.sleep(0.1)
     evidence.stuck = left
 
 
-def _unfinished(sim: SimCluster) -> Iterator[str]:
-    members = [node.store.backend._member for node in sim.running if node.store.backend._member is not None]
-    leds = {part: (member, led) for member in members for part, led in member.leadership.led.items()}
-    for part in {part for member in members for part, replica in member.replicas.copies.items() if replica.term.number}:
-        if part not in leds:
-            yield f"{part} has no leader"
+def unfinished(sim: SimCluster) -> Iterator[str]:
+    """Say which partitions lack a leader or replicas, or have replicas that should be gone."""
+    members = [member_of(node) for node in sim.running if node.store.holding() is not None]
+    for part in {part for member in members for part, replica in member.replicas.items() if replica.term.number}:
+        leading = [member for member in members if part in member.leaders]
+        if len(leading) != 1:
+            yield f"{part} has {len(leading)} leaders"
             continue
-        member, led = leds[part]
-        wanted = member.placement.wanted(part)
-        if led.replica.sets != (wanted,) or {member.me, *led.followers} != set(wanted):
-            yield f"{part} is held by {led.replica.sets}, followed by {set(led.followers)}, wanted by {wanted}"
+        leader = leading[0].leaders[part]
+        wanted = leading[0].machine.context.wanted(part, leader.replica.sets)
+        if leader.replica.sets != (wanted,) or not all(map(leader.has_config, wanted)):
+            yield f"{part} has the voters {leader.replica.sets} and followers {[*leader.acknowledged]}, not {wanted}"
+        if strays := [member.me for member in members if part in member.machine.duties and member.me not in wanted]:
+            yield f"{part} has not released {strays}"
 
 
 async def use(evidence: Evidence, node: Node, numbers: Iterator[int]) -> None:
@@ -297,8 +311,13 @@ async def swap(store: Store, key: str, number: int, version: str) -> bool:
 
 def broken_promises(evidence: Evidence) -> list[str]:
     """Say which promises were broken."""
+    return [*(f"{key} is not linearizable" for key in not_linearizable(evidence.history)), *evidence.stuck]
+
+
+def not_linearizable(history: Iterable[Operation]) -> list[str]:
+    """Return the keys whose operations cannot be put into one order."""
     by_key: defaultdict[str, list[Operation]] = defaultdict(list)
-    for each in evidence.history:
+    for each in history:
         key, _, name = each.name.partition(" ")
         result = each.result
         if name == "read" and hasattr(result, "exists"):
@@ -306,5 +325,4 @@ def broken_promises(evidence: Evidence) -> list[str]:
         by_key[key].append(
             Operation(each.client, name, each.argument, each.called, each.returned, result, each.outcome, each.error)
         )
-    wrong = [f"{key} is not linearizable" for key, each in by_key.items() if not linearizable(each, Register(MISSING))]
-    return [*wrong, *evidence.stuck]
+    return [key for key, each in by_key.items() if not linearizable(each, Register(MISSING))]

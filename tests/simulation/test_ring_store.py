@@ -6,7 +6,7 @@ is replayed alone by ``pytest tests/simulation/test_ring_store.py -k one_seed --
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -14,11 +14,11 @@ import pytest
 
 from clusterkit import NoQuorum
 from clusterkit.runtime import now
-from clusterkit.store.protocol.operations import KeyOperation, decide
-from clusterkit.store.protocol.quorum import newest
-from clusterkit.store.protocol.replica import Replica
-from clusterkit.store.replication import election, fast_path, leadership, stream
-from clusterkit.store.replication.leadership import Leadership
+from clusterkit.store.protocol import leadership, stream
+from clusterkit.store.protocol.leader import Leader
+from clusterkit.store.protocol.leadership import Leadership
+from clusterkit.store.protocol.operations import decide
+from clusterkit.store.protocol.replica import Replica, ReplicaStatus
 from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.store import Store
 from clusterkit.testing import SimCluster, simulate
@@ -59,12 +59,12 @@ def test_some_seeds(scenario: Scenario) -> None:
 
 
 def test_a_follower_that_has_too_much_to_read_is_compared_instead(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stream, "_MAX_UNSENT", 150)  # one change
+    monkeypatch.setattr(stream, "MAX_UNSENT", 10)
     assert broken_under(members_that_fail, [1]) == {}
 
 
 def test_followers_that_rest_break_no_rule(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stream, "_BUSY", 1)
+    monkeypatch.setattr(stream, "BUSY", 1)
     assert broken_under(leaders_that_are_cut_off, [1]) == {}
 
 
@@ -75,17 +75,16 @@ async def test_under_load_one_follower_rests_and_takes_over_when_the_other_hangs
         store = sim["a"].store("carts")
         await sim.run("a", all_of(*(put(store, key, 0) for key in MANY)))
         await asyncio.sleep(10.0)
-        member = sim["a"].store.backend._member
-        assert member is not None
-        key = next(key for key in MANY if store._place(key)[1] in member.leadership.led)
+        member = member_of(sim, "a")
+        key = next(key for key in MANY if store._place(key)[1] in member.leaders)
         resting = set()
         for turn in range(20):
             if turn == 10:
                 sim.pause(hangs)
             began = now()
-            await sim.run("a", all_of(*(put(store, key, turn) for _ in range(stream._BUSY))))
-            assert now() - began < 2 * stream._REST  # on the clock of the simulation
-            resting.add(sum(each.is_resting for each in member.leadership._streams.values()))
+            await sim.run("a", all_of(*(put(store, key, turn) for _ in range(2 * stream.BUSY))))
+            assert now() - began < 2 * stream.REST  # on the clock of the simulation
+            resting.add(sum(each.resume_at > member.now() for each in member.machine.leadership.streams.values()))
         assert resting == {0, 1}
         sim.resume(hangs)
         await asyncio.sleep(1.0)
@@ -116,11 +115,11 @@ async def test_a_member_that_cannot_reach_a_leader_asks_through_another_one() ->
 async def test_a_member_takes_over_nothing_that_another_one_leads() -> None:
     async with SimCluster("abc", config=CONFIG) as sim:
         await sim.run("a", all_of(*(put(sim["a"].store("carts"), key, 1) for key in MANY)))
-        leds = {part: (name, led) for name in "abc" for part, led in member_of(sim, name).leadership.led.items()}
+        leds = {part: (name, led) for name in "abc" for part, led in member_of(sim, name).leaders.items()}
         for name in "abc":
-            answer = await sim.run(name, member_of(sim, name).claim([*leds], insist=True))
+            answer = await sim.run(name, sim[name].store.backend.service.claim([*leds], insist=True))
             assert answer == [leader for leader, _ in leds.values()]
-        assert all(member_of(sim, leader).leadership.led[part] is led for part, (leader, led) in leds.items())
+        assert all(member_of(sim, leader).leaders[part] is led for part, (leader, led) in leds.items())
 
 
 @pytest.mark.simulation(seed=1)
@@ -129,28 +128,13 @@ async def test_a_partition_whose_leader_gave_its_copy_away_and_stopped_gets_anot
         await sim.run("a", all_of(*(put(sim["a"].store("carts"), key, 1) for key in MANY)))
         members = {member_of(sim, name).me: member_of(sim, name) for name in "abcd"}
         for member in members.values():
-            leadership = member.leadership
-            others = tuple(holder for holder in members if holder != member.me)
-            for led in leadership.led.values():
-                leadership.connect(led, others)
-            await asyncio.sleep(0.1)  # until the others have copies
-            for led in leadership.led.values():
-                leadership.move(led, (others,), led.replica.clock)
-            assert await sim.run(member.me[0], leadership.settle([*leadership.led.values()], now() + 1)) == {}
-            for part in [*leadership.led]:
-                leadership.stop(part)
+            leaders = member.machine.leadership
+            for leader in list(leaders.leaders.values()):  # the last step of a move, which no follower gets
+                others = tuple(voter for voter in leader.replica.sets[0] if voter != member.me)
+                leader.replicating.clear()
+                leaders.reconfigure(leader, (others, leader.replica.sets[0]), leader.replica.clock)
+                leaders.step_down(leader.part)
         assert [await sim.run("d", sim["d"].store("carts").get(key)) for key in MANY] == [1] * len(MANY)
-
-
-@pytest.mark.simulation(seed=1)
-async def test_members_of_an_earlier_release_have_no_fast_path() -> None:
-    async with SimCluster("abc", config=CONFIG) as sim:
-        await sim.run("a", sim["a"].store("carts").get("ada"))
-        for name in "bc":
-            del sim[name].kernel.inbound.handlers[fast_path.NAME]
-        for name in "abc":
-            await sim.run(name, all_of(*(put(sim[name].store("carts"), key, 1) for key in MANY)))
-        assert all([await sim.run("a", sim["a"].store("carts").get(key)) == 1 for key in MANY])
 
 
 @pytest.mark.simulation(seed=1)
@@ -158,8 +142,8 @@ async def test_keys_without_a_majority_do_not_hold_up_the_others() -> None:
     async with SimCluster("abcd", config=CONFIG) as sim:
         store = sim["a"].store("carts")
         await sim.run("a", all_of(*(put(store, key, 1) for key in MANY)))
-        placement = member_of(sim, "a").placement
-        holders = {key: {holder[0] for holder in placement.wanted(store._place(key)[1])} for key in MANY}
+        config = sim["a"].store.backend.service.locator.config
+        holders = {key: {holder[0] for holder in config(store._place(key)[1])[0]} for key in MANY}
         sim.crash("c")
         sim.crash("d")
         await asyncio.sleep(3)
@@ -189,9 +173,7 @@ async def test_large_values_that_are_read_at_once_do_not_share_one_answer() -> N
 
 
 def member_of(sim: SimCluster, name: str) -> StoreMember:
-    member = sim[name].store.backend._member
-    assert member is not None
-    return member
+    return sim[name].store.backend.service.member
 
 
 def test_who_gave_its_copies_away_does_not_vote_for_old_ones() -> None:
@@ -231,28 +213,33 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 
 
 def an_answer_needs_no_majority(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leadership, "has_quorum", lambda *_: True)
+    monkeypatch.setattr(Leader, "has_quorum_at", lambda *_: True)
+    submit = Leadership.submit
+
+    def commit_at_once(self, event):
+        submit(self, event)
+        for leader in list(self.leaders.values()):
+            self._commit(leader)
+
+    monkeypatch.setattr(Leadership, "submit", commit_at_once)
 
 
 def a_new_leader_takes_the_oldest_copy(monkeypatch: pytest.MonkeyPatch) -> None:
-    def oldest(standings: Iterable[tuple[str, Any]]) -> Any:
-        each = sorted((each for each in standings if each[1].knows), key=lambda each: each[1].rank)
-        return newest(each[:1])
-
-    monkeypatch.setattr(election, "newest", oldest)
+    monkeypatch.setattr(ReplicaStatus, "rank", property(lambda status: (-status.term.number, "", -status.last.stamp)))
 
 
 def a_leader_answers_reads_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    begin = Leadership.begin
+    submit = StoreMember.submit
 
-    def read_alone(self: Leadership, operations: Sequence[KeyOperation], deadline: float, answer: Any) -> None:
-        if all(each.kind == "get" and each.part in self.led for each in operations):
-            led = [self.led[each.part] for each in operations]
-            answer([decide(its.replica, each, its.term, 0, 0.0)[0] for its, each in zip(led, operations, strict=True)])
+    def read_alone(self, operations, timeout, done):
+        if operations and all(each.kind == "get" and each.part in self.leaders for each in operations):
+            done(
+                [decide(self.replicas[each.part], each, self.leaders[each.part].term, 0, 0.0)[0] for each in operations]
+            )
         else:
-            begin(self, operations, deadline, answer)
+            submit(self, operations, timeout, done)
 
-    monkeypatch.setattr(Leadership, "begin", read_alone)
+    monkeypatch.setattr(StoreMember, "submit", read_alone)
 
 
 def a_write_goes_over_any_version(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from clusterkit import KeyPut, NoQuorum, StaleToken, Synced
-from clusterkit.store.replication import leadership
+from clusterkit.store.protocol import leadership
 from clusterkit.store.store import Store
 from clusterkit.testing import SimCluster, simulate
 from clusterkit.testing.history import History, Operation

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from clusterkit.cli.ask.tables import counted, span
 from clusterkit.cli.commands.ring import addressed
-from clusterkit.cli.commands.store import judge_copies
+from clusterkit.cli.commands.store_health import judge_copies
 from clusterkit.errors import NoSuchMethod
 from clusterkit.runtime import now, until
 

@@ -1,7 +1,7 @@
 """``clusterkit store``: the stores that the members of a ring share."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -12,6 +12,7 @@ from clusterkit.cli.ask.session import answer
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, table
 from clusterkit.cli.commands.actors import read_json, show_value
+from clusterkit.cli.commands.store_health import recover, status
 from clusterkit.cli.suggestions import SuggestingGroup
 
 if TYPE_CHECKING:
@@ -27,7 +28,7 @@ _copies = click.option(
 
 @click.group(cls=SuggestingGroup)
 def store() -> None:
-    """Read, write, watch and back up the stores of the ring, and check their copies."""
+    """Read, write, watch and back up the stores of the ring, and check their replicas."""
 
 
 def _options(copies: int | None, **options: Any) -> dict[str, Any]:
@@ -74,7 +75,7 @@ def show_item(item: Mapping[str, Any]) -> str:
 def put(settings: Settings, /, store: str, key: str, value: str, ttl: float | None, copies: int | None) -> None:
     """Write a value, in JSON; - reads it from stdin.
 
-    "written" means that a majority of the key's copies has it.
+    "written" means that a majority of the key's replicas has it.
     """
     data = read_json(value)
 
@@ -205,41 +206,5 @@ def import_stores(settings: Settings, /, file: str, keep_existing: bool, copies:
     store_backup.import_stores(settings, file, keep_existing=keep_existing, copies=copies)
 
 
-@store.command()
-@click.pass_obj
-def status(settings: Settings) -> int:
-    """Check that all keys have their copies, and whether a member may be stopped; exit code 1 if not.
-
-    In a rolling restart, wait for it before you stop the next member.
-    """
-
-    async def question(session: "NodeSession") -> Mapping[str, Any]:
-        found: Mapping[str, Any] = await session.call("store", "status")
-        return found
-
-    return ExitCode.OK if answer(settings, question, show_status)["can_stop"] else ExitCode.REFUSED
-
-
-def show_status(data: Mapping[str, Any]) -> str:
-    """Format the state of all copies.
-
-    >>> print(show_status({"keys": 2, "partitions": 2, "unavailable": 0, "can_stop": True}))
-    2 keys in 2 partitions
-    any one member may be stopped
-    """
-    return f"{counted(data['keys'], 'key')} in {counted(data['partitions'], 'partition')}\n{judge_copies(data)[1]}"
-
-
-def judge_copies(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"], str]:
-    """Say whether the copies of all stores are well, and a member may be stopped."""
-    if lost := data["unavailable"]:
-        return (
-            "fail",
-            f"{counted(lost, 'partition')} without a majority of copies: their keys can be neither read nor written",
-        )
-    if data["can_stop"]:
-        return "ok", "any one member may be stopped"
-    if not (missing := data["under_replicated"]) and not data["moving"]:
-        return "warn", "with fewer than 3 copies, keys are unavailable while a member is stopped"
-    why = f"{missing} without all copies" if missing else f"{data['moving']} still moving"
-    return "warn", f"stop no member yet: {why}, of {counted(data['partitions'], 'partition')}"
+store.add_command(status)
+store.add_command(recover)

@@ -18,6 +18,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from clusterkit.clocks.hybrid import HybridClock
+from clusterkit.core.identity import automatic_fence
 from clusterkit.errors import UsageError
 from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
 from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Clock, Delta, Full, Safeguards, Verdict
@@ -159,12 +160,13 @@ class RingState:
         entry = self._visible(name)
         return self._write(name, replace(entry, weighed=self._stamp(name, wall), weight=weight))
 
-    def remove(self, name: str) -> Change:
-        """Remove a member, with all its known boots (R6)."""
+    def remove(self, name: str, *, automatic: bool = False) -> Change:
+        """Remove a member, with all its known boots (R6). The fence tells whether the removal was ``automatic``."""
         if name == self.me.name:
             raise UsageError("a member cannot remove itself: use leave()")
         self._visible(name)
-        return self._write(name, None, fence=self.known(name))
+        known = self.known(name)
+        return self._write(name, None, fence=min(automatic_fence(known), _TOP_BOOT) if automatic else known)
 
     def leave(self) -> Change:
         """Remove this process, and claim that it has left by itself (R6b)."""

@@ -2,18 +2,18 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import chain
 from math import inf
 from typing import Any, Protocol, TypeAlias
 
-from clusterkit.errors import ClusterError
 from clusterkit.runtime import Tasks, clock
 from clusterkit.store.protocol.operations import MOVED, SILENT, KeyOperation, Outcome
 
 _MAX_BATCH = 1_000  # operations in one message
-_PATIENCE = 0.01  # seconds to wait for an answer before the next message is sent
-_OPERATION = 96  # bytes beside key and value
+_MAX_DELAY = 0.01  # seconds that operations wait for the reply to the previous message
+_OPERATION = 96  # bytes besides key and value
 
 NOBODY: Outcome = (MOVED, None, "", None, None)
 LATE: Outcome = (SILENT, None, "", None, None)
@@ -23,89 +23,87 @@ class Recipient(Protocol):
     """What waits for an outcome, such as a future."""
 
     def done(self) -> bool:
-        """Return whether it waits no more."""
+        """Return whether it no longer waits."""
 
     def set_result(self, outcome: Outcome, /) -> None:
         """Take the outcome."""
 
 
 _Waiting: TypeAlias = tuple[KeyOperation, float, Recipient]
-Work: TypeAlias = Callable[[Sequence[KeyOperation], float], Awaitable[Sequence[Any]]]
-"""Does operations within some seconds, and returns their outcomes."""
+OnOutcomes: TypeAlias = Callable[[Sequence[Any] | None], object]
+"""Gets the outcomes of operations, or None if their member did not answer."""
+Work: TypeAlias = Callable[[Sequence[KeyOperation], float, OnOutcomes], object]
+"""Starts operations, which may take so many seconds."""
 
 
 class Batcher:
-    """The operations for one member. Those that come while a message is on its way share the next one.
+    """The operations for one member. The first is sent at once, and those that come while it is in flight share the next message.
 
-    It does not wait long for an answer: a partition without a majority must not delay the others.
+    It does not wait long for a reply: a partition without a quorum must not delay the others.
     """
 
     def __init__(self, work: Work, tasks: Tasks, limit: int) -> None:
         self._work = work
-        self._tasks = tasks
+        self._context = tasks.context.copy()  # callbacks must not inherit the deadline of one caller
         self._limit = limit
         self._loop = asyncio.get_running_loop()
         self._now = clock()
         self._waiting: deque[_Waiting] = deque()
-        self._sent: dict[int, list[_Waiting]] = {}  # by the turn in which they were sent
-        self._turn = 0  # counts the tasks that send, one at a time
-        self._is_sending = False
+        self._sent: dict[int, list[_Waiting]] = {}  # by the number of the message
+        self._number = 0
+        self._is_busy = self._is_sending = False
+        self._impatience: asyncio.TimerHandle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._sweep_at = inf
 
     def do(self, operation: KeyOperation, deadline: float, done: Recipient) -> None:
-        """Do an operation. Its outcome is `MOVED` if the member cannot be asked."""
+        """Start an operation; ``done`` gets its outcome later. That is `MOVED` if the member cannot be asked."""
         self._waiting.append((operation, deadline, done))
         if deadline < self._sweep_at:
-            self._look_at(deadline)
-        if not self._is_sending:
-            self._begin_turn()
-
-    def _look_at(self, deadline: float) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer, self._sweep_at = self._loop.call_at(deadline, self._sweep), deadline
-
-    def _sweep(self) -> None:
-        """End what is late: one timer for all operations, because most have an outcome long before."""
-        self._timer, self._sweep_at = None, inf
-        time = self._loop.time()
-        left = [each for each in self._all() if not each[2].done()]
-        for _, deadline, done in left:
-            if deadline <= time:
-                done.set_result(LATE)
-        if later := [deadline for _, deadline, done in left if not done.done()]:
-            self._look_at(min(later))
+            self._sweep_later(deadline)
+        if not self._is_busy:
+            self._send()
+        elif self._impatience is None and self._number in self._sent:
+            self._impatience = self._loop.call_later(_MAX_DELAY, self._send, context=self._context)
 
     def close(self) -> None:
         """End all operations that wait."""
-        if self._timer is not None:
-            self._timer.cancel()
+        for timer in (self._timer, self._impatience):
+            if timer is not None:
+                timer.cancel()
         for _, _, done in self._all():
             if not done.done():
                 done.set_result(LATE)
 
-    def _all(self) -> list[_Waiting]:
-        return [*chain.from_iterable(self._sent.values()), *self._waiting]
-
-    def _begin_turn(self) -> None:
+    def _send(self) -> None:
+        if self._impatience is not None:
+            self._impatience.cancel()
+            self._impatience = None
+        batch = self._take()
+        self._is_busy = bool(batch)
+        if not batch:
+            return
+        self._number += 1
+        self._sent[self._number] = batch
+        if self._waiting:
+            self._impatience = self._loop.call_later(_MAX_DELAY, self._send, context=self._context)
+        operations, deadlines, _ = zip(*batch, strict=True)
         self._is_sending = True
-        self._turn += 1
-        self._tasks.spawn(self._send_all(self._turn), "operations")
-
-    async def _send_all(self, turn: int) -> None:
-        """Send one message after the other, until there is none, or until an answer takes long: then another task goes on."""
-        while turn == self._turn and (batch := self._take()):
-            self._sent[turn] = batch
-            late = self._loop.call_later(_PATIENCE, self._begin_turn)
-            try:
-                await self._send(batch)
-            finally:
-                late.cancel()
-                del self._sent[turn]
-            await asyncio.sleep(0)  # the callers that go on now share the next message too
-        if turn == self._turn:
+        try:
+            self._work(operations, max(0.001, max(deadlines) - self._now()), partial(self._answered, self._number))
+        finally:
             self._is_sending = False
+
+    def _answered(self, number: int, outcomes: Sequence[Any] | None) -> None:
+        if self._is_sending:  # a leader that needs nobody else has decided at once
+            self._loop.call_soon(self._answered, number, outcomes, context=self._context)
+            return
+        batch = self._sent.pop(number)
+        for (_, _, done), outcome in zip(batch, outcomes or [NOBODY] * len(batch), strict=True):
+            if not done.done():
+                done.set_result(outcome)
+        if number == self._number:  # the callers continue first, so that their next operations share the next message
+            self._loop.call_soon(self._send, context=self._context)
 
     def _take(self) -> list[_Waiting]:
         batch: list[_Waiting] = []
@@ -117,17 +115,26 @@ class Batcher:
                 size += len(operation.fence[0].encode())
             if size > self._limit and batch:
                 break
-            each = self._waiting.popleft()
+            waiting = self._waiting.popleft()
             if not done.done():
-                batch.append(each)
+                batch.append(waiting)
         return batch
 
-    async def _send(self, batch: list[_Waiting]) -> None:
-        operations, deadlines, futures = zip(*batch, strict=True)
-        try:
-            outcomes = await self._work(operations, max(0.001, max(deadlines) - self._now()))
-        except ClusterError:
-            outcomes = [NOBODY] * len(batch)
-        for done, outcome in zip(futures, outcomes, strict=True):
-            if not done.done():
-                done.set_result(outcome)
+    def _sweep_later(self, deadline: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._sweep_at = self._loop.call_at(deadline, self._sweep, context=self._context), deadline
+
+    def _sweep(self) -> None:
+        """End what is late. One timer serves all operations, because most have an outcome long before their deadline."""
+        self._timer, self._sweep_at = None, inf
+        time = self._loop.time()
+        left = [waiting for waiting in self._all() if not waiting[2].done()]
+        for _, deadline, done in left:
+            if deadline <= time:
+                done.set_result(LATE)
+        if later := [deadline for _, deadline, done in left if not done.done()]:
+            self._sweep_later(min(self._sweep_at, *later))
+
+    def _all(self) -> list[_Waiting]:
+        return [*chain.from_iterable(self._sent.values()), *self._waiting]

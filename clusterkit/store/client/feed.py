@@ -16,7 +16,6 @@ from clusterkit.runtime import Tasks, now, until
 from clusterkit.store.client.backlog import WatchBacklog
 from clusterkit.store.client.news import Progress, covering, news_in
 from clusterkit.store.client.pages import KeyUpdate, Page, Position, Scope
-from clusterkit.store.replication.views import Views
 
 logger = logging.getLogger("clusterkit.store")
 _POLL = 10.0  # seconds that a member may wait for changes
@@ -34,8 +33,8 @@ class Members(Protocol):
     def names(self) -> list[str]:
         """Those that can be reached now."""
 
-    async def ask(self, name: str, method: Callable[..., Any], seconds: float, *arguments: Any) -> Any:
-        """Call a method of a member's `Views`; raises `ClusterError`."""
+    async def changes(self, name: str, seconds: float, copies: int, prefixes: list[str], stamps: Sequence[int]) -> Any:
+        """Ask a member for the changes after some stamps, and wait that long for them. Raises `ClusterError`."""
 
     async def page(self, scope: Scope, after: str | None) -> Page:
         """Return the first keys after one, or only the positions if it is None. Raises `NoQuorum`."""
@@ -159,9 +158,7 @@ class Feed:
         """Ask a member for changes, and return whether there were new ones."""
         assert self._progress is not None
         wanted, stamps = self._wanted, self._progress.stamps
-        answer = await self._members.ask(
-            name, Views.changes, seconds, seconds, self._scope.copies, list(wanted), *stamps
-        )
+        answer = await self._members.changes(name, seconds, self._scope.copies, list(wanted), stamps)
         if wanted != self._wanted:
             return True  # it lacks the changes that a new watcher waits for
         before = self._progress.steps

@@ -1,18 +1,16 @@
 """The keys of a store in order, over all partitions. Pure.
 
 Each member reads a page from the partitions that it leads: the first keys after the last page. `Gathering` makes one page of
-theirs, which ends where the first of them ends. It is whole when each partition that exists was read at its leader. A partition
-is known to the members that hold its copies; if a majority of those that should hold it do not know it, it does not exist.
+theirs, which ends where the first of them ends. It is complete when each partition that exists was read at its leader.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from operator import itemgetter
 from typing import Any, NamedTuple
 
 from clusterkit.store.protocol.entries import StoreEntry, Term
 from clusterkit.store.protocol.operations import outcome_of
-from clusterkit.store.protocol.quorum import has_quorum, name_of
 from clusterkit.store.protocol.replica import Replica
 
 PAGE_KEYS = 1_000  # of one member
@@ -106,7 +104,7 @@ class MemberPage(NamedTuple):
 
     holder: str
     known: Sequence[int]
-    """The partitions of which it has a copy."""
+    """The partitions of which it has a replica. Only release 0.1 reads this."""
     read: Sequence[Any]
     """Those that it leads, each with the number, leader and branch of its term, and its last stamp."""
     fields: Sequence[Any]
@@ -125,37 +123,24 @@ class Page(NamedTuple):
 
 
 class Gathering:
-    """The pages of all members, until each of ``parts`` was read. ``wanted`` returns the holders that one should have."""
+    """The pages of all members, until each of ``parts`` was read."""
 
-    def __init__(self, parts: Iterable[int], wanted: Callable[[int], Sequence[str]]) -> None:
+    def __init__(self, parts: Iterable[int]) -> None:
         self._missing = list(parts)
-        self._wanted = wanted
-        self._answered: set[str] = set()
-        self._known: set[int] = set()
         self._read: dict[int, tuple[Position, int]] = {}  # with the number of the page
         self._pages: list[MemberPage] = []
 
     def add(self, pages: Iterable[MemberPage]) -> list[int]:
-        """Add pages, and return the partitions that are still missing; one that did not exist at first need not be read."""
+        """Add pages, and return the partitions that are still missing."""
         for page in pages:
-            self._answered.add(page.holder)
-            self._known.update(page.known)
             for at in range(0, len(page.read), 5):
                 part, *term, stamp = page.read[at : at + 5]
                 position = Position(Term(*term), stamp)
                 if part not in self._read or position.term.ballot > self._read[part][0].term.ballot:
                     self._read[part] = position, len(self._pages)
             self._pages.append(page)
-        self._missing = [part for part in self._missing if part not in self._read and self._may_exist(part)]
+        self._missing = [part for part in self._missing if part not in self._read]
         return self._missing
-
-    def _may_exist(self, part: int) -> bool:
-        return part in self._known or not has_quorum((tuple(self._wanted(part)),), self._answered)
-
-    def silent(self, parts: Collection[int]) -> tuple[str, ...]:
-        """Return the members that should hold some partitions and have not answered."""
-        holders = dict.fromkeys(holder for part in parts for holder in self._wanted(part))
-        return tuple(name_of(holder) for holder in holders if holder not in self._answered)
 
     def page(self) -> Page:
         """Return one page. A partition that changed its leader, and was read at both, counts at the later one."""

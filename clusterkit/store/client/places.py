@@ -4,7 +4,7 @@ from collections.abc import Callable
 from zlib import crc32
 
 from clusterkit.store.limits import check_key
-from clusterkit.store.replication.placement import PARTITIONS, partition_of
+from clusterkit.store.protocol.placement import PARTITIONS, partition_of
 
 
 def key_places(name: str, copies: int) -> Callable[[str], tuple[str, int]]:

@@ -2,24 +2,26 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 
 from clusterkit.core.backoff import Backoff
-from clusterkit.errors import NoQuorum
+from clusterkit.errors import ClusterError, NoQuorum
 from clusterkit.runtime import Tasks, rng, until
-from clusterkit.store.client.batcher import LATE, NOBODY, Batcher, Recipient, Work
+from clusterkit.store.client.batcher import LATE, NOBODY, Batcher, OnOutcomes, Recipient
 from clusterkit.store.protocol.operations import MOVED, KeyOperation, Outcome
+from clusterkit.store.protocol.placement import CATALOG
 
 _FIRST_RETRY, _LAST_RETRY = 0.005, 0.25  # seconds
-_HOPS = 4  # members that name another one, before one of them must lead the partition itself
+_HOPS = 3  # members that name another one, before one of them must campaign itself
 
 
 class StoreRouter:
     """Does operations, wherever their partitions are led.
 
-    ``claim(name, parts, insist)`` asks a member who leads some partitions, and ``work(name)`` returns what does operations there.
-    ``absent(part)`` names the holders of a partition that cannot be reached.
+    ``claim(name, parts, insist)`` asks a member who leads some partitions, and ``work(name, ...)`` starts operations there.
+    ``waiting_for(part)`` names the members without which a partition cannot be used.
     """
 
     def __init__(
@@ -28,109 +30,139 @@ class StoreRouter:
         tasks: Tasks,
         limit: int,
         claim: Callable[[str, list[int], bool], Awaitable[list[str]]],
-        work: Callable[[str], Work],
-        absent: Callable[[int], tuple[str, ...]],
+        work: Callable[[str, Sequence[KeyOperation], float, OnOutcomes], object],
+        waiting_for: Callable[[int], tuple[str, ...]],
     ) -> None:
         self._me = me
         self._tasks = tasks
         self._limit = limit
         self._claim = claim
         self._work = work
-        self._absent = absent
+        self._waiting_for = waiting_for
         self._leaders: dict[int, str] = {}
-        self._lost: list[int] = []  # partitions without a known leader
+        self._unasked: list[int] = []
         self._finding: dict[int, asyncio.Future[None]] = {}
         self._batchers: dict[str, Batcher] = {}
         self._rng = rng(f"store:{me}")
+        self._is_closed = False
 
     def send(self, operation: KeyOperation, deadline: float, recipient: Recipient) -> bool:
         """Send an operation to the leader of its partition; return False if that is not known."""
         if (name := self._leaders.get(operation.part)) is None:
             return False
-        (self._batchers.get(name) or self._new_batcher(name)).do(operation, deadline, recipient)
+        if (batcher := self._batchers.get(name)) is None:
+            batcher = self._batchers[name] = Batcher(partial(self._work, name), self._tasks, self._limit)
+        batcher.do(operation, deadline, recipient)
         return True
 
     def close(self) -> None:
         """End all operations that wait."""
+        self._is_closed = True
+        self._leaders.clear()
         for batcher in self._batchers.values():
             batcher.close()
+        for part in list(self._finding):
+            self._found(part, "")
 
     async def try_again(self, operation: KeyOperation, deadline: float, outcome: Outcome | None) -> Outcome:
         """Do an operation whose leader was not the right one, or is not known. ``outcome`` is that of `send`.
 
-        Raises `NoQuorum` if no majority of the copies has answered by the deadline.
+        Raises `NoQuorum` if no quorum of the replicas has answered by the deadline.
         """
         silent: tuple[str, ...] = ()
         is_sent = outcome is not None
         backoff = Backoff(_FIRST_RETRY, _LAST_RETRY, self._rng)
         with suppress(TimeoutError):
-            while outcome is not LATE:
+            while outcome is not LATE and not self._is_closed:
                 if outcome is not None:
                     silent = tuple(outcome[2].split()) or silent
-                    self._leaders.pop(operation.part, None)
+                    self.forget(operation.part)
                     await until(deadline, asyncio.sleep(backoff.next()))
                 if operation.part not in self._leaders:
-                    await until(deadline, self._find(operation.part))
+                    await until(deadline, asyncio.shield(self._search(operation.part)))
                 outcome = NOBODY
                 if self.send(operation, deadline, sent := asyncio.Future[Outcome]()):
                     is_sent = True
                     outcome = await sent
                     if outcome[0] < MOVED:
                         return outcome
-        raise _no_quorum(operation, silent or self._absent(operation.part), is_sent=is_sent)
+        asked = self._leaders.pop(operation.part, self._me)
+        silent = self._waiting_for(operation.part) or silent or ((asked,) if asked != self._me else ())
+        raise _no_quorum(operation, silent, is_sent=is_sent)
+
+    # -- leaders
+
+    def knows(self, part: int) -> bool:
+        """Return whether a leader of a partition was found."""
+        return part in self._leaders
+
+    def forget(self, part: int) -> None:
+        """Look for the leader of a partition again when it is needed."""
+        self._leaders.pop(part, None)
+
+    async def leader(self, part: int) -> str:
+        """Return the member that led a partition when it was last asked; empty if none can be found now."""
+        if part not in self._leaders:
+            await asyncio.shield(self._search(part))
+        return self._leaders.get(part, "")
 
     async def find(self, parts: Iterable[int]) -> None:
-        """Let some partitions have a leader, if a majority of their copies answers."""
-        await asyncio.gather(*(self._find(part) for part in parts))
+        """Look for the leaders of partitions, which starts elections where there are none."""
+        if searches := [self._search(part) for part in parts]:
+            await asyncio.wait(searches)
 
-    async def _find(self, part: int) -> None:
-        """Learn which member leads a partition, or that none does now. All that is asked at once goes into one message."""
+    def _search(self, part: int) -> "asyncio.Future[None]":
+        """Return a future that is done when a search has ended. Searches that begin together share their messages."""
         if (done := self._finding.get(part)) is None:
             done = self._finding[part] = asyncio.get_running_loop().create_future()
-            self._lost.append(part)
-            if len(self._lost) == 1:
-                self._tasks.spawn(self._find_all(), "leaders")
-        await asyncio.shield(done)
+            self.forget(part)
+            if self._is_closed:
+                self._found(part, "")
+            elif part == CATALOG:  # never together with partitions that may be waiting for it
+                self._tasks.spawn(self._ask(self._me, [part], 0), "catalog")
+            else:
+                self._unasked.append(part)
+                if len(self._unasked) == 1:
+                    self._tasks.spawn(self._ask_for_new(), "leaders")
+        return done
 
-    async def _find_all(self) -> None:
-        parts, self._lost = self._lost, []
-        asking = {self._me: parts}
+    async def _ask_for_new(self) -> None:
+        parts, self._unasked = self._unasked, []
+        await self._ask(self._me, parts, 0)
+
+    async def _ask(self, name: str, parts: list[int], hop: int) -> None:
+        """Ask a member, and then the members that it names."""
+        leaders = [""] * len(parts)
+        following: defaultdict[str, list[int]] = defaultdict(list)
         try:
-            for hop in range(2 * _HOPS):
-                answers = await asyncio.gather(
-                    *(self._claim(name, each, hop >= _HOPS) for name, each in asking.items()), return_exceptions=True
-                )
-                following: defaultdict[str, list[int]] = defaultdict(list)
-                for (name, each), answer in zip(asking.items(), answers, strict=True):
-                    if isinstance(answer, list):
-                        for part, leader in zip(each, answer, strict=True):
-                            if leader == name:
-                                self._leaders[part] = name
-                            elif leader:
-                                following[leader].append(part)
-                if not (asking := following):
-                    return
+            with suppress(ClusterError):
+                leaders = await self._claim(name, parts, hop >= _HOPS)
         finally:
-            for part in parts:
-                if not (done := self._finding.pop(part)).done():
-                    done.set_result(None)
+            for part, leader in zip(parts, leaders, strict=True):
+                if leader in ("", name) or hop > 2 * _HOPS:
+                    self._found(part, name if leader == name else "")
+                else:
+                    following[leader].append(part)
+        for leader, named in following.items():
+            self._tasks.spawn(self._ask(leader, named, hop + 1), "leaders")
 
-    def _new_batcher(self, name: str) -> Batcher:
-        batcher = self._batchers[name] = Batcher(self._work(name), self._tasks, self._limit)
-        return batcher
+    def _found(self, part: int, leader: str) -> None:
+        if leader and not self._is_closed:
+            self._leaders[part] = leader
+        if (done := self._finding.pop(part, None)) is not None:
+            done.set_result(None)
 
 
 def _no_quorum(operation: KeyOperation, silent: tuple[str, ...], *, is_sent: bool) -> NoQuorum:
-    who = f"{', '.join(silent)} did not answer" if silent else "their members have no leader yet"
+    cause = f"{', '.join(silent)} did not answer" if silent else "they have no leader yet"
     is_write = operation.kind in ("put", "delete")
+    if is_write and is_sent:
+        effect = "the write may have happened: `retry=error` repeats it without a second version"
+    else:
+        effect = "nothing was written" if is_write else "try again when they are back"
     key = operation.key.partition("\0")[2]
-    what = (
-        "the write may have happened: `retry=error` repeats it without a second version"
-        if is_write and is_sent
-        else ("nothing was written" if is_write else "try again when they are back")
-    )
     return NoQuorum(
-        f"no majority of the copies of {key!r:.80} in time: {who}; {what}",
+        f"no majority of the replicas of {key!r:.80} in time: {cause}; {effect}",
         silent=silent,
         executed="maybe" if is_write and is_sent else "no",
         request=operation.request,

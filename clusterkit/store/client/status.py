@@ -1,16 +1,19 @@
-"""Whether all partitions of a store have their copies, from what each member says of its own. Pure."""
+"""Whether all partitions have their replicas, from what each member reports about its own. Pure."""
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import field
 from typing import Any, NamedTuple
 
 from clusterkit.core.dataclass import dataclass
+from clusterkit.store.protocol.catalog import Loss
 from clusterkit.store.protocol.entries import ReplicaSets
-from clusterkit.store.protocol.quorum import has_quorum
+from clusterkit.store.protocol.placement import View
+from clusterkit.store.protocol.quorum import voters_of
 
 
 @dataclass(frozen=True, slots=True)
 class StoreStatus:
-    """How the copies of a store are.
+    """How well a store is replicated.
 
     Its keys are in up to 256 partitions, which it shares with the other stores that have as many ``copies``.
     """
@@ -18,16 +21,25 @@ class StoreStatus:
     keys: int
     partitions: int
     under_replicated: int
-    """Partitions with fewer up-to-date copies than they should have, because a member is down or still copies them."""
+    """Partitions with fewer up-to-date replicas than they should have, because a member is down or still catching up."""
 
     moving: int
-    """Partitions whose copies move to other members."""
+    """Partitions whose replicas are moving to other members."""
 
     unavailable: int
-    """Partitions that no majority answers for: their keys can be neither read nor written now."""
+    """Partitions without a quorum: their keys can be neither read nor written now."""
 
     can_stop: bool
     """Whether any one member may be stopped now: all keys stay available, and nothing is lost."""
+
+    survives_machine_loss: bool = field(default=False, compare=False)
+    """Whether all keys would stay available without any one machine, or any one `Config.zone`."""
+
+    waiting_for: tuple[str, ...] = field(default=(), compare=False)
+    """The members that the unavailable partitions are waiting for."""
+
+    losses: tuple[Loss, ...] = field(default=(), compare=False)
+    """When partitions continued without a quorum in the last 24 hours, unless an operator has acknowledged it."""
 
 
 class Holding(NamedTuple):
@@ -38,51 +50,73 @@ class Holding(NamedTuple):
     partitions: int
     partitions_led: int
     under_replicated: int
-    """Partitions that it leads, and that have fewer up-to-date copies than they should."""
+    """Partitions that it leads, and that have fewer up-to-date replicas than they should."""
+    forced: int = 0
+    """Partitions that it has continued without a quorum since it started."""
 
 
 class Report(NamedTuple):
-    """What a member says of its copies, as it sends it."""
+    """What a member says about its replicas, as it sends it."""
 
     holder: str
     held: Sequence[Any]
-    """The partitions that it knows, each with the number and leader of the term that its copy follows."""
+    """The partitions that it knows, each followed by the number and leader of its term."""
     led: Sequence[Any]
-    """For each partition that it leads: the partition, the number of keys, the sets of holders, and the followers."""
+    """For each partition that it leads: the partition, the number of keys, the replica sets, and the followers."""
 
 
-def status_of(
-    parts: Iterable[int], reports: Collection[Report], wanted: Callable[[int], tuple[str, ...]]
-) -> StoreStatus:
-    """Sum up the reports of all members that answered. ``wanted`` returns the holders that a partition should have."""
-    follows: dict[tuple[str, int], tuple[int, str]] = {}  # by holder and partition
+class PartitionHealth(NamedTuple):
+    """A partition that has a leader and a quorum."""
+
+    keys: int
+    sets: ReplicaSets
+    current: frozenset[str]
+    """The voters that are up to date."""
+
+
+def health_of(reports: Collection[Report]) -> dict[int, PartitionHealth | None]:
+    """Return every partition that a report mentions; None for one without a leader."""
+    terms: dict[tuple[str, int], tuple[int, str]] = {}  # by replica and partition
     for report in reports:
         for at in range(0, len(report.held), 3):
             part, number, leader = report.held[at : at + 3]
-            follows[report.holder, part] = number, leader
-    led = {each[0]: (report.holder, each) for report in reports for each in report.led}
-    known = {part for _, part in follows}
-    answered = {report.holder for report in reports}
-    keys = under_replicated = moving = unavailable = 0
-    can_stop = True
-    for part in parts:
-        if part not in led:
-            if part in known or not has_quorum((wanted(part),), answered):
-                unavailable += 1
-                can_stop = False
-            continue
-        leader, (_, count, its_sets, followers) = led[part]
-        term = follows[leader, part]
-        current = {leader, *(each for each in followers if follows.get((each, part)) == term)}
-        should = wanted(part)
-        sets = tuple(tuple(each) for each in its_sets)
-        keys += count
-        under_replicated += len(current) < len(should)
-        moving += sets != (should,)
-        can_stop &= _can_miss_one(sets, current)
-    return StoreStatus(keys, len(known), under_replicated, moving, unavailable, can_stop)
+            terms[report.holder, part] = number, leader
+    health: dict[int, PartitionHealth | None] = dict.fromkeys(part for _, part in terms)
+    for report in reports:
+        for part, keys, its_sets, followers in report.led:
+            sets, term = tuple(map(tuple, its_sets)), terms[report.holder, part]
+            current = {replica for replica in (report.holder, *followers) if terms.get((replica, part)) == term}
+            health[part] = PartitionHealth(keys, sets, frozenset(current & voters_of(sets).keys()))
+    return health
+
+
+def status_of(health: Mapping[int, PartitionHealth | None], view: View, copies: Mapping[int, int]) -> StoreStatus:
+    """Sum up some partitions. ``copies`` has the number of voters that each should have."""
+    working = {part: partition for part, partition in health.items() if partition is not None}
+    unavailable = len(health) - len(working)
+    return StoreStatus(
+        keys=sum(partition.keys for partition in working.values()),
+        partitions=len(health),
+        under_replicated=sum(
+            is_under_replicated(view, part, copies[part], partition.sets, partition.current)
+            for part, partition in working.items()
+        ),
+        moving=sum(
+            (view.wanted(part, copies[part], partition.sets) or partition.sets[0],) != partition.sets
+            for part, partition in working.items()
+        ),
+        unavailable=unavailable,
+        can_stop=not unavailable and all(_can_miss_one(*partition[1:]) for partition in working.values()),
+        survives_machine_loss=not unavailable and all(view.survives_zone_loss(*p[1:]) for p in working.values()),
+    )
+
+
+def is_under_replicated(view: View, part: int, copies: int, sets: ReplicaSets, current: Iterable[str]) -> bool:
+    """Return whether a partition has fewer up-to-date voters than it has voters, or than there are members for it."""
+    possible = max(len(sets[0]), len(view.candidates(part, sets)))
+    return len(voters_of(sets).keys() & current) < min(copies, possible)
 
 
 def _can_miss_one(sets: ReplicaSets, current: Collection[str]) -> bool:
-    """Return whether a majority of each set is left when any one of the up-to-date copies is gone."""
-    return all(2 * (sum(holder in current for holder in each) - 1) > len(each) for each in sets)
+    """Return whether a majority of each set is left when any one of the up-to-date replicas is gone."""
+    return all(2 * (sum(voter in current for voter in voters) - 1) > len(voters) for voters in sets)

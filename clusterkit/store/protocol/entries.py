@@ -1,23 +1,23 @@
-"""The values that the copies of a partition consist of: entries, their changes, and their versions. Pure.
+"""The values that a replica consists of: entries, their changes, and their versions. Pure.
 
-`clusterkit.store.protocol.replica` explains terms, stamps and branches.
+`clusterkit.store.protocol.replica` explains terms and stamps, and `clusterkit.store.protocol.history` branches.
 """
 
 from typing import NamedTuple
 
 from clusterkit.clocks.vector import VectorClock
 
-RECORD = 96  # bytes of a change beside its key and value
+RECORD = 96  # bytes of a change besides its key and value
 
 ReplicaSets = tuple[tuple[str, ...], ...]
-"""Who holds the copies: one set, or while they move the new and the old one. Each needs a majority."""
+"""The configuration of a partition: one set of voters, or during a change the new set followed by the old ones."""
 
 
 NO_CLOCK = VectorClock()
 
 
 class Term(NamedTuple):
-    """The time of one leader of a partition; the later of two is the greater one."""
+    """The period of one leader of a partition. Later terms compare greater."""
 
     number: int
     leader: str
@@ -25,12 +25,12 @@ class Term(NamedTuple):
 
     @property
     def ballot(self) -> tuple[int, str]:
-        """What copies promise to follow."""
+        """The number and the leader, by which replicas compare terms."""
         return self.number, self.leader
 
 
 class StoreEntry(NamedTuple):
-    """What a copy has for a key. ``expires`` is a time of this member's own clock."""
+    """The value of a key in a replica. ``expires`` is a time of this member's own clock."""
 
     packed: bytes
     term: Term
@@ -45,7 +45,7 @@ class StoreEntry(NamedTuple):
 class Change(NamedTuple):
     """One change of a partition: a key has an entry, or None after a delete.
 
-    Without a key it changes who holds the copies, and `Replica.clock`. An entry that was merged from another branch keeps its
+    Without a key it changes the configuration and `Replica.clock`. An entry that was merged from another branch keeps its
     own stamp.
     """
 
@@ -61,7 +61,7 @@ class Change(NamedTuple):
 
 
 class LogPosition(NamedTuple):
-    """The last change of a copy, which identifies its state."""
+    """The term and stamp of a change. Replicas with the same last position are equal."""
 
     term: Term
     stamp: int

@@ -4,7 +4,7 @@ A store keeps a *mark* for each name of a lock: the highest token that came with
 marks, so that its leader compares and writes in one step. Rules:
 
 - A mark is an entry under a key that no store has. It is copied, saved and handed over as values are, and never deleted.
-- A mark is raised by the change before the write, so no copy has the write without it.
+- A mark is raised by the change before the write, so no replica has the write without it.
 - When two branches meet, the higher mark stays.
 """
 
@@ -74,5 +74,5 @@ def raise_mark(replica: Replica, key: str, token: int, term: Term, stamp: int) -
 
 
 def count_keys(replica: Replica) -> int:
-    """Count the keys of a copy, without its marks. O(log n)."""
+    """Count the keys of a replica, without its marks. O(log n)."""
     return len(replica.entries) - replica.entries.bisect_left("\1")

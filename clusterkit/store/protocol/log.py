@@ -1,4 +1,4 @@
-"""The last changes of a copy, for watchers and for copies that fell behind. Pure.
+"""The last changes of a replica, for watchers and for replicas that fell behind. Pure.
 
 A member remembers a quarter of a million changes. As objects they would make the garbage collector block the loop again and
 again, so their fields lie in one flat queue, and become objects when they are read.

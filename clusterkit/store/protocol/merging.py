@@ -10,10 +10,10 @@ from collections.abc import Callable, Mapping
 from functools import reduce
 from typing import Any, Literal, TypeAlias
 
-from clusterkit.clocks.vector import VectorClock
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.store.protocol.entries import StoreEntry, Term
 from clusterkit.store.protocol.fencing import MARK, token_of
+from clusterkit.store.protocol.history import History
 
 _MAX_TOGETHER = 32 << 10  # bytes of a value and its siblings: half of the smallest `Config.message_limit`
 
@@ -23,13 +23,13 @@ Merge: TypeAlias = Callable[[Any, Any], Any] | Literal["set", "counter", "map"]
 
 def meet(
     ours: Mapping[str, StoreEntry],
-    our_history: VectorClock,
+    our_history: History,
     theirs: Mapping[str, StoreEntry],
-    their_history: VectorClock,
+    their_history: History,
 ) -> dict[str, StoreEntry | None]:
-    """Return what changes in our copy of a partition when it takes in a copy of another branch; None for a delete."""
+    """Return the changes that merge a replica of another branch into ours; None for a delete."""
     changes: dict[str, StoreEntry | None] = {}
-    for key in ours.keys() | theirs.keys():
+    for key in {**ours, **theirs}:
         our, their = ours.get(key), theirs.get(key)
         merged = (
             max(our, their, key=token_of) if key.startswith(MARK) else _join(our, their, our_history, their_history)
@@ -40,7 +40,7 @@ def meet(
 
 
 def _join(
-    our: StoreEntry | None, their: StoreEntry | None, our_history: VectorClock, their_history: VectorClock
+    our: StoreEntry | None, their: StoreEntry | None, our_history: History, their_history: History
 ) -> StoreEntry | None:
     ours, theirs = _values(our), _values(their)
     both = ours.keys() & theirs.keys()
@@ -58,9 +58,9 @@ def _values(entry: StoreEntry | None) -> dict[tuple[Term, int], StoreEntry]:
     return {(each.term, each.stamp): each for each in values}
 
 
-def _covers(history: VectorClock, entry: StoreEntry) -> bool:
+def _covers(history: History, entry: StoreEntry) -> bool:
     """Return whether a branch has seen this value, so that it kept or replaced it."""
-    return entry.stamp <= history.get(entry.term.branch)
+    return history.covers(entry.term, entry.stamp)
 
 
 def fitting(entry: StoreEntry) -> StoreEntry:

@@ -1,85 +1,50 @@
-"""Which answers are enough: a majority of each set of holders. Pure.
+"""Quorums: a majority of each replica set of a configuration. Pure.
 
-A holder is one member with one store, as ``name/id``: a member that lost its store is another holder. It is *gone* when it
-can never answer again, because its member left the ring or came back without this store. If so many are gone that no
-majority is left, all that remain must answer, and a new branch begins: what only the others had is lost.
+A configuration has one set, or several while it changes. This is the joint consensus of Ongaro and Ousterhout, "In Search of
+an Understandable Consensus Algorithm" (2014), section 6.
 """
 
-from collections.abc import Iterable
-from collections.abc import Set as AbstractSet
-from typing import NamedTuple
+from collections.abc import Callable, Container
 
 from clusterkit.store.protocol.entries import ReplicaSets
-from clusterkit.store.protocol.replica import ReplicaStatus
 
 
 def voters_of(sets: ReplicaSets) -> dict[str, None]:
-    """Return all holders of some sets, in order.
+    """Return the replicas of all sets, in order.
 
     >>> list(voters_of((("a/1", "b/1"), ("c/1", "a/1"))))
     ['a/1', 'b/1', 'c/1']
     """
-    return dict.fromkeys(holder for each in sets for holder in each)
+    return {voter: None for voters in sets for voter in voters}
 
 
-def name_of(holder: str) -> str:
-    """Return the member of a holder.
+def name_of(replica: str) -> str:
+    """Return the name of the member that created a replica.
 
-    >>> name_of("worker/2/5f")
-    'worker/2'
+    >>> name_of("worker-2/d0badcafe")
+    'worker-2'
     """
-    return holder.rpartition("/")[0]
+    return replica.rpartition("/")[0]
 
 
-def has_quorum(sets: ReplicaSets, answered: AbstractSet[str]) -> bool:
-    """Return whether a majority of each set has answered.
+def has_quorum(sets: ReplicaSets, answered: Container[str]) -> bool:
+    """Return whether a majority of each set has answered. No answer is a quorum of an unknown configuration.
 
-    >>> has_quorum((("a", "b", "c"),), {"a", "c"}), has_quorum((("a", "b"), ("a", "c")), {"a", "b"})
-    (True, False)
+    >>> has_quorum((("a", "b", "c"),), {"a", "c"}), has_quorum((("a", "b"), ("a", "c")), {"a", "b"}), has_quorum((), {"a"})
+    (True, False, False)
     """
-    return all(2 * len(answered & frozenset(each)) > len(each) for each in sets)
+    return bool(sets) and all(2 * sum(voter in answered for voter in voters) > len(voters) for voters in sets)
 
 
-class ElectionResult(NamedTuple):
-    """Whether a member may lead a partition."""
+def has_all_survivors(sets: ReplicaSets, answered: Container[str], is_lost: Callable[[str], bool]) -> bool:
+    """Return whether each set has a quorum, or has lost its majority for good and all its other replicas have answered.
 
-    elected: bool
-    forced: bool
-    """Whether a majority is gone for good, so that a new branch begins."""
-    silent: tuple[str, ...]
-    """The holders that were needed and did not answer."""
-
-
-def judge(sets: ReplicaSets, answered: AbstractSet[str], gone: AbstractSet[str]) -> ElectionResult:
-    """Return whether enough holders have promised to follow a new leader.
-
-    >>> judge((("a", "b", "c"),), {"a", "b"}, frozenset())
-    ElectionResult(elected=True, forced=False, silent=('c',))
-    >>> judge((("a", "b", "c"),), {"a"}, {"b", "c"})
-    ElectionResult(elected=True, forced=True, silent=())
+    >>> has_all_survivors((("a", "b", "c"),), {"a"}, {"b", "c"}.__contains__)
+    True
+    >>> has_all_survivors((("a", "b", "c"),), {"a"}, {"b"}.__contains__)
+    False
     """
-    elected, forced = True, False
-    for each in sets:
-        left = [holder for holder in each if holder not in gone]
-        if 2 * len(left) > len(each):
-            elected &= has_quorum((each,), answered)
-        else:
-            forced = True
-            elected &= all(holder in answered for holder in left)
-    silent = tuple(holder for holder in voters_of(sets) if holder not in answered and holder not in gone)
-    return ElectionResult(elected, forced, silent)
-
-
-def newest(standings: Iterable[tuple[str, ReplicaStatus]]) -> dict[str, tuple[str, ReplicaStatus]]:
-    """Return the newest copy of each branch, with its holder, by branch; that of the latest term comes first."""
-    best: dict[str, tuple[str, ReplicaStatus]] = {}
-    for holder, status in sorted(standings, key=lambda each: each[1].rank, reverse=True):
-        if status.last.stamp and not any(_has(other, status) for _, other in best.values()):
-            best.setdefault(status.term.branch, (holder, status))
-    return best
-
-
-def _has(one: ReplicaStatus, other: ReplicaStatus) -> bool:
-    """Return whether a branch has taken in all of a copy of another one."""
-    last = other.last
-    return one.term.branch != other.term.branch and last.stamp <= one.history.get(last.term.branch)
+    return all(
+        has_quorum((voters,), answered) or all(voter in answered or is_lost(voter) for voter in voters)
+        for voters in sets
+    )

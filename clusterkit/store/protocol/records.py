@@ -1,11 +1,11 @@
-"""Changes, entries and copies as plain values, for messages between members and for the disk. Pure.
+"""Changes, entries and statuses as plain values, for messages between members and for the disk. Pure.
 
 A change is a flat record of 9 fields: partition, number of the term, stamp of the change before, key, stamp, packed value or
-None, seconds until it expires or None, request, and None or a dictionary with what few changes have. Durations cross, and
+None, seconds until it expires or None, request, and None or a dictionary of rare fields. Records carry durations,
 never times: each member measures them on its own clock.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
@@ -21,7 +21,7 @@ Record = list[Any]
 
 
 def record_of(part: int, before: int, change: Change, term: Term, now: float) -> Record:
-    """Return a change as a record, for a copy that follows ``term``."""
+    """Return a change as a record, for a replica that follows ``term``."""
     key, entry, its, stamp, request, expired, _, _ = change
     if entry is not None and its is term and not expired and entry[1:] == (term, stamp, None, (), None):
         return [part, term.number, before, key, stamp, entry.packed, None, request, None]  # nearly always
@@ -41,7 +41,7 @@ def record_of(part: int, before: int, change: Change, term: Term, now: float) ->
 
 
 def change_of(record: Sequence[Any], term: Term, now: float) -> Change:
-    """Return the change of a record, for a copy that follows ``term``."""
+    """Return the change of a record, for a replica that follows ``term``."""
     _, _, _, key, stamp, packed, left, request, rare = record
     if rare is None:
         if packed is None:
@@ -120,8 +120,31 @@ def unpack_entry(fields: Sequence[Any], now: float) -> StoreEntry:
     )
 
 
+def pack_position(position: LogPosition) -> list[Any]:
+    """Return a position as a plain list."""
+    return [*position.term, position.stamp]
+
+
+def unpack_position(fields: Sequence[Any]) -> LogPosition:
+    """Read the output of `pack_position`.
+
+    >>> unpack_position(pack_position(LogPosition(Term(1, "a/1", "b"), 7))).stamp
+    7
+    """
+    return LogPosition(Term(*fields[:3]), fields[3])
+
+
+def records_after(part: int, before: int, changes: Iterable[Change], term: Term, now: float) -> list[Any]:
+    """Return consecutive changes as flat records. ``before`` is the stamp before the first."""
+    fields: list[Any] = []
+    for change in changes:
+        fields += record_of(part, before, change, term, now)
+        before = change.stamp
+    return fields
+
+
 def pack_status(status: ReplicaStatus) -> list[Any]:
-    """Return what a copy says of itself as a plain list."""
+    """Return the status of a replica as a plain list."""
     sets = [list(each) for each in status.sets]
     return [*status.term, *status.last.term, status.last.stamp, sets, _counts(status.clock)]
 

@@ -1,15 +1,12 @@
-"""One member's copy of a partition, and the rules by which copies agree. Pure: times come in as arguments.
+"""One member's replica of one partition. Pure: times come in as arguments.
 
-A partition has a leader, which decides every write and sends it to the members that hold a copy. A write counts when a
-majority of the copies has it. Rules:
-
-- A *term* is the time of one leader. It begins when a majority of the copies has promised to follow it, and so follows
-  no earlier one any more. The new leader continues from the newest copy of this majority: what counted before is in it.
-- Each change has a stamp, greater than that of the change before. Copies with the same last change are equal, because
-  changes are applied in order and without gaps.
-- A *branch* is a chain of terms in which each continued from a majority of the one before. When a majority of the copies
-  is lost for good, what is left goes on as a new branch. `clock` is the version vector of a copy: the last stamp that it
-  has of each branch. So two branches that meet know which of two values replaced the other, and which came from both sides.
+- A *term* is the period of one leader. It begins when a quorum has promised to accept no earlier term.
+- Each change has a *stamp*, greater than the one before. Changes are applied in order and without gaps, so replicas with the same
+  last position are equal.
+- Changes are applied when they arrive, not when they are committed. A replica that turns out to have changes which its leader
+  lacks is overwritten with the leader's state.
+- A replica that has deleted its data stays as a *tombstone*. It keeps its promise and the configuration that replaced it, so
+  that an outdated replica can never take the partition for new.
 """
 
 from collections import deque
@@ -31,57 +28,59 @@ from clusterkit.store.protocol.entries import (
     from_fields,
     version_at,
 )
+from clusterkit.store.protocol.history import History, clock_at
 from clusterkit.store.protocol.log import MAX_LOG, ChangeLog
 
 _MAX_EXPIRED = 100  # values of a partition that expire at once
 
 
 class Replica:
-    """The copy that one member has of one partition; a new one is empty and knows nothing."""
+    """The state of one partition on one member. A new one is empty and has no term."""
 
     def __init__(self) -> None:
         self.promised = NO_TERM.ballot
-        """The greatest term that this copy has promised to follow: it takes changes of no earlier one."""
+        """The highest term that it has promised. It accepts no changes from an earlier one."""
         self.term = NO_TERM
-        """The last term whose changes it took."""
+        """The last term whose leader it has followed."""
         self.last = LogPosition(NO_TERM, 0)
         self.sets: ReplicaSets = ()
         self.clock = NO_CLOCK
-        """The last stamp of each earlier branch."""
+        """How much it has of earlier branches."""
         self.entries: SortedDict[str, StoreEntry] = SortedDict()
         self._expiries: SortedSet[tuple[float, str]] = SortedSet()
         self.log = ChangeLog(self.last)
         self.requests: dict[bytes, int] = {}
         """The stamp of each of the last writes."""
         self._request_order: deque[Any] = deque()  # each of them, then its term: flat, as the log is
+        self.leader = ""
+        """The leader that it follows now. This and the next two attributes are not saved."""
+        self.is_recent = False
+        """Whether it has had a leader since the member started. Otherwise its data may be weeks old."""
+        self.is_released = False
+        """Whether a leader has confirmed that the partition no longer depends on it."""
 
     def __repr__(self) -> str:
-        return (
-            f"<Copy of {len(self.entries)} keys at {self.last.stamp:x}, reign {self.term.number} of {self.term.leader}>"
-        )
+        return f"<Replica of {len(self.entries)} keys at {self.last.stamp:x} in term {self.term.ballot}>"
 
     # -- terms
 
     def promise(self, number: int, leader: str) -> bool:
-        """Promise to follow a term and no earlier one; False if this copy has promised a later one."""
+        """Promise to follow a term and no earlier one; False if this replica has promised a later one."""
         if (number, leader) < self.promised:
             return False
         self.promised = number, leader
         return True
 
     def follows(self, number: int, leader: str) -> bool:
-        """Return whether this copy takes changes of a term: it has promised no later one."""
+        """Return whether this replica takes changes of a term: it has promised no later one."""
         return self.promised == (number, leader) == self.term[:2]
 
     def adopt(self, term: Term) -> None:
-        """Take part in a term: its leader has found this copy equal to its own."""
+        """Take part in a term: its leader has found this replica equal to its own."""
         self.promised = term.ballot
         self.term = term
-
-    @property
-    def rank(self) -> tuple[int, str, int]:
-        """How new this copy is: of the copies of one branch, the greatest has all that counts."""
-        return self.term.number, self.term.leader, self.last.stamp
+        self.leader = term.leader
+        self.is_recent = True
 
     # -- changes
 
@@ -139,7 +138,7 @@ class Replica:
         return self.log.oldest
 
     def since(self, last: LogPosition) -> list[Change] | None:
-        """Return the changes after a tip; None if this copy does not remember it."""
+        """Return the changes after a position; None if the log does not have it."""
         if last == self.last:
             return []
         missing: list[Change] = []
@@ -159,12 +158,7 @@ class Replica:
             return []
         return [key for _, key in takewhile(lambda each: each[0] <= now, islice(self._expiries, _MAX_EXPIRED))]
 
-    @property
-    def next_expiry(self) -> float | None:
-        """The time at which the next value expires."""
-        return self._expiries[0][0] if self._expiries else None
-
-    # -- copies as a whole
+    # -- the whole replica
 
     def replace(
         self,
@@ -173,9 +167,9 @@ class Replica:
         oldest: LogPosition | None = None,
         changes: Iterable[Change] = (),
     ) -> None:
-        """Become equal to another copy, which differs by ``entries``; None stands for a missing key.
+        """Become equal to another replica, which differs by ``entries``; None stands for a missing key.
 
-        ``changes`` are its last ones, after ``oldest``: a copy that leads later must know which writes were done.
+        ``changes`` are its last ones, after ``oldest``: a replica that leads later must know which writes were done.
         """
         self.term = source.term
         for key, entry in entries.items():
@@ -187,8 +181,15 @@ class Replica:
             self._remember(change.request, change.term, change.stamp)
         self.last = source.last
 
+    def snapshot(self) -> "Replica":
+        """Return an equal replica that later changes do not affect. The entries are shared, so it costs little memory."""
+        frozen = Replica()
+        frozen.replace({}, self.status, self.oldest, self.log)
+        frozen.entries = self.entries.copy()
+        return frozen
+
     def clear(self) -> None:
-        """Forget all values: other members hold the partition now."""
+        """Delete all data, and become a tombstone."""
         self.entries.clear()
         self._expiries.clear()
         self.clock = self.status.history
@@ -203,12 +204,12 @@ class Replica:
 
     @property
     def status(self) -> "ReplicaStatus":
-        """What this copy says of itself."""
+        """Its term, last position, configuration and clock."""
         return ReplicaStatus(self.term, self.last, self.sets, self.clock)
 
 
 class ReplicaStatus(NamedTuple):
-    """What a copy says of itself when a member wants to lead its partition."""
+    """The state of a replica without its entries."""
 
     term: Term
     last: LogPosition
@@ -217,15 +218,29 @@ class ReplicaStatus(NamedTuple):
 
     @property
     def rank(self) -> tuple[int, str, int]:
-        """How new the copy is; see `Replica.rank`."""
-        return self.term.number, self.term.leader, self.last.stamp
+        """How up to date it is. In a quorum of one branch, the replica with the highest rank has every committed change."""
+        return self.term.number, self.term.leader, self.last.stamp or self.clock.get(self.term.branch)
 
     @property
     def history(self) -> VectorClock:
-        """The last stamp that it has of each branch."""
-        return self.clock.merge(VectorClock({self.last.term.branch: self.last.stamp}))
+        """How much of each branch it has seen, including its own."""
+        return self.clock.merge(clock_at(self.last))
 
     @property
     def knows(self) -> bool:
-        """Whether the partition existed for this copy."""
+        """Whether it has taken part in a term."""
         return self.term.number > 0
+
+    @property
+    def has_data(self) -> bool:
+        """Whether it is neither new nor a tombstone."""
+        return self.last.stamp > 0
+
+    def tombstone(self) -> "ReplicaStatus":
+        """Return the status that the replica would have after deleting its data."""
+        return ReplicaStatus(self.term, LogPosition(NO_TERM, 0), self.sets, self.history)
+
+    def supersedes(self, other: "ReplicaStatus") -> bool:
+        """Return whether this is another branch, which has merged or continued all that the other status has."""
+        branch = other.term.branch
+        return self.term.branch != branch and History(self.history).includes(History(other.history), branch)

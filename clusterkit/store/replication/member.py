@@ -1,365 +1,294 @@
-"""This node's part in the stores of the ring: its copies, the partitions that it leads, and where both should be."""
+"""Drives `StoreMachine`: gives it the time, the view and the requests, and carries out its effects. It decides nothing."""
 
 import asyncio
 import logging
-from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
-from itertools import starmap
-from typing import Any, Final
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from math import inf
+from typing import Any
 
 from clusterkit.actors.host import Host
-from clusterkit.actors.ref import Ref
-from clusterkit.errors import ClusterError, NodeDown, NoQuorum, NoSuchServer, StoreError, UsageError
+from clusterkit.errors import NodeDown, StoreError, UsageError
 from clusterkit.kernel.events import LinkDown, LinkUp
-from clusterkit.runtime import Tasks, entropy, now
-from clusterkit.store.client.status import Holding
-from clusterkit.store.protocol.entries import ReplicaSets, StoreEntry
-from clusterkit.store.protocol.fencing import count_keys
-from clusterkit.store.protocol.operations import KeyOperation, limited
-from clusterkit.store.protocol.quorum import name_of, voters_of
-from clusterkit.store.protocol.records import pack_rows, unpack_entry, unpack_rows, unpack_status
-from clusterkit.store.protocol.replica import Replica, ReplicaStatus
-from clusterkit.store.replication.election import Elections
-from clusterkit.store.replication.fast_path import FastPath
+from clusterkit.runtime import Tasks, clock, environment
+from clusterkit.store.protocol.context import Context
+from clusterkit.store.protocol.events import (
+    Campaign,
+    Campaigned,
+    CatalogChanged,
+    Committed,
+    Conflicted,
+    Decided,
+    Event,
+    Forced,
+    Received,
+    Replied,
+    Respond,
+    Save,
+    Saved,
+    Seed,
+    Send,
+    Submit,
+    Tick,
+    ViewChanged,
+)
+from clusterkit.store.protocol.leader import Leader
+from clusterkit.store.protocol.machine import StoreMachine
+from clusterkit.store.protocol.messages import Request
+from clusterkit.store.protocol.operations import SILENT, KeyOperation, Outcome
+from clusterkit.store.protocol.placement import CATALOG, View, memory_replica
+from clusterkit.store.protocol.replica import Replica
+from clusterkit.store.replication.calls import StoreCalls
 from clusterkit.store.replication.journal import Disk, Journal
-from clusterkit.store.replication.leadership import Decision, Leadership
-from clusterkit.store.replication.placement import ASIDE, META_KEY, Placement
-from clusterkit.store.replication.replicas import Replicas
-from clusterkit.store.replication.server import SERVER, StoreServer
-from clusterkit.store.replication.upkeep import StoreUpkeep
+from clusterkit.store.replication.presence import StorePresence
 
 logger = logging.getLogger("clusterkit.store")
 
-_PAUSE = 0.02  # seconds between two looks whether others hold all copies
-_GRACE = 0.5  # seconds for an answer to arrive
-_CLAIM = 2.0  # seconds for a member to say what it leads
-_COPY = 600.0  # seconds for a partition to be copied
-_COPIES = 2  # partitions that are copied to this member at once
-_METHODS: Final = frozenset(
-    ("prepare", "adopt", "append", "release", "standing", "standings", "oldest", "since", "keys", "values")
-)
+Report = CatalogChanged | Committed | Conflicted | Forced | ViewChanged
+"""What the driver passes on to the other parts of the store."""
+OnOutcomes = Callable[[list[Outcome]], object]
 
 
 class StoreMember:
-    """One node's copies. ``conflict`` is called with a key and its entry when two branches meet in it.
+    """The replicas of one node: on ``disk``, or in memory for None.
 
-    With a ``failure`` of the disk it holds none, and only finds out who does.
+    After a failure of the disk the member continues as a *spare*. It follows the catalog and routes operations, and is given
+    no replicas.
     """
 
-    def __init__(
-        self,
-        node: Host,
-        disk: Disk | None,
-        conflict: Callable[[str, StoreEntry], object],
-        failure: StoreError | None = None,
-    ) -> None:
-        kernel = self._kernel = node.kernel
+    machine: StoreMachine
+
+    def __init__(self, node: Host, disk: Disk | StoreError | None, tasks: Tasks) -> None:
+        self.presence = StorePresence(node.kernel, node.ring)
+        self.calls = StoreCalls(node, tasks, lambda: self.view)
+        self.failure = disk if isinstance(disk, StoreError) else None
+        """Why this member's disk cannot be used."""
+        self.listeners: dict[type[Report], list[Callable[[Any], object]]] = {}
         self._node = node
-        self._tasks = Tasks(f"store/{kernel.id.name}")
-        self._id = disk.id if disk is not None else entropy(4).hex()
-        self.me = f"{kernel.id.name}/{self._id}"
-        self._journal = Journal(disk, self._tasks, failure)
-        self._journal.on_failure = self._stand_aside
-        copies = self._journal.load()
-        self.placement = Placement(kernel, node.ring, restarted=bool(copies))
-        self.replicas = Replicas(self.me, copies, self._journal, self.placement)
-        limit = kernel.config.message_limit // 2
-        self.leadership = Leadership(self.me, self._journal, self.placement, self._tasks, self.ask, limit)
-        self._elections = Elections(self.replicas, self.leadership, self.placement, self._tasks, self.ask, conflict)
-        self.replicas.on_deposed = self.leadership.stop
-        self.replicas.leads = self.leadership.led.__contains__
-        self.leadership.on_branch = self._take_in
-        self.on_end: Callable[[], Awaitable[None]] | None = None
-        """Awaited before the disk is released."""
-        self._upkeep = StoreUpkeep(
-            self.me, self.replicas, self.leadership, self._elections, self.placement, self.ask, self._tasks
-        )
-        self._copying = asyncio.Semaphore(_COPIES)
-        self._fast_path = FastPath(kernel, self)
-        self._detours = 0
+        self._loop = node.kernel.loop
+        self._tasks = tasks
+        self._now = clock()
+        self._offset = 0.0
+        self._journal: Journal | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = inf
+        self._pending: dict[Callable[..., object], Callable[[], object]] = {}  # tokens, each with what fails it
+        self._is_view_stale = self._is_closed = False
+        self._start(None if isinstance(disk, StoreError) else disk)
         self._unfollow = [
-            node.ring.presence.follow(self._look),
-            node.ring.presence.before_leave(self._hand_over),
-            node.ring.on(LinkUp, self._look),
-            node.ring.on(LinkDown, self._look),
+            node.ring.presence.follow(self._ring_changed),
+            node.ring.on(LinkUp, self._ring_changed),
+            node.ring.on(LinkDown, self._ring_changed),
         ]
-        self._release_moved()
-        self.take_part()
-        self.leadership.on_outvoted = self._upkeep.changed
-        self._tasks.spawn(self._upkeep.run(), "copies")
 
-    def take_part(self) -> None:
-        """Publish that this member holds copies, or that it cannot."""
-        self._node.ring.presence.put(META_KEY, self._id if self._journal.failure is None else ASIDE)
+    def _start(self, disk: Disk | None) -> None:
+        """Begin with a new machine. Replies to the requests of an earlier one are ignored."""
+        kernel, presence = self._node.kernel, self.presence
+        presence.replica = memory_replica(kernel.id.name, kernel.id.incarnation) if disk is None else disk.replica
+        presence.is_durable, presence.is_spare = disk is not None, self.failure is not None
+        if disk is not None:
+            self._journal = Journal(disk, self._tasks, self._saved)
+            self._offset = self._journal.offset
+        replicas = {} if disk is None else disk.load()
+        limit = kernel.config.message_limit // 2
+        context = Context(presence.replica, replicas, presence.view(), limit, is_durable=disk is not None)
+        self.machine = StoreMachine(context, environment().wall_time)
+        self._arm(self.now())
 
-    def check(self) -> None:
-        """Raise the error of the disk, if no other member holds copies either."""
-        if self._journal.failure is not None and not self.placement.holders:
-            self._journal.check()
+    # -- reading
 
-    def stay(self) -> None:
-        """Go on after this node has left its ring, with the copies that nobody took over."""
-        self._forget_moved()
-        self.take_part()
+    @property
+    def me(self) -> str:
+        """This member's replica id."""
+        return self.machine.context.me
 
-    def _forget_moved(self) -> None:
-        """Know no more of partitions that others hold: nobody can ask for them any more."""
-        for part in self._release_moved():
-            del self.replicas.copies[part]
+    @property
+    def view(self) -> View:
+        """The members, as the machine knows them."""
+        return self.machine.context.view
 
-    def _release_moved(self) -> list[int]:
-        """Forget the values of partitions that others hold, but not that they do: a holder that was away may ask."""
-        copies = self.replicas.copies
-        moved = [part for part, replica in copies.items() if replica.sets and self.me not in voters_of(replica.sets)]
-        for part in moved:
-            self.leadership.stop(part)
-        self.replicas.release(moved)
-        return moved
+    @property
+    def replicas(self) -> dict[int, Replica]:
+        """This member's replicas by partition, including tombstones."""
+        return self.machine.context.replicas
 
-    def _stand_aside(self) -> None:
-        """Hold no copies any more, after a failure of the disk: the others go on without this member."""
-        self.take_part()
-        self._upkeep.end()
-        for part in list(self.leadership.led):
-            self.leadership.stop(part)
-        self.replicas.copies.clear()
+    @property
+    def leaders(self) -> dict[int, Leader]:
+        """The partitions that this member leads."""
+        return self.machine.leadership.leaders
 
-    def _look(self, _: object) -> None:
-        self.placement.changed()
-        self._upkeep.changed()
+    @property
+    def catalog(self) -> Replica | None:
+        """This member's replica of the catalog, which may be behind or ahead of what is committed."""
+        return self.replicas.get(CATALOG)
 
-    def _take_in(self, part: int, sets: ReplicaSets) -> None:
-        self._elections.branches[part] = sets
-        self._tasks.spawn(self._elections.run([part], insist=True), f"merge {part}")
+    def now(self) -> float:
+        """Return the store's time, by which values expire."""
+        return self._now() + self._offset
 
-    # -- other members
+    def on(self, kind: type[Report], listener: Callable[[Any], object]) -> None:
+        """Call a function with each effect of a type."""
+        self.listeners.setdefault(kind, []).append(listener)
 
-    async def ask(self, holder: str, method: str, *arguments: Any, **options: Any) -> Any:
-        """Call a method of a holder's `Replicas`; raises `ClusterError`."""
-        if method in ("prepare", "adopt", "append"):
-            arguments = (self.me, *arguments)
-        if holder == self.me:
-            return await self.answer(holder, method, arguments, options)
-        name = name_of(holder)
-        if not self.placement.is_reachable(name):
-            raise NodeDown(f"{name} cannot be reached", node=name)
-        if method == "append" and self._fast_path.leads_to(name):
-            with suppress(NoSuchServer):
-                return await self._fast_path.call(name, method, self._kernel.config.call_timeout, holder, *arguments)
-        server = self._node.ref(StoreServer, SERVER, on=name)
-        if method == "copy_from":
-            server = server.with_(timeout=_COPY)
-        return await server.call(StoreServer.ask, holder, method, options, *arguments)
+    # -- events
 
-    async def call(self, name: str, method: Callable[..., Any], seconds: float, *arguments: Any) -> Any:
-        """Call a method of a member's `StoreServer`, through another one if only that can reach it."""
-        if not self.placement.is_reachable(name):
-            others = [each for each in self.placement.holders if each not in (name, self._kernel.id.name)]
-            if others := [each for each in others if self.placement.is_reachable(each)]:
-                self._detours += 1
-                server = self._server(others[self._detours % len(others)], seconds)
-                return await server.call(StoreServer.relay, name, method.__name__, seconds, *arguments)
-        return await self._server(name, seconds).call(method, *arguments)
+    def submit(self, operations: Sequence[KeyOperation], timeout: float, done: OnOutcomes) -> None:
+        """Decide operations here. ``done`` gets their outcomes, perhaps before this returns."""
+        self._begin(Submit(operations, timeout, done), done, partial(_fail_all, operations, done))
 
-    async def work_at(self, name: str, seconds: float, packed: bytes) -> bytes:
-        """Let a member decide operations; see `StoreServer.work`."""
-        timeout = seconds + _GRACE
-        if self._fast_path.leads_to(name) and self.placement.is_reachable(name):
-            with suppress(NoSuchServer):
-                done: bytes = await self._fast_path.call(name, "work", timeout, seconds, packed)
-                return done
-        outcomes: bytes = await self.call(name, StoreServer.work, timeout, seconds, packed)
-        return outcomes
+    async def decide(self, operations: Sequence[KeyOperation], timeout: float) -> list[Outcome]:
+        """Decide operations here, and return their outcomes."""
+        result: asyncio.Future[list[Outcome]] = self._loop.create_future()
+        self.submit(operations, timeout, partial(_resolve, result))
+        return await result
 
-    async def relay(self, name: str, method: str, seconds: float, arguments: Sequence[Any]) -> Any:
-        """Call a method of another member, for one that cannot reach it."""
-        if not self.placement.is_reachable(name):
-            raise NodeDown(f"{name} cannot be reached from {self._kernel.id.name} either", node=name)
-        return await self._server(name, seconds).call(method, *arguments)
+    def receive(self, replica: str, request: Request, done: Callable[[Any], object]) -> None:
+        """Take a request for a replica id. ``done`` gets the reply or an exception. Raises `UsageError` for another id."""
+        if replica != self.me:
+            raise UsageError(f"replica {replica} is not here: this is {self.me}")
+        self._begin(Received(request, done), done, partial(_fail_request, done))
 
-    def _server(self, name: str, seconds: float) -> Ref[StoreServer]:
-        return self._node.ref(StoreServer, SERVER, on=name).with_(timeout=seconds)
+    async def answer(self, replica: str, request: Request) -> Any:
+        """Take a request for a replica id, and return the reply. Raises `ClusterError`."""
+        result: asyncio.Future[Any] = self._loop.create_future()
+        self.receive(replica, request, partial(_resolve, result))
+        if isinstance(reply := await result, BaseException):
+            raise reply
+        return reply
 
-    async def answer(self, holder: str, method: str, arguments: Sequence[Any], options: dict[str, Any]) -> Any:
-        """Call a method for another member."""
-        self._check_holder(holder)
-        if method == "copy_from":
-            async with self._copying:
-                part, source = arguments
-                await self._elections.fetch(part, self.replicas.replica(part), source)
-                return await self.replicas.saved()
-        if method == "take_over":
-            await self._elections.run(arguments, insist=True)
-            return None
-        if method == "peek":
-            part, key = arguments
-            return self.replicas.values(part, [key]) if self.own_replica(part) is not None else []
-        if method not in _METHODS:
-            raise UsageError(f"unknown method {method!r}")
-        result = getattr(self.replicas, method)(*arguments, **options)
-        return await result if asyncio.iscoroutine(result) else result
-
-    def _check_holder(self, holder: str) -> None:
-        if holder != self.me:
-            raise UsageError(f"{holder} is gone: this is {self.me}")
-        self._journal.check()
-
-    def holding(self) -> Holding:
-        """Count what this member holds. O(partitions)."""
-        held = [
-            replica for replica in self.replicas.copies.values() if replica.sets and self.me in voters_of(replica.sets)
-        ]
-        led = self.leadership.led.values()
-        return Holding(
-            sum(count_keys(replica) for replica in held),
-            sum(count_keys(each.replica) for each in led),
-            len(held),
-            len(led),
-            sum(1 + len(each.followers) < len(self.placement.wanted(each.part)) for each in led),
+    async def ask(self, replica: str, request: Request, timeout: float) -> Any:
+        """Send a request to any replica, including this member's own. Raises `ClusterError`."""
+        return await (
+            self.answer(replica, request) if replica == self.me else self.calls.ask(replica, request, timeout)
         )
 
-    def absent(self, part: int) -> tuple[str, ...]:
-        """Return the members that hold a partition, or should, and cannot be reached."""
-        replica = self.replicas.copies.get(part)
-        holders = voters_of(replica.sets) if replica is not None and replica.sets else self.placement.wanted(part)
-        return tuple(name_of(each) for each in holders if not self.placement.is_present(each))
+    async def campaign(self, seeds: Mapping[int, Seed]) -> dict[int, str]:
+        """Try to lead partitions. Return for each the winner, or a replica worth asking, or an empty string."""
+        result: asyncio.Future[None] = self._loop.create_future()
+        leaders: dict[int, str] = {}
 
-    # -- operations
+        def ended(part: int, leader: str) -> None:
+            leaders[part] = leader
+            if len(leaders) == len(seeds):
+                del self._pending[ended]
+                _resolve(result, None)
 
-    def own_replica(self, part: int) -> Replica | None:
-        """Return the copy that this member holds of a partition; None if others hold it."""
-        replica = self.replicas.copies.get(part)
-        if replica is None or not replica.sets or self.me not in replica.sets[0] or self._journal.failure is not None:
-            return None
-        return replica if part in self.leadership.led or part in self.replicas.followed else None
+        if seeds:
+            self._begin(Campaign(seeds, ended), ended, partial(_resolve, result, None))
+            await result
+        return {part: leaders.get(part, "") for part in seeds}
 
-    async def peek(self, part: int, key: str) -> StoreEntry | None:
-        """Return what the first holder that answers has for a key; raises `NoQuorum` if none does."""
-        silent = []
-        for holder in self.placement.wanted(part):
-            try:
-                if found := await self.ask(holder, "peek", part, key):
-                    return unpack_entry(found[0], self._journal.now()) if found[0] else None
-            except ClusterError:
-                silent.append(name_of(holder))
-        if silent:
-            raise NoQuorum(f"none of {', '.join(silent)} answered, which hold this key", silent=tuple(silent))
-        return None
+    def _begin(self, event: Event, token: Callable[..., object], fail: Callable[[], object]) -> None:
+        if self._is_closed:
+            fail()
+        else:
+            self._pending[token] = fail
+            self.step(event)
 
-    async def work(self, seconds: float, packed: bytes) -> bytes:
-        """Decide operations, and return their outcomes."""
-        operations = [*starmap(KeyOperation, unpack_rows(packed))]
-        outcomes = await self.leadership.work(operations, now() + seconds)
-        return pack_rows(*limited(outcomes, self.leadership.limit))
+    def update_view(self) -> None:
+        """Publish this member's entry, and give the machine the members as they are now."""
+        if not self._is_closed:
+            self.presence.publish()
+            self._is_view_stale = False
+            event = ViewChanged(self.presence.view())
+            self.step(event)
+            self._report(event)
 
-    def begin_work(self, seconds: float, packed: bytes, answer: Callable[[Decision], object]) -> None:
-        """Decide operations, and call ``answer`` with their outcomes or an error."""
-        operations = [*starmap(KeyOperation, unpack_rows(packed))]
-        limit = self.leadership.limit
-        self.leadership.begin(
-            operations, now() + seconds, lambda its: answer(its if isinstance(its, StoreError) else limited(its, limit))
-        )
+    def _ring_changed(self, _: object) -> None:
+        if not self._is_view_stale:
+            self._is_view_stale = True
+            self._loop.call_soon(self._refresh_view, context=self._tasks.context.copy())
 
-    def take(self, holder: str, leader: str, packed: bytes) -> "tuple[list[int], asyncio.Future[None] | None]":
-        """Take changes of a leader; return the partitions that refuse them, and what is done when they are on disk."""
-        self._check_holder(holder)
-        refused, has_changed = self.replicas.take(leader, packed)
-        return refused, self._journal.saved() if has_changed else None
+    def _refresh_view(self) -> None:
+        if self._is_view_stale:
+            self.update_view()
 
-    async def claim(self, parts: Sequence[int], *, insist: bool) -> list[str]:
-        """Return for each partition the member that leads it, or should be asked next; empty if there is none.
+    def _replied(self, machine: StoreMachine, number: int, reply: Any) -> None:
+        if machine is self.machine:
+            self.step(Replied(number, reply))
 
-        Where it is up to this member, it leads the partition from now on. With ``insist`` members have named each other
-        again and again: this one asks all copies, and leads what no other member leads.
-        """
-        if not self._node.ring.id:
-            self._forget_moved()  # outside a ring nobody else can be asked
-        me, led = name_of(self.me), self.leadership.led
-        found = await self._leaders_of([part for part in parts if part not in led])
-        if self._journal.failure is not None:
-            return [found.get(part, "") for part in parts]
-        failed = await self._elections.run([part for part, name in found.items() if insist or name == me])
-        for part, candidate in failed.items():
-            if candidate.refused[1] or found[part] == me:
-                found[part] = name_of(candidate.refused[1])
-        if insist and (idle := await self._not_led({part: found[part] for part in failed})):
-            await self._elections.run(idle, insist=True)
-        return [me if part in led else found.get(part, "") for part in parts]
+    def _saved(self, error: StoreError | None) -> None:
+        if error is None:
+            self._run(Saved(), self.now())  # even while closing, so that the last changes are written
+            return
+        self.failure = error
+        logger.error("this node holds no replicas any more, until it is restarted: %s", error)
+        self._start(None)
+        self._fail_pending()
+        self.update_view()
 
-    async def _not_led(self, named: dict[int, str]) -> list[int]:
-        """Return the partitions that are not led by the members whom their copies follow, as these say themselves."""
-        parts: defaultdict[str, list[int]] = defaultdict(list)
-        for part, name in named.items():
-            if name not in ("", name_of(self.me)):
-                parts[name].append(part)
-        answers = await asyncio.gather(
-            *(self.call(name, StoreServer.claim, _CLAIM, False, *each) for name, each in parts.items()),
-            return_exceptions=True,
-        )
-        return [
-            part
-            for (name, each), answer in zip(parts.items(), answers, strict=True)
-            if isinstance(answer, list)  # else it may lead them, and only this member cannot reach it
-            for part, leader in zip(each, answer, strict=True)
-            if leader != name
-        ]
+    # -- effects
 
-    async def _leaders_of(self, parts: list[int]) -> dict[int, str]:
-        """Return the members that lead some partitions, or should."""
-        copies = self.replicas.copies
-        known = {part: copies[part].status for part in parts if part in copies and copies[part].term.number}
-        if unknown := [part for part in parts if part not in known]:
-            for part, status in await self._standings(unknown):
-                known[part] = max(status, known.get(part, status), key=lambda each: each.rank)
-        return {part: self._leader(part, known.get(part)) for part in parts}
+    def step(self, event: Event) -> None:
+        """Step the machine, and carry out its effects."""
+        if not self._is_closed:
+            self._run(event, self._now() + self._offset)
 
-    async def _standings(self, parts: list[int]) -> list[tuple[int, ReplicaStatus]]:
-        """Ask all others for copies that this member does not have."""
-        holders = [
-            each for each in self.placement.holders.values() if each != self.me and self.placement.is_present(each)
-        ]
-        answers = await asyncio.gather(
-            *(self.ask(each, "standings", parts) for each in holders), return_exceptions=True
-        )
-        return [
-            (part, unpack_status(fields))
-            for answer in answers
-            if isinstance(answer, list)
-            for part, fields in zip(answer[::2], answer[1::2], strict=True)
-        ]
+    def _run(self, event: Event, now: float) -> None:
+        machine = self.machine
+        effects = machine.step(event, now)
+        if machine.context.next_deadline < self._timer_at:
+            self._arm(machine.context.next_deadline)
+        for effect in effects:
+            if type(effect) is Save:
+                assert self._journal is not None
+                self._journal.save(effect)
+            elif self._is_closed:
+                continue
+            elif type(effect) is Send:
+                self.calls.send(effect.to, effect.request, partial(self._replied, machine, effect.number))
+            elif type(effect) is Decided:
+                del self._pending[effect.token]
+                effect.token(effect.outcomes)
+            elif type(effect) is Respond:
+                fail = self._pending.pop(effect.token)
+                fail() if effect.reply is None else effect.token(effect.reply)
+            elif type(effect) is Campaigned:
+                effect.token(effect.part, effect.leader)
+            else:
+                self._report(effect)
 
-    def _leader(self, part: int, status: ReplicaStatus | None) -> str:
-        if status is None:
-            return self.placement.first(self.placement.wanted(part))
-        leader = status.term.leader
-        if leader in voters_of(status.sets) and self.placement.is_present(leader):
-            return name_of(leader)
-        return self.placement.first(voters_of(status.sets)) or self.placement.first(self.placement.wanted(part))
+    def _report(self, report: Any) -> None:
+        for listener in self.listeners.get(type(report), ()):
+            listener(report)
+
+    def _arm(self, at: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if not self._is_closed:
+            self._timer_at = at
+            self._timer = self._loop.call_at(at - self._offset, self._tick, context=self._tasks.context.copy())
+
+    def _tick(self) -> None:
+        at, self._timer_at, self._timer = self._timer_at, inf, None
+        self._run(Tick(), max(at, self.now()))  # a loop may fire a timer slightly early
 
     # -- the end
 
-    async def _hand_over(self, deadline: float) -> None:
-        """Let others hold the copies of this member before it leaves the ring."""
-        self._node.ring.presence.put(META_KEY, "")
-        with suppress(TimeoutError):
-            async with asyncio.timeout_at(deadline):
-                while self.placement.holders and self._is_needed():  # noqa: ASYNC110 - others take the copies over
-                    await asyncio.sleep(_PAUSE)
-
-    def _is_needed(self) -> bool:
-        return any(self.me in voters_of(replica.sets) for replica in self.replicas.copies.values())
+    def _fail_pending(self) -> None:
+        pending, self._pending = self._pending, {}
+        for fail in pending.values():
+            fail()
 
     async def aclose(self) -> None:
-        """Write what waits, and release the disk."""
+        """Fail what is pending, finish writing, and release the disk."""
+        self._is_closed = True
+        self._arm(inf)
         for unfollow in self._unfollow:
             unfollow()
-        if self.on_end is not None:
-            await self.on_end()
-        self._fast_path.close()
-        self.leadership.close()
-        self._release_moved()
-        try:
-            await self._journal.aclose()  # one of the tasks writes for it
-        finally:  # a slow disk may take longer than an actor has for its end
-            await self._tasks.aclose()
+        self._fail_pending()
+        if self._journal is not None:
+            await self._journal.aclose()
+
+
+def _resolve(result: "asyncio.Future[Any]", value: Any) -> None:
+    if not result.done():
+        result.set_result(value)
+
+
+def _fail_all(operations: Sequence[KeyOperation], done: OnOutcomes) -> None:
+    done([(SILENT, None, "", None, None)] * len(operations))
+
+
+def _fail_request(done: Callable[[Any], object]) -> None:
+    done(NodeDown("the replica could not complete the request"))

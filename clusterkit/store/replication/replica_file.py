@@ -36,9 +36,11 @@ import msgpack
 
 from clusterkit.store.database import Database, DatabaseKind, checksum, open_database
 from clusterkit.store.protocol.entries import Change, LogPosition, StoreEntry, Term
+from clusterkit.store.protocol.events import Header
 from clusterkit.store.protocol.records import (
     change_of,
     pack_entry,
+    pack_position,
     pack_status,
     record_of,
     records_in,
@@ -46,8 +48,6 @@ from clusterkit.store.protocol.records import (
     unpack_status,
 )
 from clusterkit.store.protocol.replica import Replica, ReplicaStatus
-from clusterkit.store.replication.copying import pack_position
-from clusterkit.store.replication.journal import Header
 from clusterkit.wire.messages import pack
 
 FILE = "store.sqlite"

@@ -1,12 +1,4 @@
-"""What one member tells another about its copies, as an actor named ``clusterkit.store``.
-
-::
-
-    ask    holder, method, arguments  ->  what this method of `clusterkit.store.replication.replicas` returns
-    work   seconds, operations        ->  outcomes, both packed: see `clusterkit.store.protocol.operations`
-    relay  member, method, seconds, arguments  ->  what that member returns, for one that cannot reach it
-    claim  whether to insist, partitions  ->  the name of the member that leads each, or may; empty if none can
-"""
+"""The actor ``clusterkit.store``, which takes the calls of other members. docs/design/store.md lists them."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Protocol
@@ -14,64 +6,81 @@ from typing import Any, Protocol
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import call
 from clusterkit.kernel.mailbox import Mailbox
+from clusterkit.store.protocol.wire import PlainRequest
 
 SERVER = "clusterkit.store"
 
 
-class ServedCopies(Protocol):
-    """What the actor needs of the copies of its node."""
+class StoreService(Protocol):
+    """What the actor calls. The parts that implement it call other members through this actor in turn."""
 
-    async def answer(self, holder: str, method: str, arguments: Sequence[Any], options: dict[str, Any]) -> Any:
-        """Call a method for another member."""
+    async def answer(self, replica: str, request: PlainRequest) -> Any:
+        """Answer a request of the protocol."""
 
-    async def work(self, seconds: float, packed: bytes) -> bytes:
+    async def work(self, timeout: float, packed: bytes) -> bytes:
         """Decide operations, and return their outcomes."""
 
     async def claim(self, parts: Sequence[int], *, insist: bool) -> list[str]:
-        """Find out which members lead some partitions, or lead them."""
+        """Find the leaders of partitions, or become their leader."""
 
-    async def relay(self, name: str, method: str, seconds: float, arguments: Sequence[Any]) -> Any:
+    async def register(self, parts: Sequence[int]) -> list[list[bytes]]:
+        """Return the committed records of partitions, creating the missing ones."""
+
+    async def partitions(self, replica: str) -> list[int]:
+        """Return the partitions that exist."""
+
+    async def relay(self, name: str, method: str, timeout: float, arguments: Sequence[Any]) -> Any:
         """Call a method of another member, for one that cannot reach it."""
 
     async def aclose(self) -> None:
-        """Write what waits, and release the disk."""
+        """Finish writing, and release the disk."""
 
 
 class StoreServer(GenServer):
     """Answers for its node. It stops after the actors of the program, which may still write.
 
-    ``begin`` opens the copies when the actor starts.
+    ``begin`` opens the replicas when the actor starts.
     """
 
     mailbox = Mailbox(65_536)
 
-    def __init__(self, begin: Callable[[], Awaitable[ServedCopies]]) -> None:
+    def __init__(self, begin: Callable[[], Awaitable[StoreService]]) -> None:
         self._begin = begin
 
     async def init(self) -> None:
-        """Open the copies."""
-        self._answers = await self._begin()
+        """Open the replicas."""
+        self._service = await self._begin()
 
     @call(concurrent=True)
     async def ask(self, holder: str, method: str, options: dict[str, Any], *arguments: Any) -> Any:
-        """Call a method for another member; ``holder`` is the one that it means."""
-        return await self._answers.answer(holder, method, arguments, options)
+        """Answer a request of `clusterkit.store.protocol.messages`, if ``holder`` is this member's replica id."""
+        return await self._service.answer(holder, PlainRequest(method, options, arguments))
 
     @call(concurrent=True)
     async def work(self, seconds: float, packed: bytes) -> bytes:
         """Decide operations, and return their outcomes within some seconds."""
-        return await self._answers.work(seconds, packed)
+        return await self._service.work(seconds, packed)
 
     @call(concurrent=True)
     async def claim(self, insist: bool, *parts: int) -> list[str]:
-        """Return the members that lead some partitions, which may be this one from now on."""
-        return await self._answers.claim(parts, insist=insist)
+        """Return for each partition the member that leads it or should be asked next; empty if there is none."""
+        return await self._service.claim(parts, insist=insist)
+
+    @call(concurrent=True)
+    async def register(self, *parts: int) -> list[list[bytes]]:
+        """As the catalog's leader, return the committed records of partitions, creating the missing ones."""
+        return await self._service.register(parts)
+
+    @call(concurrent=True)
+    async def partitions(self, replica: str) -> list[int]:
+        """As the catalog's leader, return the partitions that exist, or those whose record names ``replica``."""
+        return await self._service.partitions(replica)
 
     @call(concurrent=True)
     async def relay(self, name: str, method: str, seconds: float, *arguments: Any) -> Any:
         """Call a method of another member, for one that cannot reach it."""
-        return await self._answers.relay(name, method, seconds, arguments)
+        return await self._service.relay(name, method, seconds, arguments)
 
-    async def terminate(self, reason: object) -> None:  # noqa: ARG002 - one end is as the other
+    async def terminate(self, reason: object) -> None:  # noqa: ARG002 - the reason makes no difference
         """Release the disk."""
-        await self._answers.aclose()
+        await self._service.aclose()

@@ -26,7 +26,7 @@ from clusterkit.store.client.watch import Source
 from clusterkit.store.limits import MAX_VALUE
 from clusterkit.store.protocol.fencing import MARK, NamedToken
 from clusterkit.store.protocol.operations import SILENT, KeyOperation, Outcome
-from clusterkit.store.replication.placement import USUAL_COPIES
+from clusterkit.store.protocol.placement import USUAL_COPIES
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.database import Database, key_range
 from clusterkit.store.sql.feed import Feed, read_page

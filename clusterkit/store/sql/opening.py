@@ -19,7 +19,7 @@ from clusterkit.config import Config
 from clusterkit.errors import ConfigError, StateError, StoreError
 from clusterkit.runtime import entropy, environment, in_thread, now, until
 from clusterkit.store.protocol.fencing import MARK
-from clusterkit.store.replication.placement import PARTITIONS
+from clusterkit.store.protocol.placement import PARTITIONS
 from clusterkit.store.replication.replica_file import FILE, ReplicaFile
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.database import Database

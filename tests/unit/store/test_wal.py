@@ -8,8 +8,8 @@ import pytest
 from clusterkit import StoreError
 from clusterkit.store.file import StoreFile
 from clusterkit.store.protocol.entries import NO_TERM, StoreEntry
+from clusterkit.store.protocol.events import Header
 from clusterkit.store.protocol.replica import Replica
-from clusterkit.store.replication.journal import Header
 from clusterkit.store.replication.replica_file import FILE, ReplicaFile
 from clusterkit.store.table import Record
 

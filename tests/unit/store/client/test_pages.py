@@ -54,8 +54,8 @@ def test_siblings_count_for_the_size() -> None:
 class Cluster:
     """Members that answer with what they hold."""
 
-    def __init__(self) -> None:
-        self.gathering = Gathering(range(7, 10), lambda _: HOLDERS)
+    def __init__(self, parts=(7, 8, 9)) -> None:
+        self.gathering = Gathering(parts)
 
     def add(
         self, holder: str, read: dict[int, Position], last: str = "", known: tuple[int, ...] = (), **values: int
@@ -67,13 +67,8 @@ class Cluster:
 
 
 def test_a_page_is_whole_when_each_partition_that_exists_was_read() -> None:
-    cluster = Cluster()
-    assert cluster.add("a/1", {7: Position(REIGN, 3)}, known=(7, 8), ada=7) == [
-        8,
-        9,
-    ]  # nobody knows yet whether 9 exists
-    assert cluster.gathering.silent([8]) == ("b", "c")
-    assert cluster.add("b/1", {}) == [8]
+    cluster = Cluster((7, 8))
+    assert cluster.add("a/1", {7: Position(REIGN, 3)}, known=(7, 8), ada=7) == [8]
     assert cluster.add("b/1", {}, known=(9,)) == [8]  # created since then
     assert cluster.add("c/1", {8: Position(REIGN, 5)}, abe=8) == []
     page = cluster.gathering.page()

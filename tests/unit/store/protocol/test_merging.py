@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.clocks.vector import VectorClock
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.store.protocol.entries import StoreEntry, Term
+from clusterkit.store.protocol.history import History
 from clusterkit.store.protocol.merging import check_merge, fitting, meet, merged
 from clusterkit.store.protocol.operations import KeyOperation, decide
 from clusterkit.store.protocol.replica import Replica
@@ -40,7 +40,7 @@ def parted(before: Any, ours: Any, theirs: Any) -> tuple[Replica, Replica]:
 
 def join(one: Replica, other: Replica) -> dict[str, Any]:
     """What the first copy has after it has taken in the other."""
-    changes = meet(one.entries, one.status.history, other.entries, other.status.history)
+    changes = meet(one.entries, History(one.status.history), other.entries, History(other.status.history))
     return {key: entry for key, entry in {**one.entries, **changes}.items() if entry is not None}
 
 
@@ -75,7 +75,7 @@ def test_a_sibling_that_both_sides_have_stays() -> None:
     [merged_entry] = join(one, other).values()
     assert merged_entry.siblings
     history = one.status.history.merge(other.status.history)
-    assert meet({"a": merged_entry}, history, other.entries, other.status.history) == {}
+    assert meet({"a": merged_entry}, History(history), other.entries, History(other.status.history)) == {}
 
 
 def test_a_rule_is_a_function_or_a_known_name() -> None:
@@ -116,8 +116,8 @@ def test_a_rule_that_does_not_fit_the_values_says_so() -> None:
 
 def test_clocks_know_what_a_branch_began_with() -> None:
     one, other = parted([("a", b"1")], [], [])
-    assert one.status.history == VectorClock({"x": 2})
-    assert other.status.history == VectorClock({"x": 2})
+    assert one.status.history.get("x") == 2
+    assert other.status.history.get("x") == 2
 
 
 def test_siblings_that_fit_stay_with_the_value() -> None:

@@ -16,7 +16,7 @@ def write(replica: Replica, key: str, value: bytes | None, stamp: int, term: Ter
     return change
 
 
-def test_a_copy_follows_only_the_latest_reign_that_it_promised() -> None:
+def test_a_replica_follows_only_the_latest_term_that_it_promised() -> None:
     replica = Replica()
     assert replica.promise(*SECOND.ballot)
     assert not replica.promise(*FIRST.ballot)
@@ -25,7 +25,7 @@ def test_a_copy_follows_only_the_latest_reign_that_it_promised() -> None:
     assert replica.follows(*SECOND.ballot)
     assert replica.promise(3, "c/1")
     assert not replica.follows(*SECOND.ballot)
-    assert repr(replica) == "<Copy of 0 keys at 0, reign 2 of b/1>"
+    assert repr(replica) == "<Replica of 0 keys at 0 in term (2, 'b/1')>"
 
 
 def test_a_put_does_what_its_change_does() -> None:
@@ -35,7 +35,7 @@ def test_a_put_does_what_its_change_does() -> None:
         quick.put("ada", b"1", stamp, expires, request := bytes([stamp]))
         write(plain, "ada", b"1", stamp, expires=expires, request=request)
         one, other = (
-            (each.entries, each.last, [*each.log], each.next_expiry, each.version_by(request))
+            (each.entries, each.last, [*each.log], each.expired(9.0), each.version_by(request))
             for each in (quick, plain)
         )
         assert one == other
@@ -69,13 +69,12 @@ def test_values_expire_in_the_order_of_their_times() -> None:
     write(replica, "late", b"", 1, expires=9.0)
     write(replica, "early", b"", 2, expires=5.0)
     write(replica, "never", b"", 3)
-    assert replica.next_expiry == 5.0
     assert replica.expired(4.0) == []
     assert replica.expired(9.0) == ["early", "late"]
     write(replica, "early", b"", 4)  # from now on without a time
     assert replica.expired(9.0) == ["late"]
     write(replica, "late", None, 5)
-    assert replica.next_expiry is None
+    assert replica.expired(99.0) == []
     assert replica.expired(9.0) == []
 
 
@@ -89,10 +88,10 @@ def test_a_change_without_a_key_moves_the_copies() -> None:
     replica = Replica()
     replica.apply(Change("", None, FIRST, 1, sets=(("a/1",),), clock=VectorClock({"y": 4})))
     assert replica.sets == (("a/1",),)
-    assert replica.status.history == VectorClock({"x": 1, "y": 4})
+    assert [replica.status.history.get(branch) for branch in "xy"] == [1, 4]
 
 
-def test_a_copy_becomes_equal_to_another_and_remembers_its_last_writes() -> None:
+def test_a_replica_becomes_equal_to_another_and_remembers_its_last_writes() -> None:
     source, replica = Replica(), Replica()
     source.promise(*FIRST.ballot)
     source.adopt(FIRST)
@@ -106,20 +105,20 @@ def test_a_copy_becomes_equal_to_another_and_remembers_its_last_writes() -> None
     assert [*replica.requests] == [b"r"]
     assert replica.version_by(b"r") == version_of(last.entry)
     assert replica.status == source.status
-    assert replica.rank == replica.status.rank == (1, "a/1", 2)
+    assert replica.status.rank == (1, "a/1", 2)
     assert replica.status.knows
     replica.replace({}, source.status)
     assert replica.requests == {}
 
 
-def test_a_cleared_copy_still_knows_who_holds_the_partition() -> None:
+def test_a_cleared_replica_still_knows_who_holds_the_partition() -> None:
     replica = Replica()
     replica.adopt(FIRST)
     replica.apply(Change("", None, FIRST, 1, sets=(("b/1",),)))
     write(replica, "ada", b"1", 2, expires=5.0)
     replica.clear()
     assert (replica.sets, replica.last, len(replica.entries)) == ((("b/1",),), LogPosition(NO_TERM, 0), 0)
-    assert replica.next_expiry is None
+    assert replica.expired(99.0) == []
 
 
 def test_versions_differ_between_leaders() -> None:

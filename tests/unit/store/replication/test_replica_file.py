@@ -14,9 +14,9 @@ from clusterkit.clocks.vector import VectorClock
 from clusterkit.errors import StoreError
 from clusterkit.store.file import StoreFile
 from clusterkit.store.protocol.entries import NO_CLOCK, Change, LogPosition, StoreEntry, Term
+from clusterkit.store.protocol.events import Header
 from clusterkit.store.protocol.replica import Replica, ReplicaStatus
 from clusterkit.store.replication import replica_file
-from clusterkit.store.replication.journal import Header
 from clusterkit.store.replication.replica_file import FILE, ReplicaFile
 
 SAMPLE = Path(__file__).parents[1] / "samples" / "replicas_1.sqlite"

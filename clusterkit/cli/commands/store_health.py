@@ -1,0 +1,124 @@
+"""``clusterkit store status`` and ``recover``: how well the store is replicated, and giving up members that will not return."""
+
+import sys
+from collections.abc import Mapping
+from typing import Any, Literal
+
+import click
+
+from clusterkit.cli.ask.failure import ExitCode
+from clusterkit.cli.ask.output import print_answer, wants_json
+from clusterkit.cli.ask.session import answer, target_of
+from clusterkit.cli.ask.settings import Settings
+from clusterkit.cli.ask.tables import counted
+
+_SHOWN = 20  # partitions
+
+
+@click.command()
+@click.pass_obj
+def status(settings: Settings) -> int:
+    """Check that all keys have their replicas, and whether a member may be stopped; exit code 1 if not.
+
+    In a rolling restart, wait for it before you stop the next member.
+    """
+    found = answer(settings, lambda session: session.call("store", "status"), show_status)
+    return ExitCode.OK if found["can_stop"] else ExitCode.REFUSED
+
+
+def show_status(data: Mapping[str, Any]) -> str:
+    """Format the state of all replicas.
+
+    >>> print(show_status({"keys": 2, "partitions": 2, "unavailable": 0, "can_stop": True, "survives_machine_loss": True}))
+    2 keys in 2 partitions
+    any one member may be stopped
+    the loss of any one machine would be survived
+    """
+    lines = [f"{counted(data['keys'], 'key')} in {counted(data['partitions'], 'partition')}"]
+    lines += filter(None, (_losses(data), _replication(data)[1]))
+    if data["partitions"] and (survives := data.get("survives_machine_loss")) is not None:  # release 0.1 does not say
+        lines.append(
+            "the loss of any one machine would be survived"
+            if survives
+            else "the loss of one machine could make keys unavailable"
+        )
+    return "\n".join(lines)
+
+
+def judge_copies(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"], str]:
+    """Return the state and the text of the stores' row in ``clusterkit status``."""
+    state, text = _replication(data)
+    if losses := _losses(data):
+        return "fail", f"{text}; {losses}" if state == "fail" else losses
+    return state, text
+
+
+def _losses(data: Mapping[str, Any]) -> str:
+    if not (losses := data.get("losses")):
+        return ""
+    members = ", ".join(sorted({name for loss in losses for name in loss["members"]}))
+    return (
+        f"acknowledged writes may be lost: {counted(sum(loss['partitions'] for loss in losses), 'partition')} continued"
+        f" without {members}; `clusterkit store recover --acknowledge` clears this"
+    )
+
+
+def _replication(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"], str]:
+    if unavailable := data["unavailable"]:
+        text = f"{counted(unavailable, 'partition')} without a quorum: their keys can be neither read nor written"
+        if waiting_for := data.get("waiting_for"):
+            text += f"; start {', '.join(waiting_for)}, or see `clusterkit store recover`"
+        return "fail", text
+    if data["can_stop"]:
+        return "ok", "any one member may be stopped"
+    if not (missing := data["under_replicated"]) and not data["moving"]:
+        return "warn", "with fewer than 3 replicas, keys are unavailable while a member is stopped"
+    why = f"{missing} under-replicated" if missing else f"{data['moving']} still moving"
+    return "warn", f"stop no member yet: {why}, of {counted(data['partitions'], 'partition')}"
+
+
+@click.command()
+@click.option("--yes", "-y", is_flag=True, help="Give them up without asking.")
+@click.option("--acknowledge", is_flag=True, help="Give up nothing, and clear earlier losses from the status.")
+@click.pass_obj
+def recover(settings: Settings, /, yes: bool, acknowledge: bool) -> int:
+    """Show the partitions without a quorum and the members that they wait for, then offer to give those up.
+
+    Acknowledged writes may be lost, so start the members instead if you can. Exit code 1 if partitions are left waiting.
+    """
+    from clusterkit.cli.ask.question import ask  # noqa: PLC0415 - so that a command costs only what it needs
+
+    if acknowledge:
+        answer(settings, lambda session: session.call("store", "acknowledge"), lambda _: "acknowledged")
+        return ExitCode.OK
+    is_json = settings.speaks_json = wants_json(settings.output)
+    plan = ask(target_of(settings), lambda session: session.call("store", "plan"))
+    if not is_json:
+        print_answer(plan, show_plan, settings.output)
+    can_ask = sys.stdin is not None and sys.stdin.isatty() and not is_json
+    agreed = bool(plan["replicas"]) and (yes or (can_ask and click.confirm("Give them up?")))
+    if agreed:
+        ask(target_of(settings), lambda session: session.call("store", "recover", "", plan))
+    if is_json or plan["replicas"]:
+        text = "recovered" if agreed else "nothing was changed: --yes gives them up"
+        print_answer(plan | {"recovered": agreed}, lambda _: text, settings.output)
+    return ExitCode.OK if agreed or not plan["replicas"] else ExitCode.REFUSED
+
+
+def show_plan(plan: Mapping[str, Any]) -> str:
+    """Format what a recovery would give up.
+
+    >>> print(show_plan({"partitions": [0, 770], "members": ["b", "c"], "replicas": ["b/d1", "c/d2"]}))
+    2 partitions without a quorum: the catalog, 770
+    members to give up: b, c
+    writes that only these members have would be lost, unless they return
+    """
+    if not plan["replicas"]:
+        return "no partition is waiting for a member: there is nothing to give up"
+    parts = [str(part or "the catalog") for part in plan["partitions"]]
+    listed = ", ".join(parts[:_SHOWN]) + (", ... (--output json lists all)" if len(parts) > _SHOWN else "")
+    return (
+        f"{counted(len(parts), 'partition')} without a quorum: {listed or 'only those that may exist elsewhere'}\n"
+        f"members to give up: {', '.join(plan['members'])}\n"
+        "writes that only these members have would be lost, unless they return"
+    )

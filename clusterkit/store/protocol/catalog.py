@@ -1,0 +1,100 @@
+"""The entries of the catalog, the partition that records the store itself. Pure.
+
+A few members vote in the catalog, as in any partition, and all others follow it without a vote. It has these keys:
+
+==============  ========================================================================================
+``store``       the identity of the store
+``ring``        the id of the ring that the store belongs to
+``complete``    the name of the catalog's branch, once every existing partition is known to have a record
+``part 0768``   a record: the first configuration of that partition, or a later committed one
+``loss <id>``   partitions that continued without a quorum
+==============  ========================================================================================
+
+A partition is created only from a committed record, so a partition without a record has no keys.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from clusterkit.store.protocol.entries import NO_CLOCK, NO_TERM, LogPosition, StoreEntry, Term
+from clusterkit.store.protocol.placement import USUAL_COPIES, copies_of
+from clusterkit.store.protocol.records import pack_rows, pack_status, unpack_rows, unpack_status
+from clusterkit.store.protocol.replica import Replica, ReplicaStatus
+
+STORE, RING, COMPLETE, LOSS = "store", "ring", "complete", "loss "
+_PART = "part "
+
+
+class Loss(NamedTuple):
+    """Partitions that continued without a quorum."""
+
+    at: float
+    """Unix time."""
+    partitions: int
+    members: tuple[str, ...]
+
+
+def record_key(part: int) -> str:
+    """Return the key of a partition's record.
+
+    >>> record_key(768)
+    'part 0768'
+    """
+    return f"{_PART}{part:04}"
+
+
+def first_record(branch: str, voters: tuple[str, ...]) -> ReplicaStatus:
+    """Return the record of a partition that does not exist yet."""
+    return ReplicaStatus(Term(0, "", branch), LogPosition(NO_TERM, 0), (voters,), NO_CLOCK)
+
+
+def pack_record(status: ReplicaStatus) -> bytes:
+    """Return the value of a record."""
+    return pack_rows(*pack_status(status))
+
+
+def unpack_record(packed: bytes) -> ReplicaStatus:
+    """Read the output of `pack_record`."""
+    return unpack_status(unpack_rows(packed))
+
+
+def records_of(catalog: Replica | None, part: int) -> list[ReplicaStatus]:
+    """Return the record of a partition, if there is one. After two stores have merged there may be several."""
+    entry = _entry(catalog, record_key(part))
+    return [] if entry is None else [unpack_record(version.packed) for version in (entry, *entry.siblings)]
+
+
+def recorded_parts(catalog: Replica | None) -> list[int]:
+    """Return the partitions that have a record, in order."""
+    return [int(key.removeprefix(_PART)) for key in _keys(catalog, _PART)]
+
+
+def catalog_copies(catalog: Replica | None) -> int:
+    """Return how many voters the catalog should have: as many as the most replicated store."""
+    last = next(_keys(catalog, _PART, reverse=True), record_key(0))
+    return max(USUAL_COPIES, copies_of(int(last.removeprefix(_PART))))
+
+
+def text_of(catalog: Replica | None, key: str) -> str:
+    """Return the value of a key that holds a string; empty if it is missing."""
+    entry = _entry(catalog, key)
+    return "" if entry is None else entry.packed.decode()
+
+
+def is_complete(catalog: Replica) -> bool:
+    """Return whether every partition has a record. A catalog that was merged or has lost its quorum must check again."""
+    return text_of(catalog, COMPLETE) == catalog.term.branch
+
+
+def losses_of(catalog: Replica | None) -> dict[str, Loss]:
+    """Return the recorded losses by their keys."""
+    rows = {key: unpack_rows(entry.packed) for key in _keys(catalog, LOSS) if (entry := _entry(catalog, key))}
+    return {key: Loss(at, partitions, tuple(members)) for key, (at, partitions, members) in rows.items()}
+
+
+def _entry(catalog: Replica | None, key: str) -> StoreEntry | None:
+    return None if catalog is None else catalog.entries.get(key)
+
+
+def _keys(catalog: Replica | None, prefix: str, *, reverse: bool = False) -> Iterator[str]:
+    return iter(()) if catalog is None else catalog.entries.irange(prefix, prefix + "~", reverse=reverse)

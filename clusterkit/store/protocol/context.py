@@ -1,0 +1,111 @@
+"""What all parts of `StoreMachine` share: the replicas, the view, the time, and the ways to send and save. Pure."""
+
+from collections.abc import Callable
+from math import inf
+from typing import Any
+
+from clusterkit.store.protocol.catalog import catalog_copies
+from clusterkit.store.protocol.entries import LogPosition, ReplicaSets, StoreEntry
+from clusterkit.store.protocol.events import Effect, Header, Save, Send
+from clusterkit.store.protocol.messages import Request
+from clusterkit.store.protocol.placement import CATALOG, View, copies_of
+from clusterkit.store.protocol.replica import Replica
+
+OnReply = Callable[[Any], object]
+
+
+class Context:
+    """The state of one member. ``limit`` is the number of bytes of changes that one message may have."""
+
+    def __init__(self, me: str, replicas: dict[int, Replica], view: View, limit: int, *, is_durable: bool) -> None:
+        self.me = me
+        self.replicas = replicas
+        self.view = view
+        self.limit = limit
+        self.is_durable = is_durable
+        self.now = 0.0
+        self.next_deadline = inf
+        self.effects: list[Effect] = []
+        self.to_review: dict[int, None] = {}
+        """The partitions whose role or configuration is to be reviewed at the end of this step."""
+        self.has_catalog_changed = False
+        self._requests: dict[int, OnReply] = {}
+        self._last_request = 0
+        self._unsaved: dict[int, None] = {}
+        self._unsaved_entries: dict[tuple[int, str], StoreEntry | None] = {}
+        self._saved_at: dict[int, LogPosition] = {part: replica.last for part, replica in replicas.items()}
+        self._after_next_save: list[Callable[[], object]] = []
+        self._after_this_save: list[Callable[[], object]] | None = None  # None while no save is running
+
+    def replica(self, part: int) -> Replica:
+        """Return the replica of a partition; a new one if there is none."""
+        if (replica := self.replicas.get(part)) is None:
+            replica = self.replicas[part] = Replica()
+        return replica
+
+    def copies(self, part: int) -> int:
+        """Return how many voters a partition should have."""
+        return catalog_copies(self.replicas.get(CATALOG)) if part == CATALOG else copies_of(part)
+
+    def wanted(self, part: int, sets: ReplicaSets) -> tuple[str, ...]:
+        """Return the replica set that the view proposes for a partition."""
+        return self.view.wanted(part, self.copies(part), sets)
+
+    def wake_at(self, at: float) -> None:
+        """Ask for a `Tick` at that time or earlier. Every `Tick` clears these requests."""
+        self.next_deadline = min(self.next_deadline, at)
+
+    # -- messages
+
+    def send(self, to: str, request: Request, on_reply: OnReply | None = None) -> None:
+        """Send a request. ``on_reply`` gets the reply, or None if the request fails."""
+        self._last_request += 1
+        if on_reply is not None:
+            self._requests[self._last_request] = on_reply
+        self.effects.append(Send(self._last_request, to, request))
+
+    def replied(self, number: int, reply: Any) -> None:
+        """Pass a reply on."""
+        if (on_reply := self._requests.pop(number, None)) is not None:
+            on_reply(reply)
+
+    # -- the disk
+
+    def changed(self, part: int, key: str = "") -> None:
+        """Note that an entry or the header of a replica must be saved."""
+        if part == CATALOG:
+            self.has_catalog_changed = True
+        if self.is_durable:
+            self._unsaved[part] = None
+            if key:
+                self._unsaved_entries[part, key] = self.replicas[part].entries.get(key)
+
+    def after_save(self, callback: Callable[[], object]) -> None:
+        """Call a function when all changes so far are on disk, which may be now."""
+        if self._unsaved:
+            self._after_next_save.append(callback)
+        elif self._after_this_save is not None:
+            self._after_this_save.append(callback)
+        else:
+            callback()
+
+    def begin_save(self) -> None:
+        """Save all changes in one transaction, unless one is running."""
+        if self._unsaved and self._after_this_save is None:
+            self.effects.append(Save(self._unsaved_entries, {part: self._header(part) for part in self._unsaved}))
+            self._unsaved, self._unsaved_entries = {}, {}
+            self._after_this_save, self._after_next_save = self._after_next_save, []
+
+    def saved(self) -> None:
+        """Continue whatever waited for the running save."""
+        callbacks, self._after_this_save = self._after_this_save, None
+        for callback in callbacks or ():
+            callback()
+
+    def _header(self, part: int) -> Header:
+        replica = self.replicas[part]
+        before = self._saved_at.get(part, replica.oldest)
+        if (changes := replica.since(before)) is None:
+            before, changes = replica.oldest, list(replica.log)
+        self._saved_at[part] = replica.last
+        return Header(replica.promised, replica.status, before, tuple(changes))

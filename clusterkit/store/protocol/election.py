@@ -1,0 +1,277 @@
+"""Elections: the first phase of Paxos, for many partitions at once. Pure.
+
+A candidate collects promises, reads the most up-to-date replica among them, and begins its term from that state. It makes its
+own promise last, so a candidate that cannot win leaves no trace that would depose a working leader.
+
+An election ends in one of four ways. Only the last can lose data.
+
+- *Continued*: a quorum has promised, and the partition has one branch.
+- *Created*: a quorum of the committed first configuration has promised, and none of them knows the partition.
+- *Merged*: a quorum has promised, and some replicas have another branch. A new branch contains both.
+- *Forced*: a quorum is impossible, because the missing replicas are lost (`View.is_lost`). The candidate asks every member of
+  the ring, and a new branch continues from the best data that any of them has.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import zip_longest
+from typing import Any
+
+from clusterkit.store.protocol.context import Context
+from clusterkit.store.protocol.entries import ReplicaSets, Term
+from clusterkit.store.protocol.events import Campaigned, Conflicted, Forced, Seed
+from clusterkit.store.protocol.follower import promise
+from clusterkit.store.protocol.history import History
+from clusterkit.store.protocol.leader import Leader
+from clusterkit.store.protocol.leadership import Leadership
+from clusterkit.store.protocol.merging import fitting, meet
+from clusterkit.store.protocol.messages import Prepare, Refusal
+from clusterkit.store.protocol.placement import CATALOG
+from clusterkit.store.protocol.quorum import has_quorum, voters_of
+from clusterkit.store.protocol.replica import Replica, ReplicaStatus
+from clusterkit.store.protocol.tally import Tally
+from clusterkit.store.protocol.transfer import Transfer
+
+_TIMEOUT = 2.0  # seconds for the promises
+_GRACE = 0.01  # seconds for the promises that are not needed, which may bring another branch
+
+
+class Candidate:
+    """One election."""
+
+    def __init__(self, part: int, number: int, seed: Seed, deadline: float, *, insist: bool) -> None:
+        self.part = part
+        self.number = number
+        self.seed = seed
+        self.deadline = deadline
+        self.insist = insist
+        self.tokens: list[Any] = []
+        self.asked: dict[str, None] = {}
+        self.awaited: dict[str, None] = {}
+        self.promises: dict[str, ReplicaStatus] = {}
+        self.refusal: Refusal | None = None
+        self.is_won = False
+        """Whether it has enough promises, and is reading the state or saving its own promise."""
+        self.lost: tuple[str, ...] = ()
+        self.others: list[Replica] = []
+        """Replicas of other branches, to be merged."""
+
+
+class Elections:
+    """The elections of one member. ``on_failure`` is called with the partition of each that fails."""
+
+    def __init__(self, context: Context, leadership: Leadership, on_failure: Callable[[int], object]) -> None:
+        self.candidates: dict[int, Candidate] = {}
+        self.missing: dict[int, list[str]] = {}
+        """The voters that did not answer in the last election of a partition, if it failed."""
+        self._context = context
+        self._leadership = leadership
+        self._on_failure = on_failure
+        self._refused_at: dict[int, int] = {}  # the highest term that a replica has promised instead
+        self._unsent: defaultdict[tuple[str, bool], list[Candidate]] = defaultdict(list)
+
+    def start(self, part: int, seed: Seed, token: Any = None, *, insist: bool = False) -> None:
+        """Start an election, or join the running one. With a ``token`` its end is reported as `Campaigned`."""
+        context = self._context
+        if part in self._leadership.leaders:
+            if token is not None:
+                context.effects.append(Campaigned(token, part, context.me))
+            return
+        candidate = self.candidates.get(part)
+        if is_new := candidate is None:
+            known = [context.replica(part).promised[0], *(status.term.number for status in seed.statuses)]
+            number = max(*known, self._refused_at.pop(part, 0)) + 1
+            candidate = self.candidates[part] = Candidate(part, number, seed, context.now + _TIMEOUT, insist=insist)
+        assert candidate is not None
+        if token is not None:
+            candidate.tokens.append(token)
+        if is_new:
+            sets = [voters for status in (context.replica(part).status, *seed.statuses) for voters in status.sets]
+            self._ask(candidate, [*voters_of(tuple(sets)), *context.wanted(part, ())])
+            self._count(candidate)
+
+    def flush(self) -> None:
+        """Send the requests of this step, one to each replica."""
+        unsent, self._unsent = self._unsent, defaultdict(list)
+        for (voter, insist), batch in unsent.items():
+            request = Prepare(self._context.me, [(candidate.part, candidate.number) for candidate in batch], insist)
+            self._context.send(voter, request, partial(self._prepared, voter, batch))
+
+    def tick(self) -> None:
+        """Decide the elections that have waited long enough."""
+        for candidate in list(self.candidates.values()):
+            if not candidate.is_won:
+                self._count(candidate)
+
+    # -- collecting promises
+
+    def _ask(self, candidate: Candidate, replicas: Iterable[str]) -> None:
+        view = self._context.view
+        for replica in replicas:
+            if replica == self._context.me or replica in candidate.asked or not view.is_reachable(replica):
+                continue
+            if candidate.part != CATALOG or replica not in self._legacy(candidate):
+                candidate.asked[replica] = candidate.awaited[replica] = None
+                self._unsent[replica, candidate.insist].append(candidate)
+
+    def _prepared(self, voter: str, batch: list[Candidate], votes: Sequence[ReplicaStatus | Refusal] | None) -> None:
+        for candidate, vote in zip_longest(batch, votes or ()):
+            if self.candidates.get(candidate.part) is not candidate or candidate.is_won:
+                continue
+            del candidate.awaited[voter]
+            if isinstance(vote, Refusal):
+                candidate.refusal = max(vote, candidate.refusal or vote)
+            elif vote is not None:
+                candidate.promises[voter] = vote
+            self._count(candidate)
+
+    def _count(self, candidate: Candidate) -> None:
+        """Win, fail, or ask further replicas and wait."""
+        context, view = self._context, self._context.view
+        candidate.promises[context.me] = context.replica(candidate.part).status  # provisional, until `_win`
+        tally = Tally(candidate.promises, candidate.seed.statuses)
+        self._ask(candidate, voters_of(tally.sets))
+        is_quorate = bool(tally.quorate) or self._may_create(candidate, tally)
+        lost = () if is_quorate or candidate.refusal else self._lost(candidate, tally)
+        if lost:
+            self._ask(candidate, view.peers)
+        if is_quorate:
+            candidate.deadline = min(candidate.deadline, context.now + _GRACE)
+        if candidate.awaited and context.now < candidate.deadline:
+            context.wake_at(candidate.deadline)
+        elif is_quorate or (lost and self._may_force(candidate, tally, lost)):
+            candidate.lost = lost
+            self._win(candidate, tally)
+        else:
+            self.missing[candidate.part] = view.silent(candidate.promises) if lost else tally.missing()
+            self._fail(candidate, next(iter(view.reachable(voters_of(tally.sets))), ""))
+
+    def _may_create(self, candidate: Candidate, tally: Tally) -> bool:
+        """Return whether a quorum of the first configuration has never heard of the partition."""
+        if not candidate.seed.may_create or any(status.sets for status in candidate.promises.values()):
+            return False
+        return has_quorum(tally.sets, candidate.promises)
+
+    def _lost(self, candidate: Candidate, tally: Tally) -> tuple[str, ...]:
+        if candidate.part == CATALOG and candidate.seed.may_create and not tally.branches:
+            return ()  # a store is never created by force
+        return tally.lost(self._context.view)
+
+    def _may_force(self, candidate: Candidate, tally: Tally, lost: Sequence[str]) -> bool:
+        """Return whether the partition cannot have moved to members that have not answered, or an operator has decided."""
+        context, view = self._context, self._context.view
+        if not self._forced_config(candidate, tally):
+            return False
+        silent = view.silent({*candidate.promises, *self._legacy(candidate)})
+        if any(map(view.is_given_up, lost)):
+            return True
+        is_disk_silent = any(view.peers[replica].is_durable for replica in silent)
+        return not (is_disk_silent or view.may_hide_quorum(silent, context.copies(candidate.part)))
+
+    def _legacy(self, candidate: Candidate) -> list[str]:
+        """Return the members that cannot know the partition."""
+        peers = self._context.view.peers.values()
+        return [peer.replica for peer in peers if peer.is_legacy and candidate.part == CATALOG]
+
+    def _forced_config(self, candidate: Candidate, tally: Tally) -> tuple[str, ...]:
+        return tuple(voter for voter in self._context.wanted(candidate.part, tally.sets) if voter in candidate.promises)
+
+    def _fail(self, candidate: Candidate, hint: str = "") -> None:
+        context, part = self._context, candidate.part
+        del self.candidates[part]
+        if candidate.refusal is not None:
+            self._refused_at[part], hint = candidate.refusal
+        hint = "" if hint == context.me else hint
+        context.effects += [Campaigned(token, part, hint) for token in candidate.tokens]
+        self._on_failure(part)
+
+    # -- with enough promises
+
+    def _win(self, candidate: Candidate, tally: Tally) -> None:
+        context, part = self._context, candidate.part
+        ballot = candidate.number, context.me
+        vote = promise(context, part, ballot, self._leadership.step_down, insist=candidate.insist)
+        if isinstance(vote, Refusal):
+            candidate.refusal = vote
+            self._fail(candidate)
+            return
+        candidate.is_won = True
+        own = context.replica(part).term.branch
+        sources = sorted(tally.sources, key=lambda source: tally.sources[source].term.branch != own)
+        self._read(candidate, tally, sources, True)
+
+    def _read(self, candidate: Candidate, tally: Tally, sources: list[str], has_succeeded: bool) -> None:
+        """Read the last of the sources. The first one, which comes last, replaces this member's own replica."""
+        context = self._context
+        own = context.replica(candidate.part)
+        if not has_succeeded:
+            self._fail(candidate)
+        elif not sources:
+            # The promise must be on disk first. Otherwise this term could begin a second time after a crash.
+            context.after_save(partial(self._lead, candidate, tally))
+        else:
+            *rest, source = sources
+            then = partial(self._read, candidate, tally, rest)
+            if rest:
+                candidate.others.append(Replica())
+                Transfer(context, candidate.part, source, candidate.others[-1], then).start()
+            elif own.last != tally.sources[source].last:
+                Transfer(context, candidate.part, source, own, then).start()
+            else:
+                then(True)
+
+    def _lead(self, candidate: Candidate, tally: Tally) -> None:
+        context, leadership, part = self._context, self._leadership, candidate.part
+        replica = context.replica(part)
+        if replica.promised != (candidate.number, context.me) or not self._has_read(candidate, tally):
+            self._fail(candidate)
+            return
+        del self.candidates[part]
+        self.missing.pop(part, None)
+        branch, sets = self._plan(candidate, tally)
+        clock = replica.status.history
+        positions = {
+            voter: status.last
+            for voter, status in candidate.promises.items()
+            if voter in voters_of(sets or replica.sets)
+        }
+        leader = leadership.lead(part, Term(candidate.number, context.me, branch), positions)
+        for other in candidate.others:
+            self._merge(leader, History(clock), other)
+            clock = clock.merge(other.status.history)
+        if sets:
+            leadership.reconfigure(leader, sets, clock)
+        if candidate.others or candidate.lost:
+            leader.guests.update({voter: None for voter, status in candidate.promises.items() if status.has_data})
+        if candidate.lost:
+            context.effects.append(Forced(part, candidate.lost))
+        context.effects += [Campaigned(token, part, context.me) for token in candidate.tokens]
+
+    def _has_read(self, candidate: Candidate, tally: Tally) -> bool:
+        """Return whether no source has changed or deleted its data since its promise."""
+        read = [self._context.replica(candidate.part), *candidate.others]
+        return {status.last for status in tally.sources.values()} <= {replica.last for replica in read}
+
+    def _plan(self, candidate: Candidate, tally: Tally) -> tuple[str, ReplicaSets]:
+        """Return the branch of the new term, and its configuration if that is a new one.
+
+        A merge begins a new branch too. If its leader fails before the commit, replicas that were already overwritten then
+        still count as having something that the others lack.
+        """
+        context = self._context
+        new_branch = f"{self._leadership.stamp():x}.{context.me}"
+        if candidate.lost:
+            return new_branch, (self._forced_config(candidate, tally),)
+        if not tally.sources:
+            return candidate.seed.statuses[0].term.branch or new_branch, tally.sets
+        if candidate.others:
+            return new_branch, tuple(dict.fromkeys(voters for branch in tally.quorate for voters in branch.sets))
+        return context.replica(candidate.part).term.branch, ()
+
+    def _merge(self, leader: Leader, history: History, other: Replica) -> None:
+        merged = meet(leader.replica.entries, history, other.entries, History(other.status.history))
+        for key, entry in merged.items():
+            self._leadership.write(leader, key, entry and fitting(entry))
+            if entry is not None and entry.siblings and leader.part != CATALOG:
+                self._context.effects.append(Conflicted(key, entry))

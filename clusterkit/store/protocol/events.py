@@ -1,0 +1,169 @@
+"""The events that `StoreMachine` takes, and the effects that it returns. Pure.
+
+A ``token`` belongs to the driver: the machine only hands it back with the result.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple, TypeAlias
+
+from clusterkit.store.protocol.entries import Change, LogPosition, ReplicaSets, StoreEntry
+from clusterkit.store.protocol.messages import Request
+from clusterkit.store.protocol.operations import KeyOperation, Outcome
+from clusterkit.store.protocol.placement import View
+from clusterkit.store.protocol.replica import ReplicaStatus
+
+# -- events
+
+
+class Submit(NamedTuple):
+    """Decide operations in order. The result is `Decided`, at the latest after ``timeout`` seconds."""
+
+    operations: Sequence[KeyOperation]
+    timeout: float
+    token: Any
+
+
+class Received(NamedTuple):
+    """A request of another replica has arrived. The result is `Respond`."""
+
+    request: Request
+    token: Any
+
+
+class Replied(NamedTuple):
+    """The request of a `Send` has ended; ``reply`` is None if it failed."""
+
+    number: int
+    reply: Any
+
+
+class Saved(NamedTuple):
+    """The last `Save` is on disk."""
+
+
+class Tick(NamedTuple):
+    """`StoreMachine.next_deadline` has passed."""
+
+
+class ViewChanged(NamedTuple):
+    """Gossip has news."""
+
+    view: View
+
+
+class Seed(NamedTuple):
+    """What the catalog knows of a partition: its configuration at some time, in the form of a status without data.
+
+    With ``may_create`` it is the committed first configuration: if a quorum of it knows nothing, the partition begins there.
+    """
+
+    statuses: Sequence[ReplicaStatus] = ()
+    may_create: bool = False
+
+
+class Campaign(NamedTuple):
+    """Try to lead some partitions. The result is one `Campaigned` for each."""
+
+    seeds: Mapping[int, Seed]
+    token: Any
+
+
+class Invite(NamedTuple):
+    """Let the leader of a partition contact replicas that may have another branch of it."""
+
+    part: int
+    replicas: Sequence[str]
+
+
+class Discovered(NamedTuple):
+    """Gossip says that the ring has a store, whose catalog had these voters at a stamp."""
+
+    store: str
+    sets: ReplicaSets
+    stamp: int
+
+
+class Forget(NamedTuple):
+    """This member votes in no partition, and has joined another ring: its replicas belong to the former one."""
+
+
+Event: TypeAlias = Submit | Received | Replied | Saved | Tick | ViewChanged | Campaign | Invite | Discovered | Forget
+
+# -- effects
+
+
+class Send(NamedTuple):
+    """Send a request, and report its end with `Replied`."""
+
+    number: int
+    to: str
+    request: Request
+
+
+class Respond(NamedTuple):
+    """Answer a request; ``reply`` is None if it failed."""
+
+    token: Any
+    reply: Any
+
+
+class Decided(NamedTuple):
+    """Operations have their outcomes."""
+
+    token: Any
+    outcomes: list[Outcome]
+
+
+class Campaigned(NamedTuple):
+    """An election has ended. ``leader`` is the winner, or a replica worth asking, or empty."""
+
+    token: Any
+    part: int
+    leader: str
+
+
+class Header(NamedTuple):
+    """What is saved of a replica besides its entries.
+
+    The ``changes`` since the last save are included, because a later leader must know which writes were already applied.
+    """
+
+    promised: tuple[int, str]
+    status: ReplicaStatus
+    before: LogPosition
+    """The position before those changes."""
+    changes: tuple[Change, ...]
+
+
+class Save(NamedTuple):
+    """Write entries, by partition and key, and headers in one transaction. Then report `Saved`."""
+
+    entries: dict[tuple[int, str], StoreEntry | None]
+    headers: dict[int, Header]
+
+
+class Committed(NamedTuple):
+    """More changes are committed in partitions that this member leads."""
+
+    parts: Sequence[int]
+
+
+class CatalogChanged(NamedTuple):
+    """This member's replica of the catalog has changed, or a configuration that the catalog should record."""
+
+
+class Conflicted(NamedTuple):
+    """Two branches have both written a key."""
+
+    key: str
+    entry: StoreEntry
+
+
+class Forced(NamedTuple):
+    """A partition continues without a quorum, so acknowledged writes may be lost."""
+
+    part: int
+    lost: tuple[str, ...]
+
+
+Effect: TypeAlias = Send | Respond | Decided | Campaigned | Save | Committed | CatalogChanged | Conflicted | Forced

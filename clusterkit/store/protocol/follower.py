@@ -1,0 +1,123 @@
+"""What a replica does at the request of a leader or a candidate. Pure.
+
+These functions change replicas and return the reply. The reply must not leave before the changes are on disk: that is what
+makes a promise or an acknowledgement survive a crash.
+"""
+
+from collections.abc import Callable, Iterable
+
+from clusterkit.store.protocol.context import Context
+from clusterkit.store.protocol.entries import Change, Term
+from clusterkit.store.protocol.messages import Adopt, Append, Refusal
+from clusterkit.store.protocol.placement import CATALOG
+from clusterkit.store.protocol.quorum import voters_of
+from clusterkit.store.protocol.records import change_of, records_in, unpack_rows
+from clusterkit.store.protocol.replica import Replica, ReplicaStatus
+
+
+def live_leader(context: Context, replica: Replica) -> str:
+    """Return the leader that a replica has no reason to replace; empty if it needs a new one."""
+    leader = replica.leader
+    return leader if leader == context.me or (leader and leader in voters_of(replica.sets)) else ""
+
+
+def promise(
+    context: Context, part: int, ballot: tuple[int, str], depose: Callable[[int], object], *, insist: bool
+) -> ReplicaStatus | Refusal:
+    """Promise a term, and return the replica's status. ``depose`` ends this member's own leadership of a partition.
+
+    A replica with a live leader refuses, so that a member with a bad link cannot disturb a working partition.
+    """
+    replica, candidate = context.replica(part), ballot[1]
+    if not insist and (leader := live_leader(context, replica)) not in ("", candidate):
+        return Refusal(replica.term.number, leader)
+    if ballot < replica.promised:
+        return Refusal(*replica.promised)
+    if ballot > replica.promised:
+        depose(part)
+        replica.promised, replica.leader = ballot, ""
+        context.changed(part)
+        context.to_review[part] = None
+    return replica.status
+
+
+def adopt(context: Context, request: Adopt, depose: Callable[[int], object]) -> list[int]:
+    """Follow a leader in the partitions whose last position is the one that it expects. Return the others.
+
+    The term changes together with all missing changes. So a replica that reports a term has everything that its leader had
+    when it was elected, which is what lets elections compare terms before positions.
+    """
+    refused = []
+    for part, number, branch, last, records in request.suffixes:
+        replica, term = context.replica(part), Term(number, request.leader, branch)
+        if term.ballot < replica.promised or replica.last != last:
+            refused.append(part)
+            continue
+        depose(part)
+        replica.adopt(term)
+        replica.is_released = False
+        context.changed(part)
+        context.to_review[part] = None
+        for record in records_in(records):
+            _apply(context, part, replica, change_of(record, term, context.now))
+    return refused
+
+
+def append(context: Context, request: Append) -> tuple[list[int], bool]:
+    """Apply changes. Return the partitions that refuse them or do not follow this leader, and whether there were changes."""
+    refused: dict[int, None] = {}
+    replicas, now, leader = context.replicas, context.now, request.leader
+    confirmed, *records = unpack_rows(request.rows)
+    for part, number in zip(confirmed[::2], confirmed[1::2], strict=True):
+        replica = replicas.get(part)
+        if replica is None or not replica.follows(number, leader):
+            refused[part] = None
+        else:
+            replica.leader = leader
+    for record in records:
+        part, number, before, key, stamp, value, ttl, write_id, rare = record
+        replica = replicas.get(part)
+        if replica is None or replica.last.stamp != before or not replica.follows(number, leader):
+            refused[part] = None
+        elif rare is None and value is not None:
+            replica.put(key, value, stamp, None if ttl is None else now + ttl, write_id)
+            context.changed(part, key)
+        else:
+            _apply(context, part, replica, change_of(record, replica.term, now))
+    return list(refused), bool(records)
+
+
+def _apply(context: Context, part: int, replica: Replica, change: Change) -> None:
+    replica.apply(change)
+    context.changed(part, change.key)
+    if not change.key:
+        context.to_review[part] = None
+
+
+def release(context: Context, parts: Iterable[int], *, keep: bool) -> None:
+    """Stop caring about partitions that this member no longer votes in.
+
+    Data on disk is deleted only if the partition has its full number of replicas on other disks. The catalog is never deleted.
+    """
+    for part in parts:
+        replica = context.replicas.get(part)
+        if replica is None or context.me in voters_of(replica.sets) or replica.leader == context.me:
+            continue
+        replica.is_released = True
+        context.to_review[part] = None
+        if part == CATALOG:
+            continue
+        replica.leader = ""
+        disks = [voter for voter in voters_of(replica.sets) if context.view.is_durable(voter)]
+        if context.is_durable and (keep or len(replica.sets) > 1 or len(disks) < context.copies(part)):
+            continue
+        delete(context, part)
+
+
+def delete(context: Context, part: int) -> None:
+    """Turn a replica into a tombstone."""
+    replica = context.replicas[part]
+    keys = list(replica.entries)
+    replica.clear()
+    for key in ("", *keys):
+        context.changed(part, key)

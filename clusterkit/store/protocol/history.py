@@ -1,0 +1,53 @@
+"""The vector clock of a replica: how much of each branch it contains. Pure.
+
+A *branch* is a chain of terms in which each began with a quorum of the one before. A partition has a single branch unless it
+had to continue without a quorum, or two rings created it separately.
+
+For each branch the clock has the last stamp under the branch's name, which is all that release 0.1 reads. It also has that stamp
+under a key that names its term. The term matters: a deposed leader may have uncommitted changes with high stamps, and still
+lack the committed changes of the next term.
+"""
+
+from clusterkit.clocks.vector import VectorClock
+from clusterkit.store.protocol.entries import LogPosition, Term
+
+_SEPARATOR = "\n"
+
+
+def clock_at(position: LogPosition) -> VectorClock:
+    """Return the clock that contains a branch up to a position."""
+    (number, leader, branch), stamp = position
+    if not stamp:
+        return VectorClock()
+    return VectorClock({branch: stamp, _SEPARATOR.join((branch, str(number), leader)): stamp})
+
+
+class History:
+    """A clock, read for comparisons.
+
+    >>> history = History(clock_at(LogPosition(Term(1, "a/1", "b"), 9)))
+    >>> history.covers(Term(1, "a/1", "b"), 9), history.covers(Term(2, "c/1", "b"), 5), history.covers(Term(1, "a/1", "x"), 1)
+    (True, False, False)
+    """
+
+    def __init__(self, clock: VectorClock) -> None:
+        self.clock = clock
+        self.latest: dict[str, tuple[int, str, int]] = {}
+        for key in clock:
+            if _SEPARATOR in key:
+                branch, number, leader = key.split(_SEPARATOR)
+                position = int(number), leader, clock.get(key)
+                self.latest[branch] = max(position, self.latest.get(branch, position))
+
+    def covers(self, term: Term, stamp: int) -> bool:
+        """Return whether the replica has seen a change, or has moved past it in the same branch."""
+        if (latest := self.latest.get(term.branch)) is not None:
+            return (term.number, term.leader, stamp) <= latest
+        return stamp <= self.clock.get(term.branch)
+
+    def includes(self, other: "History", branch: str) -> bool:
+        """Return whether the replica has seen all that another one has of a branch."""
+        if (latest := other.latest.get(branch)) is not None:
+            number, leader, stamp = latest
+            return self.covers(Term(number, leader, branch), stamp)
+        return other.clock.get(branch) <= self.clock.get(branch)

@@ -1,0 +1,104 @@
+"""The state of the leader of one partition: who has acknowledged what, and what is committed. Pure.
+
+The leader numbers its changes and reads with an *index*. An index is *committed* when a quorum of the current configuration has
+acknowledged it in this term. A read is an index without a change: its commit proves that no later leader existed when the
+value was read (the read index of Ongaro's "Consensus: Bridging Theory and Practice", section 6.4).
+"""
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Any
+
+from clusterkit.store.protocol.operations import KeyOperation, Outcome
+from clusterkit.store.protocol.replica import Replica
+
+EVERYTHING = 1 << 62
+"""What a leader has acknowledged itself while it has no unsaved change."""
+
+
+class Round:
+    """Operations that were decided together, and wait until their partitions have committed them."""
+
+    __slots__ = ("deadline", "operations", "outcomes", "token", "uncommitted")
+
+    def __init__(self, operations: Sequence[KeyOperation], deadline: float, token: Any) -> None:
+        self.operations = operations
+        self.deadline = deadline
+        self.token = token
+        self.outcomes: list[Outcome] = []
+        self.uncommitted: dict[Leader, int] = {}
+        """The index that it waits for in each partition."""
+
+
+class Progress:
+    """One attempt of a leader to keep one follower up to date. After any failure a new attempt replaces it."""
+
+    __slots__ = ("follower", "is_active", "leader", "queue")
+
+    def __init__(self, leader: "Leader", follower: str, queue: "deque[Queued]") -> None:
+        self.leader = leader
+        self.follower = follower
+        self.queue = queue
+        """Shared by all partitions that send to this follower."""
+        self.is_active = True
+
+
+Queued = tuple[Progress, int, bytes | None]
+"""An index to send, with its packed change; None only asks the follower to confirm the leader."""
+
+
+class Snapshot:
+    """A frozen replica that one follower is reading, and the changes made since."""
+
+    def __init__(self, progress: Progress) -> None:
+        self.progress = progress
+        self.replica = progress.leader.replica.snapshot()
+        self.index = progress.leader.index
+        self.backlog: list[Queued] = []
+        self.size = 0
+
+
+class Leader:
+    """One term of one partition."""
+
+    def __init__(self, part: int, replica: Replica) -> None:
+        self.part = part
+        self.replica = replica
+        self.term = replica.term
+        self.index = 1  # the first index stands for everything from earlier terms
+        self.changed_index = 1
+        self.config_index = 1
+        self.committed_index = 0
+        self.committed_stamp = 0
+        self.acknowledged: dict[str, int] = {}
+        """The last index of each replica that follows this term, including the leader's own."""
+        self.waiting: deque[tuple[int, int, Round | None]] = deque([(1, replica.last.stamp, None)])
+        """Indexes whose commit matters, each with the last stamp at that index."""
+        self.progress: dict[str, Progress] = {}
+        self.replicating: list[Progress] = []
+        """The followers that are sent each new index."""
+        self.snapshot: Snapshot | None = None
+        self.guests: dict[str, None] = {}
+        """Replicas without a vote, which are brought up to date and then released."""
+        self.handed_over_at = -1e9
+
+    @property
+    def is_configured(self) -> bool:
+        """Whether the current configuration is committed in this term. Only then may it change again."""
+        return self.committed_index >= self.config_index
+
+    def has_quorum_at(self, index: int) -> bool:
+        """Return whether a majority of each replica set has acknowledged an index."""
+        acknowledged = self.acknowledged
+        for voters in self.replica.sets:
+            count = 0
+            for voter in voters:
+                if acknowledged.get(voter, 0) >= index:
+                    count += 1
+            if 2 * count <= len(voters):
+                return False
+        return True
+
+    def has_config(self, replica: str) -> bool:
+        """Return whether a replica has acknowledged the current configuration."""
+        return self.acknowledged.get(replica, 0) >= self.config_index

@@ -1,0 +1,272 @@
+"""The partitions that this member leads: it decides their operations, and answers when they are committed. Pure."""
+
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+
+from clusterkit.clocks.hybrid import HybridClock
+from clusterkit.clocks.vector import VectorClock
+from clusterkit.store.protocol.context import Context
+from clusterkit.store.protocol.entries import Change, LogPosition, ReplicaSets, StoreEntry, Term
+from clusterkit.store.protocol.events import Committed, Decided, Submit
+from clusterkit.store.protocol.fencing import raise_mark
+from clusterkit.store.protocol.leader import EVERYTHING, Leader, Round
+from clusterkit.store.protocol.messages import Refusal
+from clusterkit.store.protocol.operations import MOVED, SILENT, Outcome, decide
+from clusterkit.store.protocol.quorum import voters_of
+from clusterkit.store.protocol.records import record_of
+from clusterkit.store.protocol.replica import ReplicaStatus
+from clusterkit.store.protocol.stream import MAX_UNSENT, Stream, StreamHooks
+from clusterkit.wire.messages import pack
+
+_ROUND_TIMEOUT = 0.5  # seconds: a partition without a quorum must not hold up the other operations of a round for long
+_EXPIRY_INTERVAL = 0.5  # seconds
+_NOT_LED: Outcome = (MOVED, None, "", None, None)
+
+
+class Leadership:
+    """All leaders of one member. ``wall`` returns Unix time, which is used for stamps only."""
+
+    def __init__(self, context: Context, wall: Callable[[], float]) -> None:
+        self.leaders: dict[int, Leader] = {}
+        self.streams: dict[str, Stream] = {}
+        self.branches: dict[int, ReplicaStatus] = {}
+        """Other branches that leaders have met and stepped down for. The next election merges them."""
+        self._context = context
+        self._wall = wall
+        self._clock = HybridClock()
+        self._hooks = StreamHooks(self._commit, self._outvoted, self._met_branch, self._may_rest)
+        self._rounds: dict[Round, None] = {}
+        self._unflushed: dict[str, None] = {}  # followers
+        self._unsaved: dict[Leader, None] = {}
+        self._committed: dict[int, None] = {}
+        self._expire_at = 0.0
+
+    # -- terms
+
+    def lead(self, part: int, term: Term, positions: Mapping[str, LogPosition]) -> Leader:
+        """Begin a term. ``positions`` are the last positions of the replicas that have promised it."""
+        context = self._context
+        replica = context.replica(part)
+        replica.adopt(term)
+        replica.is_released = False
+        leader = self.leaders[part] = Leader(part, replica)
+        context.changed(part)
+        self._unsaved[leader] = context.to_review[part] = None
+        for follower, last in positions.items():
+            self.connect(leader, follower, last)
+        context.wake_at(self._expire_at)
+        return leader
+
+    def step_down(self, part: int) -> None:
+        """Stop leading a partition. Its waiting operations end as `SILENT`: they may still be committed by the next leader."""
+        if (leader := self.leaders.pop(part, None)) is None:
+            return
+        for _, _, round_ in leader.waiting:
+            if round_ in self._rounds:
+                self._give_up(round_, leader)
+        leader.waiting.clear()
+        for follower in list(leader.progress):
+            self.disconnect(leader, follower)
+        leader.replica.leader = ""
+        self._context.to_review[part] = None
+
+    def _outvoted(self, leader: Leader, refusal: Refusal) -> None:
+        self.step_down(leader.part)
+        leader.replica.promise(*refusal)
+        self._context.changed(leader.part)
+
+    def _met_branch(self, leader: Leader, status: ReplicaStatus) -> None:
+        self.step_down(leader.part)
+        self.branches[leader.part] = status
+
+    # -- followers
+
+    def connect(self, leader: Leader, follower: str, last: LogPosition | None = None) -> None:
+        """Replicate a partition to another replica, if it can be reached."""
+        context = self._context
+        if follower != context.me and follower not in leader.progress and context.view.is_reachable(follower):
+            if (stream := self.streams.get(follower)) is None:
+                stream = self.streams[follower] = Stream(context, follower, self._hooks)
+            stream.connect(leader, last)
+            self._unflushed[follower] = None
+
+    def disconnect(self, leader: Leader, follower: str) -> None:
+        """Stop replicating a partition to a follower."""
+        if (progress := leader.progress.get(follower)) is not None:
+            self.streams[follower].disconnect(progress)
+
+    def drop_follower(self, follower: str) -> None:
+        """Stop replicating anything to a follower, which cannot be reached or has restarted."""
+        if (stream := self.streams.pop(follower, None)) is not None:
+            stream.close()
+
+    def confirm(self, leader: Leader, follower: str) -> None:
+        """Remind a follower of its leader. If it no longer follows, its refusal makes the leader bring it up to date."""
+        if (progress := leader.progress.get(follower)) in leader.replicating:
+            progress.queue.append((progress, leader.index, None))
+            self._unflushed[follower] = None
+
+    def _may_rest(self) -> bool:
+        now = self._context.now
+        return all(stream.resume_at <= now for stream in self.streams.values())
+
+    # -- operations
+
+    def submit(self, event: Submit) -> None:
+        """Decide operations in order, and replicate their changes."""
+        context, leaders = self._context, self.leaders
+        now, earliest = context.now, self._clock.tick(self._wall())
+        round_ = Round(event.operations, now + min(event.timeout, _ROUND_TIMEOUT), event.token)
+        outcomes, uncommitted = round_.outcomes, round_.uncommitted
+        for operation in event.operations:
+            if (leader := leaders.get(operation.part)) is None:
+                outcomes.append(_NOT_LED)
+                continue
+            replica = leader.replica
+            stamp = earliest if earliest > replica.last.stamp else replica.last.stamp + 1
+            if operation.fence and (raised := raise_mark(replica, *operation.fence, leader.term, stamp)):
+                self._apply(leader, raised)
+                stamp += 1
+            outcome, change = decide(replica, operation, leader.term, stamp, now)
+            outcomes.append(outcome)
+            if change is not None:
+                self._apply(leader, change)
+            elif leader not in uncommitted:
+                self._replicate(leader, None)
+            uncommitted[leader] = leader.index
+        if not uncommitted:
+            context.effects.append(Decided(event.token, outcomes))
+            return
+        self._rounds[round_] = None
+        context.wake_at(round_.deadline)
+        for leader, index in list(uncommitted.items()):
+            leader.waiting.append((index, leader.replica.last.stamp, round_))
+            if len(leader.replica.sets[0]) == 1:  # the leader alone may be the quorum
+                self._commit(leader)
+
+    def write(self, leader: Leader, key: str, entry: StoreEntry | None, *, expired: bool = False) -> None:
+        """Make a change that no client waits for."""
+        self._apply_own(leader, Change(key, entry, leader.term, self.stamp(leader), expired=expired))
+
+    def reconfigure(self, leader: Leader, sets: ReplicaSets, clock: VectorClock) -> None:
+        """Change the configuration. It takes effect at once, on each replica as soon as that has the change."""
+        leader.guests.update(voters_of(leader.replica.sets))
+        leader.config_index = leader.index + 1
+        self._apply_own(leader, Change("", None, leader.term, self.stamp(leader), sets=sets, clock=clock))
+        self._unflushed.update(dict.fromkeys(leader.progress))
+        self._context.to_review[leader.part] = None
+
+    def stamp(self, leader: Leader | None = None) -> int:
+        """Return a new stamp, for the next change of a leader if one is given."""
+        return self._clock.tick(self._wall(), 0 if leader is None else leader.replica.last.stamp)
+
+    def _apply_own(self, leader: Leader, change: Change) -> None:
+        self._apply(leader, change)
+        leader.waiting.append((leader.index, change.stamp, None))
+        self._unsaved[leader] = None
+
+    def _apply(self, leader: Leader, change: Change) -> None:
+        context, replica = self._context, leader.replica
+        before = replica.last.stamp
+        replica.apply(change)
+        context.changed(leader.part, change.key)
+        if context.is_durable:
+            if leader.acknowledged.get(context.me) == EVERYTHING:
+                leader.acknowledged[context.me] = leader.index
+            self._unsaved[leader] = None
+        record = None
+        if leader.replicating or leader.snapshot is not None:
+            record = pack(record_of(leader.part, before, change, leader.term, context.now))
+        self._replicate(leader, record)
+        leader.changed_index = leader.index
+        if (snapshot := leader.snapshot) is not None and record is not None:
+            snapshot.backlog.append((snapshot.progress, leader.index, record))
+            snapshot.size += len(record)
+            if 2 * snapshot.size > MAX_UNSENT:
+                self.streams[snapshot.progress.follower].reconnect(snapshot.progress)
+
+    def _replicate(self, leader: Leader, record: bytes | None) -> None:
+        """Queue the next index. Followers without a vote are not asked about reads."""
+        index = leader.index = leader.index + 1
+        for progress in leader.replicating:
+            if record is not None or any(progress.follower in voters for voters in leader.replica.sets):
+                progress.queue.append((progress, index, record))
+                self._unflushed[progress.follower] = None
+
+    # -- commits
+
+    def _commit(self, leader: Leader) -> None:
+        """Advance the committed index, and complete the rounds that waited for it."""
+        waiting = leader.waiting
+        while waiting and leader.has_quorum_at(waiting[0][0]):
+            leader.committed_index, stamp, round_ = waiting.popleft()
+            if stamp > leader.committed_stamp:
+                leader.committed_stamp = stamp
+                self._committed[leader.part] = None
+            if round_ is None:
+                if leader.committed_index == leader.config_index:
+                    self._context.to_review[leader.part] = None
+                    self._context.has_catalog_changed = True
+            elif round_ in self._rounds:
+                self._finish(round_, leader)
+
+    def _finish(self, round_: Round, leader: Leader) -> None:
+        del round_.uncommitted[leader]
+        if not round_.uncommitted:
+            del self._rounds[round_]
+            self._context.effects.append(Decided(round_.token, round_.outcomes))
+
+    def _give_up(self, round_: Round, leader: Leader) -> None:
+        """Replace the outcomes of a partition by the names of the members that have not acknowledged them."""
+        index, view = round_.uncommitted[leader], self._context.view
+        silent = [voter for voter in voters_of(leader.replica.sets) if leader.acknowledged.get(voter, 0) < index]
+        outcome: Outcome = SILENT, None, " ".join(map(view.member_of, silent)), None, None
+        for place, operation in enumerate(round_.operations):
+            if operation.part == leader.part:
+                round_.outcomes[place] = outcome
+        self._finish(round_, leader)
+
+    def _saved(self, indexes: Iterable[tuple[Leader, int]]) -> None:
+        """Count the leader's own replica, which is on disk up to these indexes."""
+        for leader, index in indexes:
+            leader.acknowledged[self._context.me] = EVERYTHING if leader.changed_index <= index else index
+            if leader.waiting:
+                self._commit(leader)
+
+    # -- the end of a step, and time
+
+    def flush(self) -> None:
+        """Send what this step has queued. The followers' disks and the leader's own work at the same time."""
+        if self._unflushed:
+            followers, self._unflushed = self._unflushed, {}
+            for follower in followers:
+                if (stream := self.streams.get(follower)) is not None:
+                    stream.flush()
+        if self._unsaved:
+            indexes = [(leader, leader.index) for leader in self._unsaved]
+            self._unsaved.clear()
+            self._context.after_save(partial(self._saved, indexes))
+        if self._committed:
+            self._context.effects.append(Committed(list(self._committed)))
+            self._committed.clear()
+
+    def tick(self) -> None:
+        """End the rounds that are overdue, resume streams, and delete expired values."""
+        context = self._context
+        for round_ in list(self._rounds):
+            if round_.deadline > context.now:
+                context.wake_at(round_.deadline)
+                continue
+            for leader in list(round_.uncommitted):
+                self._give_up(round_, leader)
+        self._unflushed.update(dict.fromkeys(self.streams))
+        if not self.leaders:
+            return
+        if self._expire_at <= context.now:
+            self._expire_at = context.now + _EXPIRY_INTERVAL
+            for stream in self.streams.values():
+                stream.drop_excess()
+            for leader in self.leaders.values():
+                for key in leader.replica.expired(context.now):
+                    self.write(leader, key, None, expired=True)
+        context.wake_at(self._expire_at)

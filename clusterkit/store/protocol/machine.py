@@ -1,0 +1,336 @@
+"""`StoreMachine`: the replication protocol of one member, for all partitions. No I/O, clock or randomness.
+
+``step(event, now)`` returns effects, which `clusterkit.store.replication.member` carries out. docs/design/store.md explains the
+protocol and lists its invariants. This file routes events to the roles, and decides when a replica without a leader acts:
+
+- `clusterkit.store.protocol.election`: becoming the leader
+- `clusterkit.store.protocol.leadership` and `stream`: deciding and replicating operations
+- `clusterkit.store.protocol.follower` and `transfer`: following a leader
+- `clusterkit.store.protocol.reconfiguration`: changing the replica set
+"""
+
+from collections import defaultdict
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Any, assert_never
+
+from clusterkit.clocks.vector import VectorClock
+from clusterkit.store.protocol import follower, transfer
+from clusterkit.store.protocol.catalog import records_of
+from clusterkit.store.protocol.context import Context
+from clusterkit.store.protocol.election import Elections
+from clusterkit.store.protocol.entries import Term
+from clusterkit.store.protocol.events import (
+    Campaign,
+    CatalogChanged,
+    Discovered,
+    Effect,
+    Event,
+    Forget,
+    Invite,
+    Received,
+    Replied,
+    Respond,
+    Saved,
+    Seed,
+    Submit,
+    Tick,
+    ViewChanged,
+)
+from clusterkit.store.protocol.leadership import Leadership
+from clusterkit.store.protocol.messages import (
+    Adopt,
+    Append,
+    Download,
+    Offer,
+    Peek,
+    Prepare,
+    Read,
+    ReadKeys,
+    ReadLog,
+    ReadOldest,
+    ReadStatus,
+    ReadValues,
+    Release,
+    Request,
+    Survey,
+    TakeOver,
+)
+from clusterkit.store.protocol.placement import CATALOG, View
+from clusterkit.store.protocol.quorum import voters_of
+from clusterkit.store.protocol.reconfiguration import CALM, Reconfiguration
+from clusterkit.store.protocol.replica import Replica
+
+_SETTLE = 0.02  # seconds in which several changes of the view are taken together
+_TURN = 0.3  # seconds that each voter leaves to the ones before it, so that they do not campaign against each other
+_FIRST_RETRY, _LAST_RETRY = 0.05, 3.0  # seconds
+
+
+class StoreMachine:
+    """The replicas of one member. ``wall`` returns Unix time, which is used for stamps only."""
+
+    def __init__(self, context: Context, wall: Callable[[], float]) -> None:
+        self.context = context
+        self.leadership = Leadership(context, wall)
+        self.elections = Elections(context, self.leadership, self._election_failed)
+        self.duties: dict[int, None] = {}
+        """The partitions that may depend on this member: it votes in them, or did and has not been released."""
+        self._reconfiguration = Reconfiguration(context, self.leadership)
+        self._review_at: dict[int, float] = {}
+        self._review_all_at = inf
+        self._orphans: dict[int, tuple[float, float]] = {}  # without a leader: when to act, and the next delay
+        self._offers: defaultdict[str, list[int]] = defaultdict(list)
+        context.to_review.update(dict.fromkeys(context.replicas))
+
+    @property
+    def next_deadline(self) -> float:
+        """When to step with `Tick`; infinite if nothing is pending."""
+        return self.context.next_deadline
+
+    def leader_of(self, part: int) -> str:
+        """Return the leader that this member follows or is; empty if it knows none."""
+        replica = self.context.replicas.get(part)
+        return "" if replica is None else follower.live_leader(self.context, replica)
+
+    def readable(self, part: int) -> Replica | None:
+        """Return this member's replica of a partition if it is good for stale reads."""
+        replica = self.context.replicas.get(part)
+        return replica if replica is not None and replica.is_recent and self.context.me in replica.sets[0] else None
+
+    def step(self, event: Event, now: float) -> list[Effect]:
+        """Take one event, and return what is to be done, in order."""
+        context = self.context
+        context.now = now
+        if type(event) is Replied:
+            context.replied(event.number, event.reply)
+        elif type(event) is Submit:
+            self.leadership.submit(event)
+        elif type(event) is Received:
+            self._receive(event.request, event.token)
+        else:
+            self._handle(event)
+        self.leadership.flush()
+        while context.to_review:
+            self._review()
+        self.elections.flush()
+        context.begin_save()
+        if context.has_catalog_changed:
+            context.has_catalog_changed = False
+            context.effects.append(CatalogChanged())
+        effects, context.effects = context.effects, []
+        return effects
+
+    def _handle(self, event: Event) -> None:
+        match event:
+            case Saved():
+                self.context.saved()
+            case Tick():
+                self._tick()
+            case ViewChanged(view):
+                self._change_view(view)
+            case Campaign(seeds, token):
+                for part, seed in seeds.items():
+                    self.elections.start(part, seed, token)
+            case Invite(part, replicas):
+                for replica in replicas:
+                    self._invite(part, replica)
+            case Discovered():
+                self._discover(event)
+            case _:
+                assert isinstance(event, Forget)
+                self._forget()
+
+    # -- requests
+
+    def _receive(self, request: Request, token: Any) -> None:
+        context, depose = self.context, self.leadership.step_down
+        reply: Any = True
+        must_save = False
+        match request:
+            case Append():
+                reply, must_save = follower.append(context, request)
+            case Adopt():
+                reply, must_save = follower.adopt(context, request, depose), True
+            case Prepare(leader, terms, insist):
+                reply = [follower.promise(context, part, (n, leader), depose, insist=insist) for part, n in terms]
+                must_save = True
+            case Download(part, source):
+                self._download(part, source, token)
+                return
+            case Release(parts, keep):
+                follower.release(context, [part for part in parts if part not in self.elections.candidates], keep=keep)
+            case TakeOver(parts):
+                for part in parts:
+                    self.elections.start(part, Seed(), insist=True)
+            case Offer(replica, parts):
+                for part in parts:
+                    self._invite(part, replica)
+            case _:
+                reply = self._read(request)
+        if must_save:
+            context.after_save(partial(self._respond, token, reply))
+        else:
+            context.effects.append(Respond(token, reply))
+
+    def _respond(self, token: Any, reply: Any) -> None:
+        self.context.effects.append(Respond(token, None if reply is False else reply))
+
+    def _download(self, part: int, source: str, token: Any) -> None:
+        replica = self.context.replica(part)
+        if replica.promised[1] == source:
+            transfer.Transfer(self.context, part, source, replica, partial(self._respond, token)).start()
+        else:  # a late request of a deposed leader
+            self._respond(token, None)
+
+    def _read(self, request: Read) -> Any:
+        replicas, now = self.context.replicas, self.context.now
+        if isinstance(request, Survey):
+            return {
+                part: replicas[part].status for part in request.parts if part in replicas and replicas[part].term.number
+            }
+        leader = self.leadership.leaders.get(request.part)
+        replica = leader.snapshot.replica if leader and leader.snapshot else replicas.get(request.part) or Replica()
+        match request:
+            case Peek(part, key):
+                return [] if (own := self.readable(part)) is None else transfer.read_values(own, [key], now)
+            case ReadStatus():
+                return replica.status
+            case ReadOldest():
+                return replica.oldest
+            case ReadLog(part, after):
+                return transfer.read_log(part, replica, after, now)
+            case ReadKeys(_, after):
+                return transfer.read_keys(replica, after)
+            case ReadValues(_, keys):
+                return transfer.read_values(replica, keys, now)
+        assert_never(request)
+
+    def _invite(self, part: int, replica: str) -> None:
+        if (leader := self.leadership.leaders.get(part)) is not None:
+            leader.guests[replica] = self.context.to_review[part] = None
+            self.leadership.confirm(leader, replica)
+
+    # -- gossip
+
+    def _change_view(self, view: View) -> None:
+        context = self.context
+        before, context.view = context.view, view
+        if _candidates(before) != _candidates(view):
+            self._reconfiguration.calm_at = context.now + CALM
+
+        def is_interrupted(replica: str) -> bool:
+            was, peer = before.peer(replica), view.peer(replica)
+            if was is None or peer is None or not peer.is_reachable:
+                return True
+            return (peer.name, peer.incarnation) != (was.name, was.incarnation)
+
+        for stream in [replica for replica in self.leadership.streams if is_interrupted(replica)]:
+            self.leadership.drop_follower(stream)
+        leaders = {replica.leader for replica in context.replicas.values()} - {"", context.me}
+        if gone := set(filter(is_interrupted, leaders)):
+            for replica in context.replicas.values():
+                replica.leader = "" if replica.leader in gone else replica.leader
+        self._review_all_at = min(self._review_all_at, context.now + _SETTLE)
+        context.wake_at(self._review_all_at)
+
+    def _discover(self, event: Discovered) -> None:
+        """Record a store that this member has not met yet, so that it never creates another one."""
+        replica = self.context.replica(CATALOG)
+        if not replica.status.knows and event.stamp > replica.clock.get(event.store):
+            replica.term, replica.sets = Term(0, "", event.store), event.sets
+            replica.clock = VectorClock({event.store: event.stamp})
+            self.context.changed(CATALOG)
+
+    def _forget(self) -> None:
+        context = self.context
+        self.duties.clear()
+        for part in list(context.replicas):
+            self.leadership.step_down(part)
+            follower.delete(context, part)
+            context.replicas[part] = Replica()
+
+    # -- reviews
+
+    def _tick(self) -> None:
+        context = self.context
+        context.next_deadline = inf
+        if self._review_all_at <= context.now:
+            self._review_all_at = inf
+            context.to_review.update(dict.fromkeys(context.replicas))
+            for part, (at, _) in self._orphans.items():  # what made the last attempt fail may be over
+                self._orphans[part] = min(at, context.now + self._turn(part)), _FIRST_RETRY
+        for part, at in list(self._review_at.items()):
+            if at <= context.now:
+                del self._review_at[part]
+                context.to_review[part] = None
+        context.wake_at(min([self._review_all_at, *self._review_at.values()]))
+        self.leadership.tick()
+        self.elections.tick()
+
+    def _review(self) -> None:
+        context = self.context
+        parts, context.to_review = context.to_review, {}
+        for part in parts:
+            replica = context.replica(part)
+            if context.me in voters_of(replica.sets) and replica.term.number:
+                self.duties[part], replica.is_released = None, False
+            elif replica.is_released:
+                self.duties.pop(part, None)
+            if (leader := self.leadership.leaders.get(part)) is not None:
+                self._orphans.pop(part, None)
+                at = self._reconfiguration.review(leader)
+            else:
+                at = self._review_follower(part, replica)
+            if at is not None:
+                self._review_at[part] = at
+                context.wake_at(at)
+        self.leadership.flush()
+        self._reconfiguration.flush()
+        for to, offered in self._offers.items():
+            context.send(to, Offer(context.me, offered))
+        self._offers.clear()
+
+    def _review_follower(self, part: int, replica: Replica) -> float | None:
+        """Let a replica that no leader looks after campaign, and offer itself to a leader that it may not know."""
+        context = self.context
+        if part in self.elections.candidates:
+            return None
+        if (branch := self.leadership.branches.pop(part, None)) is not None:
+            self.elections.start(part, Seed([branch.tombstone()]), insist=True)
+            return None
+        is_voter, has_leader = context.me in voters_of(replica.sets), bool(self.leader_of(part))
+        is_learner = part == CATALOG and not is_voter and part not in self.duties
+        if has_leader if is_voter else (is_learner or replica.is_released or not replica.last.stamp):
+            self._orphans.pop(part, None)
+            return None
+        at, delay = self._orphans.setdefault(part, (context.now + self._turn(part), _FIRST_RETRY))
+        if at > context.now:
+            return at
+        self._orphans[part] = context.now + delay + self._turn(part), min(2 * delay, _LAST_RETRY)
+        records = records_of(context.replicas.get(CATALOG), part)
+        if not has_leader and (is_voter or replica.term.leader == context.me):
+            self.elections.start(part, Seed(records))
+        if delay > _FIRST_RETRY or not is_voter:
+            sets = (*replica.sets, *(voters for record in records for voters in record.sets), context.wanted(part, ()))
+            for to in context.view.reachable({**voters_of(sets), replica.leader: None}):
+                if to != context.me and (peer := context.view.peer(to)) is not None and not peer.is_legacy:
+                    self._offers[to].append(part)
+        return self._orphans[part][0]
+
+    def _turn(self, part: int) -> float:
+        """Return how long a replica waits before it acts: the first reachable voter least, and a non-voter longest."""
+        context = self.context
+        replica = context.replicas[part]
+        order = [*context.view.reachable(voters_of(replica.sets)), context.me]
+        is_election_running = replica.promised > replica.term.ballot and context.view.is_reachable(replica.promised[1])
+        return _TURN * (order.index(context.me) + is_election_running)
+
+    def _election_failed(self, part: int) -> None:
+        context = self.context
+        self._orphans.setdefault(part, (context.now + _FIRST_RETRY + self._turn(part), 2 * _FIRST_RETRY))
+        context.to_review[part] = None
+
+
+def _candidates(view: View) -> set[str]:
+    return set(filter(view.is_candidate, view.peers))

@@ -1,0 +1,241 @@
+"""What gossip says about the members, and where it proposes to put replicas. Pure.
+
+A `View` is one member's belief, and may be wrong or out of date. The protocol uses it to choose whom to ask and which replica
+set to propose. It decides nothing about data, with one exception: `View.is_lost`.
+
+A replica id is ``<name>/<kind><number>``. The name is that of the member which first had the replica. The kind is "d" for a
+state directory, or "m" for memory, followed by the incarnation of its process. Ids of release 0.1 have no kind.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
+from typing import NamedTuple
+from zlib import crc32
+
+from clusterkit.store.protocol.entries import ReplicaSets
+from clusterkit.store.protocol.quorum import has_quorum, name_of, voters_of
+
+PARTITIONS = 256
+MAX_COPIES = 7
+USUAL_COPIES = 3
+CATALOG = 0
+"""The partition that records which other partitions exist."""
+_UNKNOWN = "/?"
+_DISK_ID = 9  # characters: "d" and eight digits
+
+
+def partition_of(copies: int, slot: int) -> int:
+    """Return the number of a partition. Stores with the same number of copies share their partitions.
+
+    >>> partition_of(3, 255), copies_of(partition_of(3, 255))
+    (1023, 3)
+    """
+    return copies * PARTITIONS + slot
+
+
+def copies_of(part: int) -> int:
+    """Return how many replicas a partition should have; 0 for the catalog."""
+    return part // PARTITIONS
+
+
+def parts_of(copies: int) -> range:
+    """Return all partitions of the stores with so many copies."""
+    return range(copies * PARTITIONS, (copies + 1) * PARTITIONS)
+
+
+def ring_key_of(part: int) -> str:
+    """Return the key by which the hash ring places a partition."""
+    return f"clusterkit.store/{part % PARTITIONS}"
+
+
+def memory_replica(name: str, incarnation: int) -> str:
+    """Return the id for the replicas in the memory of a process.
+
+    >>> memory_replica("web-1", 255)
+    'web-1/mff'
+    """
+    return f"{name}/m{incarnation:x}"
+
+
+def placeholder(name: str) -> str:
+    """Return the id that stands for a member until it publishes its own. It never votes."""
+    return name + _UNKNOWN
+
+
+def digest_of(replica: str) -> int:
+    """Return the short form of an id, in which members publish the replicas that an operator has given up."""
+    return crc32(replica.encode())
+
+
+class Peer(NamedTuple):
+    """One member of the ring, as far as the store is concerned."""
+
+    name: str
+    replica: str
+    position: str
+    """The name under which the hash ring places its replicas."""
+    zone: str = ""
+    incarnation: int = 0
+    is_reachable: bool = True
+    is_eligible: bool = True
+    """Whether it accepts replicas: it is not leaving, and its disk has not failed."""
+    is_durable: bool = False
+    is_legacy: bool = False
+    """Whether it runs release 0.1, which knows no catalog, zones or kinds of replicas."""
+    has_ended: bool = False
+    """Whether its process has certainly ended."""
+
+    @property
+    def is_anonymous(self) -> bool:
+        """Whether it answers for a replica without publishing the id, as a member of release 0.1 does while it leaves."""
+        return self.is_legacy and self.is_reachable and self.replica.endswith(_UNKNOWN)
+
+
+class View:
+    """The members as one of them sees them at one moment.
+
+    ``order`` returns the positions of all members in the preference order of a partition. ``fence`` returns the last
+    incarnation of a name that left the ring or was removed from it, or 0. ``given_up`` has digests of replica ids.
+    """
+
+    def __init__(
+        self,
+        me: str,
+        peers: Sequence[Peer],
+        order: Callable[[int], Sequence[str]],
+        fence: Callable[[str], int],
+        given_up: Container[int] = (),
+    ) -> None:
+        self.peers = {peer.replica: peer for peer in peers}
+        self.has_legacy = any(peer.is_legacy for peer in peers)
+        self._me = self.peers[me]
+        self._by_name = {peer.name: peer for peer in reversed(peers)}
+        self._by_position = {peer.position: peer for peer in peers}
+        self._order = order
+        self._fence = fence
+        self._given_up = given_up
+
+    # -- single replicas
+
+    def peer(self, replica: str) -> Peer | None:
+        """Return the member that has a replica open. One of release 0.1 stops publishing its id when it leaves."""
+        if (peer := self.peers.get(replica)) is not None:
+            return peer
+        peer = self.peers.get(placeholder(name_of(replica)))
+        return peer if peer is not None and peer.is_legacy else None
+
+    def member_of(self, replica: str) -> str:
+        """Return the name of the member that has a replica open, or else of the one that created it."""
+        peer = self.peers.get(replica)
+        return name_of(replica) if peer is None else peer.name
+
+    def is_reachable(self, replica: str) -> bool:
+        """Return whether a message to a replica would arrive now."""
+        peer = self.peer(replica)
+        return peer is not None and peer.is_reachable and not replica.endswith(_UNKNOWN)
+
+    def reaches_member(self, name: str) -> bool:
+        """Return whether a message to a member would arrive now."""
+        peer = self._by_name.get(name)
+        return peer is not None and peer.is_reachable
+
+    def is_durable(self, replica: str) -> bool:
+        """Return whether a replica is on disk. If its id does not tell, it is taken to be like this member's own."""
+        peer, kind = self.peers.get(replica), replica.rpartition("/")[2]
+        if peer is not None and not peer.is_legacy:
+            return peer.is_durable
+        return not kind.startswith("m") and (len(kind) == _DISK_ID or self._me.is_durable)
+
+    def is_given_up(self, replica: str) -> bool:
+        """Return whether an operator has given a replica up."""
+        return digest_of(replica) in self._given_up and not self.is_reachable(replica)
+
+    def is_lost(self, replica: str) -> bool:
+        """Return whether a partition may stop waiting for a replica.
+
+        It may if an operator has given the replica up, or if the replica was in the memory of a process that has ended, left
+        the ring or been removed from it. Silence is never enough, and neither is a name that is merely missing from the ring.
+        """
+        if replica.endswith(_UNKNOWN) or self.is_given_up(replica):
+            return True
+        if self.is_durable(replica):
+            return False
+        if (peer := self.peer(replica)) is not None:
+            return peer.has_ended
+        name, _, kind = replica.rpartition("/")
+        born = int(kind[1:], 16) if kind.startswith("m") else 1
+        if (successor := self._by_name.get(name)) is None:
+            return self._fence(name) >= born
+        if successor.replica.endswith(_UNKNOWN):
+            return successor.incarnation > born > 1
+        return successor.incarnation >= born
+
+    # -- sets of replicas
+
+    def reachable(self, replicas: Iterable[str]) -> list[str]:
+        """Return the replicas that can be reached, in order."""
+        return [replica for replica in replicas if self.is_reachable(replica)]
+
+    def reaches_quorum(self, sets: ReplicaSets) -> bool:
+        """Return whether a quorum of a configuration can be reached."""
+        return has_quorum(sets, set(self.reachable(voters_of(sets))))
+
+    def silent(self, answered: Container[str]) -> list[str]:
+        """Return the members of the ring that have not answered, although they may have data, as replica ids."""
+        return [
+            peer.replica
+            for peer in self.peers.values()
+            if not (peer.replica in answered or peer.has_ended or self.is_given_up(peer.replica))
+        ]
+
+    def may_hide_quorum(self, silent: Collection[str], copies: int) -> bool:
+        """Return whether so many replicas are silent that a partition could be working on them unnoticed."""
+        return bool(silent) and 2 * len(silent) >= min(copies, sum(not peer.has_ended for peer in self.peers.values()))
+
+    def is_candidate(self, replica: str) -> bool:
+        """Return whether a replica may stay in a replica set."""
+        peer = self.peers.get(replica)
+        return peer is not None and peer.is_eligible and not self.is_lost(replica)
+
+    def candidates(self, part: int, sets: ReplicaSets) -> list[Peer]:
+        """Return the members that may vote in a partition, in preference order. Once there are disks, only disks may."""
+        peers = [self._by_position[position] for position in self._order(part)]
+        peers = [peer for peer in peers if self.is_candidate(peer.replica)]
+        if part == CATALOG:
+            peers = [peer for peer in peers if not peer.is_legacy]
+        elif self.has_legacy:
+            return peers
+        if any(peer.is_durable and peer.is_reachable for peer in peers) or any(
+            self.is_durable(voter) and not self.is_lost(voter) for voter in voters_of(sets)
+        ):
+            return [peer for peer in peers if peer.is_durable]
+        return peers
+
+    def wanted(self, part: int, copies: int, sets: ReplicaSets) -> tuple[str, ...]:
+        """Return the replica set to propose for a partition that has ``sets`` now, with the preferred leader first.
+
+        A voter that is down keeps its place while the others are a quorum, but no replica is added that cannot be reached.
+        The result is empty if no member qualifies. Next to members of release 0.1, zones are ignored as they ignore them.
+        """
+        voters = voters_of(sets)
+        peers = [peer for peer in self.candidates(part, sets) if peer.is_reachable or peer.replica in voters]
+        wanted = tuple(peer.replica for peer in (peers if self.has_legacy else _spread(peers))[:copies])
+        return wanted if self.reaches_quorum((wanted,)) else tuple(self.reachable(wanted))
+
+    def survives_zone_loss(self, sets: ReplicaSets, current: Collection[str]) -> bool:
+        """Return whether the up-to-date replicas are still a quorum without any one zone."""
+        zones = {replica: peer.zone for replica in current if (peer := self.peer(replica)) is not None}
+        return all(
+            has_quorum(sets, {replica for replica, zone in zones.items() if zone != lost})
+            for lost in {None, *zones.values()}
+        )
+
+
+def _spread(peers: Sequence[Peer]) -> list[Peer]:
+    """Order members so that every zone has its first one before any zone has its second."""
+    seen: Counter[str] = Counter()
+    ranks = []
+    for peer in peers:
+        ranks.append(seen[peer.zone])
+        seen[peer.zone] += 1
+    return [peers[index] for index in sorted(range(len(peers)), key=ranks.__getitem__)]

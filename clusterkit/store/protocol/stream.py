@@ -1,0 +1,254 @@
+"""Replication from this member to one follower, for all partitions that it leads. Pure.
+
+One `Append` or `Adopt` is in flight at a time, so changes arrive in order, and whatever is queued meanwhile shares the next
+message. A partition joins the stream in three steps:
+
+1. `Prepare` with the leader's own term asks for the follower's last position.
+2. If the leader's log does not have that position, the follower reads a snapshot (`Download`). The snapshot is frozen and later
+   changes are kept in a backlog, so the transfer ends however busy the partition is.
+3. `Adopt` brings the missing changes and the term. From then on every index is queued.
+
+A message costs as much as dozens of changes. So under load a follower that no commit waited for *rests* for a moment.
+"""
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import islice
+from typing import NamedTuple
+
+from clusterkit.store.protocol.context import Context
+from clusterkit.store.protocol.entries import LogPosition, size_of
+from clusterkit.store.protocol.leader import Leader, Progress, Queued, Snapshot
+from clusterkit.store.protocol.messages import Adopt, Append, Download, Prepare, Refusal, Suffix
+from clusterkit.store.protocol.records import join_rows, records_after
+from clusterkit.store.protocol.replica import ReplicaStatus
+from clusterkit.wire.messages import pack
+
+_FIRST_RETRY, _LAST_RETRY = 0.02, 1.0  # seconds
+REST = 0.02  # seconds
+BUSY = 8  # indexes in one message, from which a follower may rest
+_MAX_PARTS = 64  # in one Prepare or Adopt
+_MAX_DOWNLOADS = 16  # at a time
+MAX_UNSENT = 128 << 20  # bytes for one follower; above that it must catch up as after a failure
+
+
+class StreamHooks(NamedTuple):
+    """What a stream reports to the leaders that use it."""
+
+    acknowledged: Callable[[Leader], object]
+    outvoted: Callable[[Leader, Refusal], object]
+    met_branch: Callable[[Leader, ReplicaStatus], object]
+    may_rest: Callable[[], bool]
+
+
+class Stream:
+    """The messages to one follower."""
+
+    def __init__(self, context: Context, follower: str, hooks: StreamHooks) -> None:
+        self.follower = follower
+        self.queue: deque[Queued] = deque()
+        self.resume_at = 0.0
+        self._context = context
+        self._hooks = hooks
+        self._all: dict[Progress, None] = {}
+        self._unknown: dict[Progress, None] = {}  # waiting for step 1
+        self._behind: dict[Progress, LogPosition] = {}  # waiting for step 2 or 3
+        self._downloaded: dict[Progress, None] = {}
+        self._downloads = 0
+        self._is_preparing = self._is_sending = self._has_appended = False
+        self._retry_after = _FIRST_RETRY
+
+    def __bool__(self) -> bool:
+        """Return whether any partition uses it."""
+        return bool(self._all)
+
+    # -- partitions
+
+    def connect(self, leader: Leader, last: LogPosition | None = None) -> None:
+        """Begin to replicate a partition. ``last`` is the follower's position, if it has just reported it."""
+        progress = leader.progress[self.follower] = Progress(leader, self.follower, self.queue)
+        self._all[progress] = None
+        if last is None:
+            self._unknown[progress] = None
+        else:
+            self._behind[progress] = last
+
+    def disconnect(self, progress: Progress) -> None:
+        """Stop replicating a partition. Whatever is queued or in flight for it no longer counts."""
+        leader = progress.leader
+        progress.is_active = False
+        for waiting in (self._all, self._unknown, self._behind, self._downloaded):
+            waiting.pop(progress, None)
+        del leader.progress[self.follower]
+        leader.acknowledged.pop(self.follower, None)
+        if progress in leader.replicating:
+            leader.replicating.remove(progress)
+        if leader.snapshot is not None and leader.snapshot.progress is progress:
+            leader.snapshot = None
+
+    def reconnect(self, progress: Progress) -> None:
+        """Start again, because it is unknown what the follower has."""
+        if progress.is_active:
+            self.disconnect(progress)
+            self.connect(progress.leader)
+
+    def close(self) -> None:
+        """Stop replicating all partitions."""
+        for progress in list(self._all):
+            self.disconnect(progress)
+        self.queue.clear()
+
+    def drop_excess(self) -> None:
+        """Start again if too much waits for a slow follower. O(queue), so it is called only now and then."""
+        if sum(len(record or b"") for _, _, record in self.queue) > MAX_UNSENT:
+            self._fail(list(self._all))
+            self.queue.clear()
+
+    def _fail(self, failed: Sequence[Progress]) -> None:
+        for progress in failed:
+            self.reconnect(progress)
+        self.resume_at = self._context.now + self._retry_after
+        self._retry_after = min(2 * self._retry_after, _LAST_RETRY)
+
+    # -- sending
+
+    def flush(self) -> None:
+        """Send what can be sent now. Catching up and appending take turns, so neither starves the other."""
+        if self.resume_at > self._context.now:
+            self._context.wake_at(self.resume_at)
+            return
+        if self._unknown and not self._is_preparing:
+            self._prepare()
+        if not self._is_sending and (self._behind or self._downloaded) and (self._has_appended or not self.queue):
+            self._adopt()
+        if not self._is_sending and self.queue:
+            self._append()
+        if not self._is_sending and (self._behind or self._downloaded):
+            self._adopt()
+
+    def _prepare(self) -> None:
+        batch = list(islice(self._unknown, 4 * _MAX_PARTS))
+        for progress in batch:
+            del self._unknown[progress]
+        self._is_preparing = True
+        terms = [(progress.leader.part, progress.leader.term.number) for progress in batch]
+        self._context.send(self.follower, Prepare(self._context.me, terms, True), partial(self._prepared, batch))
+
+    def _prepared(self, batch: list[Progress], votes: Sequence[ReplicaStatus | Refusal] | None) -> None:
+        self._is_preparing = False
+        if votes is None:
+            self._fail(batch)
+        for progress, vote in zip(batch, votes or (), strict=False):
+            leader = progress.leader
+            if not progress.is_active:
+                continue
+            if isinstance(vote, Refusal):
+                self._hooks.outvoted(leader, vote)
+            elif is_foreign(vote, leader.replica.status):
+                self._hooks.met_branch(leader, vote)
+            else:
+                self._behind[progress] = vote.last
+        self.flush()
+
+    def _adopt(self) -> None:
+        context, batch, suffixes, size = self._context, list[tuple[Progress, int]](), list[Suffix](), 0
+        for progress in self._downloaded:
+            leader, snapshot = progress.leader, progress.leader.snapshot
+            assert snapshot is not None
+            suffixes.append(Suffix(leader.part, leader.term.number, leader.term.branch, snapshot.replica.last, []))
+            batch.append((progress, snapshot.index))
+            self.queue += snapshot.backlog
+            self.queue.append((progress, leader.index, None))  # for the reads since the snapshot
+            leader.snapshot = None
+        self._downloaded.clear()
+        for progress, last in list(self._behind.items()):
+            leader = progress.leader
+            changes = leader.replica.since(last)
+            needed = sum(map(size_of, changes or ()))
+            if changes is None or (needed > context.limit and len(changes) > 1):
+                self._download(progress)
+                continue
+            size += needed
+            if len(batch) >= _MAX_PARTS or (size > context.limit and batch):
+                break
+            del self._behind[progress]
+            records = records_after(leader.part, last.stamp, changes, leader.term, context.now)
+            suffixes.append(Suffix(leader.part, leader.term.number, leader.term.branch, last, records))
+            batch.append((progress, leader.index))
+        if batch:
+            for progress, _ in batch:
+                progress.leader.replicating.append(progress)
+            self._is_sending, self._has_appended = True, False
+            context.send(self.follower, Adopt(context.me, suffixes), partial(self._sent, dict(batch), 0))
+
+    def _download(self, progress: Progress) -> None:
+        """Let the follower read a snapshot, unless it must wait for other transfers."""
+        leader, context = progress.leader, self._context
+        if leader.snapshot is not None or self._downloads >= _MAX_DOWNLOADS:
+            context.wake_at(context.now + REST)
+            return
+        del self._behind[progress]
+        leader.snapshot = Snapshot(progress)
+        self._downloads += 1
+        context.send(self.follower, Download(leader.part, context.me), partial(self._has_downloaded, progress))
+
+    def _has_downloaded(self, progress: Progress, reply: object) -> None:
+        self._downloads -= 1
+        if reply is None:
+            self._fail([progress])
+        elif progress.is_active:
+            self._downloaded[progress] = None
+        self.flush()
+
+    def _append(self) -> None:
+        queue, limit = self.queue, self._context.limit
+        indexes: dict[Progress, int] = {}
+        confirmed: list[int] = []
+        records: list[bytes] = []
+        size = 0
+        while queue:
+            progress, index, record = queue[0]
+            if progress.is_active:
+                if record is not None:
+                    size += len(record)
+                    if size > limit and records:
+                        break
+                    records.append(record)
+                elif progress not in indexes:  # a change in the same message confirms the leader too
+                    confirmed += progress.leader.part, progress.leader.term.number
+                indexes[progress] = index
+            queue.popleft()
+        if indexes:
+            self._is_sending = self._has_appended = True
+            load = len(records) + len(confirmed) // 2 if 2 * size < limit else 0
+            request = Append(self._context.me, join_rows([pack(confirmed), *records]))
+            self._context.send(self.follower, request, partial(self._sent, indexes, load))
+
+    def _sent(self, indexes: dict[Progress, int], load: int, refused: Sequence[int] | None) -> None:
+        """Count the reply to an `Adopt` or `Append`."""
+        self._is_sending = False
+        if refused is None:
+            self._fail(list(indexes))
+            self.flush()
+            return
+        self._retry_after, follower, was_needed = _FIRST_RETRY, self.follower, False
+        for progress, index in indexes.items():
+            leader = progress.leader
+            if refused and leader.part in refused:
+                self.reconnect(progress)
+            elif progress.is_active:
+                if leader.acknowledged.get(follower, 0) < leader.config_index:
+                    self._context.to_review[leader.part] = None
+                leader.acknowledged[follower] = index
+                if leader.waiting and leader.waiting[0][0] <= index:
+                    was_needed = True
+                    self._hooks.acknowledged(leader)
+        if load >= BUSY and not (was_needed or self._behind or self._unknown) and self._hooks.may_rest():
+            self.resume_at = self._context.now + REST
+        self.flush()
+
+
+def is_foreign(other: ReplicaStatus, own: ReplicaStatus) -> bool:
+    """Return whether a replica has changes of another branch, which would be lost if it were overwritten."""
+    return other.has_data and other.term.branch != own.term.branch and not own.supersedes(other)

@@ -1,0 +1,76 @@
+"""Whether the promises of an election are enough, and from which state the new leader continues. Pure.
+
+A candidate does not trust its own configuration, which may be outdated. It needs a quorum of the configuration of the most
+up-to-date replica that it has heard of, and asks that configuration's voters in turn.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from clusterkit.store.protocol.entries import ReplicaSets
+from clusterkit.store.protocol.placement import View
+from clusterkit.store.protocol.quorum import has_all_survivors, has_quorum, voters_of
+from clusterkit.store.protocol.replica import ReplicaStatus
+
+
+class Branch(NamedTuple):
+    """What the replicas that answered know of one branch."""
+
+    latest: ReplicaStatus
+    """The status with the highest rank, which may be a tombstone or a record of the catalog."""
+    source: str
+    """The most up-to-date replica with data; empty if there is none."""
+    sets: ReplicaSets
+    """The configuration that must have a quorum."""
+
+
+class Tally:
+    """The ``promises`` of replicas by their ids, and ``hints``: statuses that tell of configurations, and are no votes."""
+
+    def __init__(self, promises: Mapping[str, ReplicaStatus], hints: Collection[ReplicaStatus]) -> None:
+        self._promises = promises
+        known = [status for status in (*promises.values(), *hints) if status.knows]
+        every = [self._branch(name, known) for name in dict.fromkeys(status.term.branch for status in known)]
+        self.branches = [one for one in every if not any(other.latest.supersedes(one.latest) for other in every)]
+        """The branches that no other one has continued."""
+        sources = {branch.source: promises[branch.source] for branch in every if branch.source}
+        self.sources = {
+            source: status
+            for source, status in sources.items()
+            if not any(other.supersedes(status) for other in sources.values())
+        }
+        """The replicas whose data the new leader needs, one for each branch."""
+        configs = [branch.sets for branch in self.branches] or [status.sets for status in (*promises.values(), *hints)]
+        self.sets = _joined(configs)
+        """All replica sets that matter."""
+
+    def _branch(self, name: str, known: Iterable[ReplicaStatus]) -> Branch:
+        latest = max((s for s in known if s.term.branch == name), key=lambda status: (status.rank, status.has_data))
+        holders = {voter: s for voter, s in self._promises.items() if s.has_data and s.term.branch == name}
+        if not holders:
+            return Branch(latest, "", latest.sets)
+        source = max(holders, key=lambda voter: holders[voter].rank)
+        return Branch(latest, source, _joined([holders[source].sets, latest.sets]))
+
+    @property
+    def quorate(self) -> list[Branch]:
+        """The branches that have data and a quorum. One is enough to be elected."""
+        return [branch for branch in self.branches if branch.source and has_quorum(branch.sets, self._promises)]
+
+    def lost(self, view: View) -> tuple[str, ...]:
+        """Return the replicas without which the partition may continue; empty if it has to wait for one."""
+        if not has_all_survivors(self.sets, self._promises, view.is_lost):
+            return ()
+        return tuple(voter for voter in voters_of(self.sets) if voter not in self._promises and view.is_lost(voter))
+
+    def is_blocked(self, view: View) -> bool:
+        """Return whether the partition has no quorum among these replicas, or only one that lacks its data."""
+        return not (self.quorate if self.branches else has_quorum(self.sets, set(view.reachable(self.missing()))))
+
+    def missing(self) -> list[str]:
+        """Return the voters that have not promised."""
+        return [voter for voter in voters_of(self.sets) if voter not in self._promises]
+
+
+def _joined(configs: Iterable[ReplicaSets]) -> ReplicaSets:
+    return tuple(dict.fromkeys(voters for sets in configs for voters in sets))

@@ -1,0 +1,228 @@
+"""Keeps the catalog, the ring's entries and this member's replicas in step with each other, in the background."""
+
+import asyncio
+import logging
+from collections.abc import Iterator
+from contextlib import suppress
+
+from clusterkit.actors.host import Host
+from clusterkit.errors import ClusterError, NoSuchServer
+from clusterkit.gossip.members import Member
+from clusterkit.kernel.events import StoreDataLoss
+from clusterkit.runtime import Tasks, entropy, now, until, wall_time
+from clusterkit.store.client.router import StoreRouter
+from clusterkit.store.protocol import catalog
+from clusterkit.store.protocol.entries import ReplicaSets
+from clusterkit.store.protocol.events import CatalogChanged, Discovered, Forced, Forget, Invite, ViewChanged
+from clusterkit.store.protocol.operations import KeyOperation
+from clusterkit.store.protocol.placement import CATALOG
+from clusterkit.store.protocol.quorum import voters_of
+from clusterkit.store.protocol.records import pack_rows
+from clusterkit.store.replication.member import StoreMember
+from clusterkit.store.replication.presence import StoreHint
+from clusterkit.store.replication.registrar import Registrar
+from clusterkit.store.replication.server import StoreServer
+
+logger = logging.getLogger("clusterkit.store")
+
+LOSS_SHOWN = 86_400.0  # seconds for which a loss fails the status, unless it is acknowledged
+_GATHER = 0.1  # seconds in which changes are taken together
+_FIRST_RETRY, _LAST_RETRY = 0.5, 10.0  # seconds
+_TIMEOUT = 2.0  # seconds
+_GIVEN_UP_FOR = 30.0  # seconds, at least
+
+
+class Bookkeeper:
+    """Nothing here is needed for safety: records are hints for finding replicas, and reports for the operator."""
+
+    def __init__(
+        self, node: Host, member: StoreMember, router: StoreRouter, registrar: Registrar, tasks: Tasks
+    ) -> None:
+        self.losses = 0
+        """How many partitions this member has continued without a quorum."""
+        self.unrecorded: dict[str, catalog.Loss] = {}
+        """The losses that are not in the catalog yet."""
+        self._node = node
+        self._member = member
+        self._router = router
+        self._registrar = registrar
+        self._is_due = asyncio.Event()
+        self._forced: list[Forced] = []
+        self._ring_id = ""
+        self._started: dict[int, ReplicaSets] = {}  # the first records whose partitions are known to have begun
+        self._unpublished: dict[str, float] = {}  # since when members have published nothing
+        member.on(ViewChanged, self._view_changed)
+        member.on(CatalogChanged, self._catalog_changed)
+        member.on(Forced, self._note_loss)
+        node.ring.presence.removed = self._removed
+        tasks.spawn(self._run(), "bookkeeper")
+
+    # -- the store's identity
+
+    def _view_changed(self, _: object) -> None:
+        member, ring_id = self._member, self._node.ring.id
+        former = catalog.text_of(member.catalog, catalog.RING) or self._ring_id
+        if ring_id and former not in ("", ring_id) and not member.machine.duties:
+            logger.info("this node has left ring %s for ring %s, and forgets the store of the first", former, ring_id)
+            self._ring_id = ring_id
+            member.step(Forget())
+        self._ring_id = ring_id or self._ring_id
+        if hints := member.presence.hints():
+            latest = max(hints, key=lambda hint: hint.stamp)
+            member.step(Discovered(latest.store, (tuple(latest.voters),), latest.stamp))
+        if member.presence.is_leaving and not ring_id:
+            member.presence.is_leaving = False  # it has left, and may join again
+            member.update_view()
+        self._catalog_changed(None)
+
+    def _catalog_changed(self, _: object) -> None:
+        """Publish the store. A new entry is a message to every member, so only voters publish each new configuration."""
+        member, presence = self._member, self._member.presence
+        self._is_due.set()
+        hint, old = self._hint(), presence.hint
+        if hint is not None and old is not None and hint[:2] == old[:2]:
+            is_same_kind = any(map(member.view.is_durable, hint.voters)) == any(map(member.view.is_durable, old.voters))
+            if hint.voters == old.voters or (member.me not in hint.voters and is_same_kind):
+                return
+        if hint != old:
+            presence.hint = hint
+            presence.publish()
+
+    def _hint(self) -> StoreHint | None:
+        replica = self._member.catalog
+        if replica is None or not replica.sets:
+            return None
+        store = catalog.text_of(replica, catalog.STORE) if replica.term.number else replica.term.branch
+        ring, stamp = catalog.text_of(replica, catalog.RING), replica.last.stamp or replica.clock.get(store)
+        return StoreHint(store, ring or self._ring_id, stamp, list(replica.sets[-1])) if store else None
+
+    # -- giving up replicas
+
+    def _removed(self, removed: Member) -> None:
+        self.give_up([self._member.presence.replica_of(removed)])
+
+    def give_up(self, replicas: list[str]) -> None:
+        """Tell all members that partitions need not wait for these replicas. That ends when they return."""
+        self._member.presence.given_up.update(dict.fromkeys(replicas, now()))
+        self._member.update_view()
+
+    def _withdraw_given_up(self) -> bool:
+        """Stop publishing replicas that are back, or that nothing refers to any more. Return whether some are left."""
+        member, given_up = self._member, self._member.presence.given_up
+        if given_up:
+            parts = catalog.recorded_parts(member.catalog)
+            statuses = [record for part in parts for record in catalog.records_of(member.catalog, part)]
+            statuses += [replica.status for part, replica in member.replicas.items() if part in member.machine.duties]
+            statuses += [member.catalog.status] if member.catalog is not None else []
+            named = {voter for status in statuses for voter in voters_of(status.sets)}
+            for replica, since in list(given_up.items()):
+                if member.view.is_reachable(replica) or (replica not in named and now() > since + _GIVEN_UP_FOR):
+                    del given_up[replica]
+                    member.update_view()
+        return bool(given_up)
+
+    def _note_loss(self, forced: Forced) -> None:
+        if not self._forced:
+            self._node.kernel.loop.call_soon(self._report_loss)
+        self._forced.append(forced)
+
+    def _report_loss(self) -> None:
+        forced, self._forced = self._forced, []
+        names = tuple(sorted({self._member.view.member_of(replica) for _, lost in forced for replica in lost}))
+        self.losses += len(forced)
+        logger.error(
+            "%d partitions of the store continue without a quorum, because the replicas of %s are gone:"
+            " acknowledged writes may be lost",
+            len(forced),
+            ", ".join(names),
+        )
+        self.unrecorded[catalog.LOSS + entropy(6).hex()] = catalog.Loss(wall_time(), len(forced), names)
+        self._is_due.set()
+        self._node.kernel.events.notify(StoreDataLoss(len(forced), names))
+
+    # -- the catalog
+
+    async def _run(self) -> None:
+        retry = _FIRST_RETRY
+        while True:
+            await self._is_due.wait()
+            await asyncio.sleep(_GATHER)
+            self._is_due.clear()
+            results = await asyncio.gather(self._record(), self._lead(), self._find_storeless(), return_exceptions=True)
+            for result in results:
+                if isinstance(result, Exception) and not isinstance(result, ClusterError):
+                    logger.error("the catalog of the store could not be updated", exc_info=result)
+            if self._withdraw_given_up() or any(results):
+                with suppress(TimeoutError):
+                    await until(now() + retry, self._is_due.wait())
+                retry = min(2 * retry, _LAST_RETRY)
+                self._is_due.set()
+            else:
+                retry = _FIRST_RETRY
+
+    async def _record(self) -> bool:
+        """Write the losses, and the configurations of the partitions that this member leads. Return whether some are left."""
+        if not self._member.catalog and not self._node.ring.id:
+            return False  # data of release 0.1 gets its catalog when the node is in its ring, or is used
+        losses = list(self.unrecorded.items())
+        operations = [KeyOperation("put", CATALOG, key, pack_rows(*loss), LOSS_SHOWN) for key, loss in losses]
+        operations += self._outdated_records()
+        if not operations:
+            return False
+        if not await self._router.leader(CATALOG):
+            return True
+        deadline = now() + _TIMEOUT
+        results = await asyncio.gather(
+            *(self._router.try_again(operation, deadline, None) for operation in operations), return_exceptions=True
+        )
+        for (key, _), result in zip(losses, results, strict=False):
+            if not isinstance(result, BaseException):
+                self.unrecorded.pop(key, None)
+        return any(isinstance(result, BaseException) for result in results)
+
+    def _outdated_records(self) -> Iterator[KeyOperation]:
+        member = self._member
+        for part, leader in list(member.leaders.items()):
+            status = leader.replica.status
+            if part == CATALOG or not leader.is_configured or len(status.sets) > 1:
+                continue
+            records = catalog.records_of(member.catalog, part)
+            if [(record.term.branch, record.sets) for record in records] == [(status.term.branch, status.sets)]:
+                continue
+            if foreign := [r for r in records if r.term.branch != status.term.branch and not status.supersedes(r)]:
+                member.step(Invite(part, [voter for record in foreign for voter in voters_of(record.sets)]))
+            yield KeyOperation("put", CATALOG, catalog.record_key(part), catalog.pack_record(status.tombstone()))
+
+    async def _lead(self) -> bool:
+        """Start the partitions that no replica would start by itself: new ones, and those whose replicas are all lost."""
+        member, view = self._member, self._member.view
+        if CATALOG not in member.leaders:
+            sets = member.catalog.sets if member.catalog is not None else ()
+            return self._is_abandoned(sets) and not await self._router.leader(CATALOG)
+        census = await self._registrar.prepare()
+        orphans = {
+            part: record.sets
+            for part in catalog.recorded_parts(member.catalog)
+            for record in catalog.records_of(member.catalog, part)[:1]
+            if self._is_abandoned(record.sets) or not (record.knows or self._started.get(part) == record.sets)
+        }
+        await self._router.find(orphans)
+        self._started |= {part: sets for part, sets in orphans.items() if self._router.knows(part)}
+        return not all(map(self._router.knows, orphans)) or (census is not None and not view.has_legacy)
+
+    def _is_abandoned(self, sets: ReplicaSets) -> bool:
+        return any(all(map(self._member.view.is_lost, voters)) for voters in sets)
+
+    async def _find_storeless(self) -> bool:
+        """Stop counting members whose release has no stores. Return whether some members have yet to publish or answer."""
+        member = self._member
+        silent = member.presence.unpublished()
+        self._unpublished = {other.name: self._unpublished.get(other.name, now()) for other in silent}
+        for other in silent:
+            if now() >= self._unpublished[other.name] + _FIRST_RETRY:
+                try:
+                    await member.calls.server(other.name, _TIMEOUT).call(StoreServer.claim, False)
+                except NoSuchServer:
+                    member.presence.storeless[other.name] = other.node.incarnation
+                    member.update_view()
+        return bool(silent)

@@ -1,0 +1,151 @@
+"""Calls between the stores of members.
+
+The two calls of the write path go to the name ``clusterkit.store.fast``, where a function handles each when it arrives. The
+mailbox and the task of an actor would cost more than the operations. All other calls go to `StoreServer`::
+
+    work    timeout, operations      ->  outcomes, both packed
+    append  replica, leader, rows    ->  the partitions that refuse
+"""
+
+import logging
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
+from typing import Any
+
+from clusterkit.actors.host import Host
+from clusterkit.actors.ref import Ref
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import ClusterError, NodeDown
+from clusterkit.kernel.address import Address
+from clusterkit.kernel.direct_calls import OnResult, call_directly
+from clusterkit.kernel.request import Request as Incoming
+from clusterkit.kernel.waiter import Waiter
+from clusterkit.runtime import Tasks
+from clusterkit.store.protocol.messages import Append, Download, Request
+from clusterkit.store.protocol.placement import View
+from clusterkit.store.protocol.wire import pack_request, unpack_reply
+from clusterkit.store.replication.server import SERVER, StoreServer
+from clusterkit.wire.messages import Code
+from clusterkit.wire.payload import decode
+from clusterkit.wire.signatures import UNTYPED
+
+logger = logging.getLogger("clusterkit.store")
+
+FAST = "clusterkit.store.fast"
+_GRACE = 0.5  # seconds for a reply to arrive
+_TIMEOUT = 5.0  # seconds for a request of the protocol, whatever the program allows its own calls
+_DOWNLOAD_TIMEOUT = 600.0  # seconds
+
+
+class StoreCalls:
+    """Sends calls to other members. ``view`` returns the current view."""
+
+    def __init__(self, node: Host, tasks: Tasks, view: Callable[[], View]) -> None:
+        self._node = node
+        self._kernel = node.kernel
+        self._tasks = tasks
+        self._view = view
+        self._timeout = max(_TIMEOUT, node.kernel.config.call_timeout)
+        self._addresses: dict[str, Address] = {}
+        self._detours = 0
+
+    def send(self, replica: str, request: Request, on_reply: Callable[[Any], object]) -> None:
+        """Send a request of the protocol. ``on_reply`` later gets the reply, or None."""
+        if type(request) is Append:
+            self._fast(self._view().member_of(replica), "append", (replica, *request), self._timeout, on_reply)
+        else:
+            self._spawn(self.ask(replica, request), on_reply)
+
+    async def ask(self, replica: str, request: Request, timeout: float | None = None) -> Any:
+        """Send a request of the protocol, and return the reply. Raises `ClusterError`."""
+        method, options, arguments = pack_request(request)
+        timeout = timeout or (_DOWNLOAD_TIMEOUT if isinstance(request, Download) else self._timeout)
+        server = self.server(self._view().member_of(replica), timeout)
+        return unpack_reply(request, await server.call(StoreServer.ask, replica, method, dict(options), *arguments))
+
+    def work(self, name: str, timeout: float, packed: bytes, on_reply: Callable[[Any], object]) -> None:
+        """Let a member decide operations. ``on_reply`` later gets their packed outcomes, or None."""
+        if self._view().reaches_member(name):
+            self._fast(name, "work", (timeout, packed), timeout + _GRACE, on_reply)
+        else:
+            self._spawn(self.call(name, StoreServer.work, timeout + _GRACE, timeout, packed), on_reply)
+
+    async def call(self, name: str, method: Callable[..., Any], timeout: float, *arguments: Any) -> Any:
+        """Call a method of a member's `StoreServer`, through another member if only that can reach it."""
+        view = self._view()
+        if not view.reaches_member(name):
+            others = [view.member_of(replica) for replica in view.reachable(view.peers)]
+            if others := [other for other in others if other != self._kernel.id.name]:
+                self._detours += 1
+                server = self.server(others[self._detours % len(others)], timeout)
+                return await server.call(StoreServer.relay, name, method.__name__, timeout, *arguments)
+        return await self.server(name, timeout).call(method, *arguments)
+
+    async def relay(self, name: str, method: str, timeout: float, arguments: Sequence[Any]) -> Any:
+        """Call a method of another member, for one that cannot reach it."""
+        if not self._view().reaches_member(name):
+            raise NodeDown(f"{name} cannot be reached from {self._kernel.id.name} either", node=name)
+        return await self.server(name, timeout).call(method, *arguments)
+
+    def server(self, name: str, timeout: float) -> Ref[StoreServer]:
+        """Refer to the server of a member."""
+        return self._node.ref(StoreServer, SERVER, on=name).with_(timeout=timeout)
+
+    def _fast(self, name: str, method: str, arguments: tuple[Any, ...], timeout: float, on_reply: OnResult) -> None:
+        if (address := self._addresses.get(name)) is None:
+            address = self._addresses[name] = Address(NodeId(name, "?", 0), FAST)
+        call_directly(self._kernel, self._tasks, address, method, arguments, timeout, partial(_or_none, on_reply))
+
+    def _spawn(self, call: Coroutine[Any, Any, Any], on_reply: OnResult) -> None:
+        async def run() -> None:
+            try:
+                reply = await call
+            except ClusterError:
+                reply = None
+            except Exception:  # the protocol must learn of every end, or it would wait for good
+                logger.exception("a request between the stores of two members failed")
+                reply = None
+            on_reply(reply)
+
+        self._tasks.spawn(run(), "request").add_done_callback(lambda _: call.close())
+
+
+def _or_none(on_reply: OnResult, result: Any) -> None:
+    on_reply(None if isinstance(result, BaseException) else result)
+
+
+class FastServer:
+    """Takes the calls of the write path. Each method gets a function for its result or exception, and then the arguments."""
+
+    def __init__(self, node: Host, methods: dict[str, Callable[..., object]]) -> None:
+        self._kernel = node.kernel
+        self._methods = methods
+        self._is_closed = False
+        self._kernel.inbound.handlers[FAST] = self._handle
+
+    def close(self) -> None:
+        """Refuse all calls."""
+        self._is_closed = True
+
+    def _handle(self, request: Incoming, _: list[Waiter]) -> None:
+        request.result = UNTYPED.result
+        method = self._methods.get(request.handler)
+        if self._is_closed:
+            self._kernel.fail(request, Code.SERVER_DOWN, "the store of this node is closed", maybe=False)
+        elif method is None:
+            self._kernel.fail(request, Code.NO_METHOD, f"{FAST} has no method {request.handler!r}", maybe=False)
+        else:
+            try:
+                arguments, request.args = decode(request.args), None
+                method(partial(self._reply, request), *arguments)
+            except Exception as error:  # noqa: BLE001 - the caller handles it
+                self._reply(request, error)
+
+    def _reply(self, request: Incoming, result: Any) -> None:
+        if not isinstance(result, BaseException):
+            try:
+                self._kernel.reply(request, result)
+                return
+            except ClusterError as error:  # it is too large
+                result = error
+        self._kernel.fail(request, Code.RAISED, result, maybe=True)

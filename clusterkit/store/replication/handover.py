@@ -1,0 +1,86 @@
+"""A member that leaves the ring waits until the other members have taken its replicas over."""
+
+import asyncio
+import logging
+from collections.abc import Collection
+from contextlib import suppress
+
+from clusterkit.errors import ClusterError
+from clusterkit.runtime import now, until
+from clusterkit.store.client.router import StoreRouter
+from clusterkit.store.protocol.fencing import count_keys
+from clusterkit.store.protocol.placement import CATALOG, placeholder
+from clusterkit.store.protocol.quorum import voters_of
+from clusterkit.store.replication.locator import Locator
+from clusterkit.store.replication.member import StoreMember
+from clusterkit.store.replication.server import StoreServer
+
+logger = logging.getLogger("clusterkit.store")
+
+_POLL = 0.01  # seconds
+_CATALOG_TIMEOUT = 1.0  # seconds
+
+
+class HandOver:
+    """The leaders of the partitions do the work. This member only says that it is leaving, and waits while that can help."""
+
+    def __init__(self, member: StoreMember, locator: Locator, router: StoreRouter) -> None:
+        self._member = member
+        self._locator = locator
+        self._router = router
+
+    async def run(self, deadline: float) -> None:
+        """Announce the leave, and return when nothing more can be handed over. Logs what is left, even if cancelled."""
+        member = self._member
+        member.presence.is_leaving = True
+        member.update_view()
+        try:
+            while now() < deadline and member.presence.unpublished():  # noqa: ASYNC110 - they may be the successors
+                await asyncio.sleep(_POLL)
+            expected = await self._expected(deadline)
+            while now() < deadline and any(map(self._can_move, self._left(expected))):  # noqa: ASYNC110 - as above
+                await asyncio.sleep(_POLL)
+        finally:
+            self._report()
+
+    async def _expected(self, deadline: float) -> list[int]:
+        """Return the partitions that were just registered with this member as a voter, and start them."""
+        member, parts = self._member, list[int]()
+        if len(member.view.peers) > 1 and member.view.reaches_quorum(self._locator.config(CATALOG)):
+            deadline = min(deadline, now() + _CATALOG_TIMEOUT)
+            with suppress(ClusterError, TimeoutError):
+                named = await until(deadline, self._locator.call_catalog(StoreServer.partitions, member.me))
+                parts = [part for part in named if not self._has_term(part)]
+                await until(deadline, self._router.find(parts))
+        return parts
+
+    def _has_term(self, part: int) -> bool:
+        replica = self._member.replicas.get(part)
+        return replica is not None and replica.term.number > 0
+
+    def _left(self, expected: Collection[int]) -> list[int]:
+        me, config = self._member.me, self._locator.config
+        unseen = [p for p in expected if not self._has_term(p) and (not config(p) or me in voters_of(config(p)))]
+        return [*self._member.machine.duties, *unseen]
+
+    def _can_move(self, part: int) -> bool:
+        member = self._member
+        sets = member.replicas[part].sets if self._has_term(part) else self._locator.config(part)
+        if sets and not member.view.reaches_quorum(sets):
+            return False
+        return member.me not in voters_of(sets) or bool(member.machine.context.wanted(part, sets))
+
+    def _report(self) -> None:
+        member = self._member
+        others = [peer for peer in member.view.peers.values() if peer.replica != member.me and not peer.has_ended]
+        left = [member.replicas[part] for part in member.machine.duties if part != CATALOG]
+        left = [replica for replica in left if member.me in voters_of(replica.sets)]
+        if left and any(peer.is_eligible or peer.replica == placeholder(peer.name) for peer in others):
+            logger.warning(
+                "this node leaves without having handed over %d partitions of the store, with %d keys: %s",
+                len(left),
+                sum(map(count_keys, left)),
+                "they stay in its state directory, and may be unavailable until it returns"
+                if member.presence.is_durable
+                else "keys that have no other replica are lost",
+            )

@@ -1,0 +1,122 @@
+"""Finds the leader of a partition for a member that asks, and starts an election if this member is the one to lead it."""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from clusterkit.actors.host import Host
+from clusterkit.errors import ClusterError, NoQuorum
+from clusterkit.store.client.router import StoreRouter
+from clusterkit.store.protocol.catalog import first_record, records_of, unpack_record
+from clusterkit.store.protocol.entries import ReplicaSets
+from clusterkit.store.protocol.events import Seed
+from clusterkit.store.protocol.placement import CATALOG
+from clusterkit.store.protocol.quorum import voters_of
+from clusterkit.store.protocol.tally import Tally
+from clusterkit.store.replication.member import StoreMember
+from clusterkit.store.replication.server import StoreServer
+
+_CATALOG_TIMEOUT = 3.5  # seconds, which allow for a census
+
+
+class Locator:
+    """Answers `StoreServer.claim`, and calls the leader of the catalog."""
+
+    def __init__(self, node: Host, member: StoreMember, router: StoreRouter) -> None:
+        self._ring = node.ring
+        self._member = member
+        self._router = router
+        self._catalog_silent: tuple[str, ...] = ()  # whom the catalog's leader was waiting for when it last failed
+
+    async def claim(self, parts: Sequence[int], *, insist: bool) -> list[str]:
+        """Return for each partition the member that leads it or should be asked next; empty if there is none.
+
+        With ``insist`` members have named each other in a circle, and this one campaigns even if it is not its turn.
+        """
+        member = self._member
+        leaders = {part: self._next(part, insist=insist) for part in parts}
+        if own := [part for part, leader in leaders.items() if not leader]:
+            seeds = await self._seeds(own)
+            for part, seed in list(seeds.items()):
+                voters = member.view.reachable(voters_of(seed.statuses[0].sets)) if seed.may_create else []
+                if voters and member.me not in voters and not insist:
+                    leaders[part] = voters[0]
+                    del seeds[part]
+            leaders |= await member.campaign(seeds)
+        return [self._name(part, leaders[part]) for part in parts]
+
+    def _name(self, part: int, leader: str) -> str:
+        member = self._member
+        is_stale = leader == member.me and part not in member.leaders
+        return "" if is_stale or not leader else member.view.member_of(leader)
+
+    def _next(self, part: int, *, insist: bool) -> str:
+        """Return the leader, or the replica whose turn it is to campaign; empty if it is this member's turn."""
+        member = self._member
+        if leader := member.machine.leader_of(part):
+            return leader
+        replica = member.replicas.get(part)
+        if insist or (replica is not None and replica.term.leader == member.me and not replica.is_released):
+            return ""
+        order = [*member.view.reachable(voters_of(self.config(part))), *member.machine.context.wanted(part, ())]
+        return order[0] if order and order[0] != member.me else ""
+
+    def config(self, part: int) -> ReplicaSets:
+        """Return the latest configuration of a partition that this member knows; empty if it knows none."""
+        member = self._member
+        own = [replica.status] if (replica := member.replicas.get(part)) is not None else []
+        return Tally({}, [*own, *records_of(member.catalog, part)]).sets
+
+    async def _seeds(self, parts: Sequence[int]) -> dict[int, Seed]:
+        """Return what the catalog knows. Its leader is asked about the partitions in which this member has no term."""
+        member = self._member
+        seeds = {part: Seed(records_of(member.catalog, part)) for part in parts}
+        if CATALOG in seeds:
+            seeds[CATALOG] = self._catalog_seed()
+        unknown = [p for p in parts if p != CATALOG and not (p in member.replicas and member.replicas[p].term.number)]
+        if unknown:
+            try:
+                answers = await self.call_catalog(StoreServer.register, *unknown)
+            except ClusterError:
+                return seeds  # a partition that exists does not depend on the catalog
+            for part, packed in zip(unknown, answers, strict=True):
+                records = [*map(unpack_record, packed)]
+                seeds[part] = Seed(records, may_create=len(records) == 1 and not records[0].knows)
+        return seeds
+
+    def _catalog_seed(self) -> Seed:
+        """Return the first configuration of the catalog, if the store may be created now.
+
+        It has the proposed voters, and all members of the ring as a second set. So the creation is committed on a majority of
+        the ring before anything is written, and any later attempt meets a member that knows of it.
+        """
+        member, ring = self._member, self._ring
+        if self.config(CATALOG) or member.presence.hints() or ring.exclusion or ring.has_former_ring:
+            return Seed()
+        everyone = tuple(peer.replica for peer in member.view.peers.values() if not (peer.is_legacy or peer.has_ended))
+        voters = member.machine.context.wanted(CATALOG, ())
+        if not voters and member.presence.is_leaving and not member.presence.is_spare:
+            voters = (member.me,)
+        return Seed([first_record("", voters)._replace(sets=(voters, everyone))], may_create=bool(voters))
+
+    async def call_catalog(self, method: Callable[..., Any], *arguments: Any) -> Any:
+        """Call the catalog's leader once, creating the store if there is none. Raises `ClusterError`."""
+        if not (name := await self._router.leader(CATALOG)):
+            raise NoQuorum("the catalog of the store has no leader", silent=self.waiting_for(CATALOG))
+        try:
+            answer = await self._member.calls.call(name, method, _CATALOG_TIMEOUT, *arguments)
+        except ClusterError as error:
+            self._router.forget(CATALOG)
+            self._catalog_silent = error.silent if isinstance(error, NoQuorum) else (name,)
+            raise
+        self._catalog_silent = ()
+        return answer
+
+    def waiting_for(self, part: int) -> tuple[str, ...]:
+        """Return the members without which a partition cannot be used, as far as this member knows."""
+        member, view = self._member, self._member.view
+        sets = self.config(part)
+        if not sets and part != CATALOG:
+            return self.waiting_for(CATALOG)
+        replicas = [*member.machine.elections.missing.get(part, ()), *(voters_of(sets) or view.peers)]
+        names = [view.member_of(replica) for replica in replicas if not view.is_reachable(replica)]
+        return tuple(dict.fromkeys(names + list(self._catalog_silent if part == CATALOG else ())))

@@ -1,0 +1,163 @@
+"""What members publish about the store in their ring entries, and the `View` that this member builds from it.
+
+``clusterkit.store`` is all that release 0.1 reads: the last part of the replica id, an empty string while the member leaves, or
+False if it has no replicas. ``clusterkit.replica`` is a map:
+
+============  ==============================================================================================
+``id``        the replica id
+``disk``      True if the replica is on disk
+``spare``     True if the member takes no replicas: it is leaving, or cannot use its state directory
+``zone``      `Config.zone`, if that is set
+``store``     the store that it knows: identity, ring id, and a stamp with the catalog's voters at that time
+``given up``  digests of the replicas that an operator has given up through this member
+============  ==============================================================================================
+"""
+
+import logging
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from clusterkit.errors import UsageError
+from clusterkit.gossip.members import Member, State
+from clusterkit.gossip.ring import GossipRing
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.store.protocol.placement import PARTITIONS, Peer, View, digest_of, placeholder, ring_key_of
+from clusterkit.store.protocol.quorum import name_of
+
+logger = logging.getLogger("clusterkit.store")
+
+META_KEY = "clusterkit.store"
+REPLICA_KEY = "clusterkit.replica"
+_ENDED = (
+    "stopped",
+    "connection refused",
+)  # reasons why a member is down that prove the end of a process on this machine
+
+
+class StoreHint(NamedTuple):
+    """The store that a member knows."""
+
+    store: str
+    ring: str
+    stamp: int
+    voters: Sequence[str]
+
+
+class _Order:
+    """The preference order of each partition, for one set of members and weights."""
+
+    def __init__(self, ring: GossipRing, weights: Mapping[str, int]) -> None:
+        self.weights = weights
+        self._ring = ring
+        self._orders: dict[int, list[str]] = {}
+
+    def __call__(self, part: int) -> list[str]:
+        if (order := self._orders.get(part % PARTITIONS)) is None:
+            found = {node.name: None for node in self._ring.range(ring_key_of(part), len(self.weights))}
+            # The ring may have changed in this very turn of the loop.
+            order = [name for name in {**found, **self.weights} if name in self.weights]
+            self._orders[part % PARTITIONS] = order
+        return order
+
+
+class StorePresence:
+    """This member's entry, and those of the others."""
+
+    def __init__(self, kernel: Kernel, ring: GossipRing) -> None:
+        self.replica = ""
+        self.is_durable = False
+        self.is_spare = False
+        self.is_leaving = False
+        self.hint: StoreHint | None = None
+        self.given_up: dict[str, float] = {}
+        """The replicas that an operator has given up here, and when."""
+        self.storeless: dict[str, int] = {}
+        """Members of a release without stores, with their incarnations."""
+        self._kernel = kernel
+        self._ring = ring
+        self._order = _Order(ring, {})
+
+    # -- this member
+
+    def publish(self) -> None:
+        """Write this member's entry, if it has changed."""
+        is_readable = not self.is_spare and name_of(self.replica) == self._kernel.id.name
+        former = ("" if self.is_leaving else self.replica.rpartition("/")[2]) if is_readable else False
+        fields = {"id": self.replica, "disk": self.is_durable, "spare": self.is_spare or self.is_leaving}
+        entry = {name: value for name, value in (fields | {"zone": self._kernel.config.zone}).items() if value}
+        extras = {"store": self.hint and list(self.hint), "given up": [*map(digest_of, self.given_up)]}
+        try:
+            self._ring.presence.put_all({META_KEY: former, REPLICA_KEY: entry | {k: v for k, v in extras.items() if v}})
+        except UsageError as error:
+            logger.warning("this node cannot tell the others all about its store: %s", error)
+            self._ring.presence.put_all({META_KEY: former, REPLICA_KEY: entry})
+
+    # -- the others
+
+    def view(self) -> View:
+        """Return the members as they are now. O(members)."""
+        me, members = self._kernel.id.name, self._members()
+        if (weights := {member.name: member.weight for member in members}) != self._order.weights:
+            self._order = _Order(self._ring, weights)
+        peers = [self._own_peer() if member.name == me else self._peer(member) for member in members]
+        given_up = {digest for entry in self._entries(reachable=True) for digest in entry.get("given up", ())}
+        given_up.update(map(digest_of, self.given_up))
+        return View(self.replica, peers, self._order, self._ring.last_removed, given_up)
+
+    def hints(self, *, reachable: bool = False) -> list[StoreHint]:
+        """Return the stores of this ring that other members know."""
+        hints = [StoreHint(*entry["store"]) for entry in self._entries(reachable=reachable) if "store" in entry]
+        return [hint for hint in hints if hint.ring in ("", self._ring.id)]
+
+    def unpublished(self) -> list[Member]:
+        """Return the reachable members that have not published anything about a store yet."""
+        return [member for member in self._members() if META_KEY not in member.meta and self._is_linked(member)]
+
+    def replica_of(self, member: Member) -> str:
+        """Return the replica id of a member; a placeholder if it has published none."""
+        if entry := member.meta.get(REPLICA_KEY):
+            return str(entry["id"])
+        former = member.meta.get(META_KEY)
+        return f"{member.name}/{former}" if former else placeholder(member.name)
+
+    def _members(self) -> list[Member]:
+        members = [
+            member
+            for member in self._ring.members
+            if META_KEY in member.meta or self.storeless.get(member.name) != member.node.incarnation
+        ]
+        is_listed = any(member.name == self._kernel.id.name for member in members)
+        return members if is_listed else [*members, Member(self._kernel.id)]
+
+    def _entries(self, *, reachable: bool) -> Iterator[Mapping[str, Any]]:
+        for member in self._ring.members:
+            entry = member.meta.get(REPLICA_KEY)
+            if entry and member.name != self._kernel.id.name and (not reachable or self._is_linked(member)):
+                yield entry
+
+    def _own_peer(self) -> Peer:
+        me = self._kernel.id
+        zone = self._kernel.config.zone or me.host
+        is_eligible = not (self.is_spare or self.is_leaving)
+        return Peer(me.name, self.replica, me.name, zone, me.incarnation, True, is_eligible, self.is_durable)
+
+    def _peer(self, member: Member) -> Peer:
+        former, entry = member.meta.get(META_KEY), member.meta.get(REPLICA_KEY) or {}
+        is_legacy = former is not None and not entry
+        is_local = self._ring.is_group and member.node.host == self._kernel.id.host
+        return Peer(
+            name=member.name,
+            replica=self.replica_of(member),
+            position=member.name,
+            zone=entry.get("zone") or member.node.host,
+            incarnation=member.node.incarnation,
+            is_reachable=self._is_linked(member) and not (is_legacy and former is False),
+            is_eligible=bool(former) if is_legacy else bool(entry) and not entry.get("spare"),
+            is_durable=entry.get("disk", False),
+            is_legacy=is_legacy,
+            has_ended=is_local and member.state is State.DOWN and member.why in _ENDED and not entry.get("disk"),
+        )
+
+    def _is_linked(self, member: Member) -> bool:
+        link = self._kernel.links.get(member.name)
+        return not member.is_out and link is not None and link.open

@@ -1,0 +1,153 @@
+"""Asks all members that lead partitions: for the keys of a store in order, for their changes, and for their health."""
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from clusterkit.actors.host import Host
+from clusterkit.core.backoff import Backoff
+from clusterkit.errors import ClusterError, NoQuorum, UsageError
+from clusterkit.runtime import now, rng, until
+from clusterkit.store.client.feed import Feed, Reader
+from clusterkit.store.client.pages import Gathering, MemberPage, Page, Scope
+from clusterkit.store.client.status import Report, StoreStatus, health_of, status_of
+from clusterkit.store.protocol.catalog import losses_of, recorded_parts
+from clusterkit.store.protocol.placement import CATALOG, PARTITIONS, copies_of
+from clusterkit.store.replication.server import StoreServer
+from clusterkit.store.replication.service import RingService
+from clusterkit.store.replication.views import CATALOG_ONLY, VIEWS, Views
+
+_FIRST_RETRY, _LAST_RETRY = 0.005, 0.25  # seconds
+_GRACE = 0.5  # seconds for a reply to arrive
+_REPORT_TIMEOUT = 2.0  # seconds
+_FIRST_TIMEOUT = 1.0  # seconds for the first reply of a member; then others may lead its partitions
+
+
+class Readers:
+    """The listings, watches and status requests of one node."""
+
+    def __init__(self, node: Host, service: RingService) -> None:
+        self._node = node
+        self._service = service
+        self._member = service.member
+        self._rng = rng(f"store readers:{node.kernel.id.name}")
+        self._feeds: dict[Scope, Feed] = {}  # of whole stores
+        self._is_closed = False
+        self.timeout = node.kernel.config.call_timeout
+        """Seconds that a quorum may take to answer."""
+
+    @property
+    def names(self) -> list[str]:
+        """The members that take part in the store and can be reached."""
+        view = self._member.view
+        return [peer.name for peer in view.peers.values() if view.is_reachable(peer.replica) or peer.is_anonymous]
+
+    async def _ask(self, name: str, method: Callable[..., Any], seconds: float, *arguments: Any) -> Any:
+        views = self._node.ref(Views, VIEWS, on=name).with_(timeout=seconds + _GRACE)
+        return await views.call(method, *arguments)
+
+    async def _ask_all(self, method: Callable[..., Any], seconds: float, *arguments: Any) -> list[Any]:
+        """Return the replies of the members that gave one."""
+        asked = (self._ask(name, method, seconds, *arguments) for name in self.names)
+        return [reply for reply in await asyncio.gather(*asked, return_exceptions=True) if isinstance(reply, list)]
+
+    # -- keys
+
+    async def page(self, scope: Scope, after: str | None, timeout: float | None = None) -> Page:
+        """Return the first keys after one, with all writes that have returned by now; no keys if it is None.
+
+        Raises `NoQuorum` if a quorum of a partition, or of the catalog, does not answer in time.
+        """
+        deadline = now() + (self.timeout if timeout is None else timeout)
+        backoff, attempt_timeout = Backoff(_FIRST_RETRY, _LAST_RETRY, self._rng), _FIRST_TIMEOUT
+        missing = [CATALOG]
+        try:
+            gathering = Gathering(await until(deadline, self._existing(scope.copies, backoff)))
+            missing = []
+            while True:
+                seconds = max(0.001, min(deadline - now(), attempt_timeout))
+                attempt_timeout *= 2
+                replies = await until(deadline, self._ask_all(Views.page, seconds, seconds, *scope, after, *missing))
+                if not (missing := gathering.add(MemberPage(*reply) for reply in replies)):
+                    return gathering.page()
+                await until(deadline, self._service.router.find(missing))
+                await until(deadline, asyncio.sleep(backoff.next()))
+        except TimeoutError:
+            silent = self._waiting_for(missing)
+            cause = f"{', '.join(silent)} did not answer" if silent else "they have no leader yet"
+            store = scope.prefix.partition("\0")[0]
+            raise NoQuorum(f"no majority of all replicas of store {store!r} in time: {cause}", silent=silent) from None
+
+    async def _existing(self, copies: int, backoff: Backoff) -> list[int]:
+        """Return the partitions that may have keys. Only the catalog's leader can say that one does not exist."""
+        parts = [part for part in recorded_parts(self._member.catalog) if copies_of(part) == copies]
+        while len(parts) < PARTITIONS:
+            try:
+                parts = await self._service.locator.call_catalog(StoreServer.partitions, "")
+                break
+            except ClusterError:
+                await asyncio.sleep(backoff.next())
+        return [part for part in parts if copies_of(part) == copies]
+
+    async def copies_in_use(self) -> list[int]:
+        """Return the numbers of copies that have partitions. Without a quick answer, this member's own catalog tells."""
+        member, locator = self._member, self._service.locator
+        parts = [*recorded_parts(member.catalog), *(p for p, replica in member.replicas.items() if replica.term.number)]
+        if member.view.reaches_quorum(locator.config(CATALOG)):
+            with suppress(ClusterError, TimeoutError):
+                parts = await until(now() + _GRACE, locator.call_catalog(StoreServer.partitions, ""))
+        return sorted({copies_of(part) for part in parts if part != CATALOG})
+
+    def _waiting_for(self, parts: Collection[int]) -> tuple[str, ...]:
+        return tuple(dict.fromkeys(name for part in parts for name in self._service.locator.waiting_for(part)))
+
+    # -- changes
+
+    async def changes(self, name: str, seconds: float, copies: int, prefixes: list[str], stamps: Sequence[int]) -> Any:
+        """Ask a member for changes, as `Views.changes` describes. Raises `ClusterError`."""
+        return await self._ask(name, Views.changes, seconds, seconds, copies, prefixes, *stamps)
+
+    async def watch(self, scope: Scope) -> Reader:
+        """Let a watcher have what is there, and then each change. Raises `NoQuorum`."""
+        if self._is_closed:
+            raise UsageError(f"node {self._node.kernel.id.name} is closing: nothing can be watched any more")
+        store = scope._replace(prefix=scope.prefix.partition("\0")[0] + "\0")
+        if (feed := self._feeds.get(store)) is None:
+            feed = self._feeds[store] = Feed(self, store, self._feeds.pop)
+        return await feed.enter(scope.prefix)
+
+    async def aclose(self) -> None:
+        """End all watches."""
+        self._is_closed = True
+        await asyncio.gather(*(feed.aclose() for feed in self._feeds.values()))
+
+    # -- health
+
+    async def status(self, scope: Scope) -> StoreStatus:
+        """Return how well a scope is replicated. A member that does not answer soon counts as down."""
+        member = self._member
+        replies, of_catalog = await asyncio.gather(
+            self._ask_all(Views.report, _REPORT_TIMEOUT, *scope),
+            self._ask_all(Views.report, _REPORT_TIMEOUT, CATALOG_ONLY, ""),
+        )
+        recorded = [part for part in recorded_parts(member.catalog) if scope.copies in (0, copies_of(part))]
+        health = dict.fromkeys(recorded) | health_of([Report(*reply) for reply in replies])
+        catalog = health_of([Report(*reply) for reply in of_catalog])
+        if self._service.locator.config(CATALOG) or 2 * len(replies) <= len(member.view.peers):
+            catalog.setdefault(CATALOG, None)
+        copies = {part: member.machine.context.copies(part) for part in (*health, CATALOG)}
+        status, own = status_of(health, member.view, copies), status_of(catalog, member.view, copies)
+        # Without the catalog, the partitions that have no record cannot be used either.
+        unrecorded = max(0, PARTITIONS - len(health)) if own.unavailable else 0
+        return replace(
+            status,
+            under_replicated=max(status.under_replicated, own.under_replicated),
+            moving=max(status.moving, own.moving),
+            unavailable=max(status.unavailable + unrecorded, own.unavailable),
+            can_stop=status.can_stop and own.can_stop,
+            survives_machine_loss=status.survives_machine_loss and own.survives_machine_loss,
+            waiting_for=self._waiting_for([part for part, found in (health | catalog).items() if found is None]),
+            losses=tuple(sorted((losses_of(member.catalog) | self._service.bookkeeper.unrecorded).values())),
+        )

@@ -1,0 +1,133 @@
+"""What the leader of the catalog does for the other members: it says which partitions exist, and records new ones.
+
+A catalog is *complete* if every partition has a record. It is not when the data comes from release 0.1, which creates partitions
+without records, or after the catalog was merged or lost its quorum. Until it is, the registrar takes a census before each answer.
+"""
+
+import asyncio
+from collections.abc import Iterable, Sequence
+
+from clusterkit.errors import NoQuorum
+from clusterkit.gossip.ring import GossipRing
+from clusterkit.runtime import entropy
+from clusterkit.store.protocol.catalog import (
+    COMPLETE,
+    RING,
+    STORE,
+    first_record,
+    is_complete,
+    pack_record,
+    record_key,
+    recorded_parts,
+    records_of,
+    text_of,
+)
+from clusterkit.store.protocol.operations import MOVED, KeyOperation
+from clusterkit.store.protocol.placement import CATALOG, USUAL_COPIES, copies_of
+from clusterkit.store.protocol.quorum import voters_of
+from clusterkit.store.protocol.replica import Replica
+from clusterkit.store.replication.member import StoreMember
+from clusterkit.store.replication.survey import Census, take_census
+
+_TIMEOUT = 1.0  # seconds for a commit
+_READ = KeyOperation("get", CATALOG, STORE)
+
+
+class Registrar:
+    """All methods raise `NoQuorum` unless this member leads the catalog and can be sure of its answer."""
+
+    def __init__(self, member: StoreMember, ring: GossipRing) -> None:
+        self._member = member
+        self._ring = ring
+        self._preparing = asyncio.Lock()
+
+    async def register(self, parts: Sequence[int]) -> list[list[bytes]]:
+        """Return the committed records of partitions. A missing one is created, with the voters that this member proposes."""
+        census = await self.prepare()
+        catalog = self._catalog()
+        new = [part for part in parts if record_key(part) not in catalog.entries]
+        self._check(census, map(copies_of, new))
+        records = {part: first_record(entropy(6).hex(), self._first_voters(part)) for part in new}
+        await self._commit([_create(record_key(part), pack_record(record)) for part, record in records.items()])
+        return [[*map(pack_record, records_of(catalog, part))] for part in parts]
+
+    async def partitions(self, replica: str) -> list[int]:
+        """Return all partitions that existed when this was called, or those whose record names a replica."""
+        census = await self.prepare()
+        catalog = self._catalog()
+        parts = recorded_parts(catalog)
+        self._check(census, {USUAL_COPIES, *map(copies_of, parts)})
+        if replica:
+            parts = [part for part in parts if any(replica in voters_of(r.sets) for r in records_of(catalog, part))]
+        await self._commit([])
+        return parts
+
+    async def prepare(self) -> Census | None:
+        """Name the store, and complete the catalog if that is possible. Return the census if it is not."""
+        member = self._member
+        async with self._preparing:
+            catalog = self._catalog()
+            if STORE not in catalog.entries:
+                await self._commit(
+                    []
+                )  # until the first configuration is committed, another member may create the store
+                await self._commit([_create(STORE, entropy(8).hex().encode())])
+            if self._ring.id not in ("", text_of(catalog, RING)):
+                await self._commit([KeyOperation("put", CATALOG, RING, self._ring.id.encode())])
+            if any(hint.store != text_of(catalog, STORE) for hint in member.presence.hints(reachable=True)):
+                raise NoQuorum("the stores of two rings are being merged")
+            if is_complete(catalog) and member.view.has_legacy:
+                await self._commit([KeyOperation("delete", CATALOG, COMPLETE)])
+            return None if is_complete(catalog) else await self._complete(catalog)
+
+    async def _complete(self, catalog: Replica) -> Census | None:
+        branch = catalog.term.branch
+        census = await take_census(self._member)
+        found = {part: tally for part, tally in census.tallies.items() if part != CATALOG}
+        operations = [
+            _create(record_key(part), pack_record(tally.branches[0].latest.tombstone()))
+            for part, tally in found.items()
+            if record_key(part) not in catalog.entries
+        ]
+        is_sure = not self._member.view.has_legacy and not (census.silent and found)
+        if is_sure:
+            operations.append(KeyOperation("put", CATALOG, COMPLETE, branch.encode()))
+        await self._commit(operations)
+        return None if is_sure else census
+
+    def _check(self, census: Census | None, copies: Iterable[int]) -> None:
+        """Raise if a partition without a record may exist on the members that have not answered."""
+        if census is None or not census.silent:
+            return
+        view = self._member.view
+        names = tuple(dict.fromkeys(map(view.member_of, census.silent)))
+        if any(census.blocked or view.may_hide_quorum(names, number) for number in copies):
+            raise NoQuorum(f"{', '.join(names)} may have partitions that no other member knows", silent=names)
+
+    def _first_voters(self, part: int) -> tuple[str, ...]:
+        """Propose the first replica set. If no member accepts replicas, because all are leaving, take the catalog's."""
+        context, view = self._member.machine.context, self._member.view
+        own = tuple(view.reachable(self._catalog().sets[0]))[: copies_of(part)]
+        wanted = context.wanted(part, ())
+        if not view.has_legacy and any(map(view.is_durable, own)):
+            wanted = tuple(filter(view.is_durable, wanted))
+        if not (wanted or own):
+            raise NoQuorum("no member accepts replicas")
+        return wanted or own
+
+    def _catalog(self) -> Replica:
+        if (leader := self._member.leaders.get(CATALOG)) is None:
+            raise NoQuorum("this member does not lead the catalog")
+        return leader.replica
+
+    async def _commit(self, operations: Sequence[KeyOperation]) -> None:
+        """Commit operations, and everything before them."""
+        leader = self._member.leaders.get(CATALOG)
+        *_, (code, _, silent, _, _) = await self._member.decide([*operations, _READ], _TIMEOUT)
+        if code >= MOVED or self._member.leaders.get(CATALOG) is not leader:
+            raise NoQuorum("the catalog has no quorum", silent=tuple(silent.split()))
+
+
+def _create(key: str, value: bytes) -> KeyOperation:
+    """Return a put that leaves an existing value as it is."""
+    return KeyOperation("put", CATALOG, key, value, version="")

@@ -1,0 +1,143 @@
+"""Connects the parts of the ring's store on one node, and answers the calls of the other members."""
+
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from itertools import starmap
+from typing import Any
+
+from clusterkit.actors.host import Host
+from clusterkit.errors import StoreError
+from clusterkit.runtime import Tasks
+from clusterkit.store.client.batcher import OnOutcomes
+from clusterkit.store.client.router import StoreRouter
+from clusterkit.store.protocol.fencing import count_keys
+from clusterkit.store.protocol.messages import Append
+from clusterkit.store.protocol.operations import KeyOperation, Outcome, limited
+from clusterkit.store.protocol.placement import CATALOG
+from clusterkit.store.protocol.records import pack_rows, unpack_rows
+from clusterkit.store.protocol.wire import PlainRequest, pack_reply, unpack_request
+from clusterkit.store.replication.bookkeeper import Bookkeeper
+from clusterkit.store.replication.calls import FastServer
+from clusterkit.store.replication.handover import HandOver
+from clusterkit.store.replication.journal import Disk
+from clusterkit.store.replication.locator import Locator
+from clusterkit.store.replication.member import StoreMember
+from clusterkit.store.replication.recovery import Recovery
+from clusterkit.store.replication.registrar import Registrar
+from clusterkit.store.replication.server import StoreServer
+
+logger = logging.getLogger("clusterkit.store")
+
+_CLAIM_TIMEOUT = 6.0  # seconds for a registration and an election
+
+
+class RingService:
+    """One node's part in the store of its ring. ``before_close`` ends the operations of the node's program."""
+
+    def __init__(self, node: Host, disk: Disk | StoreError | None, before_close: Callable[[], Awaitable[None]]) -> None:
+        self._node = node
+        self._name = node.kernel.id.name
+        self._limit = node.kernel.config.message_limit // 2
+        self._before_close = before_close
+        self._tasks = Tasks(f"store/{self._name}")
+        self.member = member = StoreMember(node, disk, self._tasks)
+        self.router = router = StoreRouter(
+            self._name, self._tasks, self._limit, self._claim_at, self._work_at, self._waiting_for
+        )
+        self.locator = Locator(node, member, router)
+        registrar = Registrar(member, node.ring)
+        self.bookkeeper = Bookkeeper(node, member, router, registrar, self._tasks)
+        self.recovery = Recovery(member, self.locator, router, self.bookkeeper)
+        self._registrar = registrar
+        self._fast = FastServer(node, {"work": self._work_fast, "append": self._append_fast})
+        self._stay = node.ring.presence.before_leave(HandOver(member, self.locator, router).run, essential=True)
+        member.update_view()
+
+    # -- for the router
+
+    async def _claim_at(self, name: str, parts: list[int], insist: bool) -> list[str]:
+        if name == self._name:
+            return await self.claim(parts, insist=insist)
+        leaders: list[str] = await self.member.calls.call(name, StoreServer.claim, _CLAIM_TIMEOUT, insist, *parts)
+        return leaders
+
+    def _work_at(self, name: str, operations: Sequence[KeyOperation], timeout: float, done: OnOutcomes) -> None:
+        if name == self._name:
+            self.member.submit(operations, timeout, done)
+        else:
+            self.member.calls.work(name, timeout, pack_rows(*operations), partial(_unpack_outcomes, done))
+
+    def _waiting_for(self, part: int) -> tuple[str, ...]:
+        return self.locator.waiting_for(part)
+
+    # -- for other members
+
+    def _work_fast(self, reply: Callable[[bytes], object], timeout: float, packed: bytes) -> None:
+        self.member.submit([*starmap(KeyOperation, unpack_rows(packed))], timeout, partial(self._reply, reply))
+
+    def _reply(self, reply: Callable[[bytes], object], outcomes: list[Outcome]) -> None:
+        reply(pack_rows(*limited(outcomes, self._limit)))
+
+    def _append_fast(self, reply: Callable[[Any], object], replica: str, leader: str, rows: bytes) -> None:
+        self.member.receive(replica, Append(leader, rows), reply)
+
+    async def answer(self, replica: str, request: PlainRequest) -> Any:
+        """Answer a request of the protocol."""
+        typed = unpack_request(request)
+        return pack_reply(typed, await self.member.answer(replica, typed))
+
+    async def work(self, timeout: float, packed: bytes) -> bytes:
+        """Decide operations, and return their outcomes."""
+        outcomes = await self.member.decide([*starmap(KeyOperation, unpack_rows(packed))], timeout)
+        return pack_rows(*limited(outcomes, self._limit))
+
+    async def claim(self, parts: Sequence[int], *, insist: bool) -> list[str]:
+        """Find the leaders of partitions, or become their leader."""
+        return await self.locator.claim(parts, insist=insist)
+
+    async def register(self, parts: Sequence[int]) -> list[list[bytes]]:
+        """Return the committed records of partitions, creating the missing ones."""
+        return await self._registrar.register(parts)
+
+    async def partitions(self, replica: str) -> list[int]:
+        """Return the partitions that exist, or those whose record names a replica."""
+        return await self._registrar.partitions(replica)
+
+    async def relay(self, name: str, method: str, timeout: float, arguments: Sequence[Any]) -> Any:
+        """Call a method of another member, for one that cannot reach it."""
+        return await self.member.calls.relay(name, method, timeout, arguments)
+
+    # -- the end
+
+    async def aclose(self) -> None:
+        """Finish writing, and release the disk."""
+        self._stay()
+        self._warn_if_last()
+        try:
+            await self._before_close()
+            self._fast.close()
+            await self.member.aclose()
+        finally:  # a slow disk may take longer than an actor has for its end
+            await self._tasks.aclose()
+
+    def _warn_if_last(self) -> None:
+        """Say that the data of a group ends with this process."""
+        member = self.member
+        others = [peer for peer in member.view.peers.values() if peer.replica != member.me]
+        if member.presence.is_durable or not self._node.ring.is_group:
+            return
+        keys = sum(count_keys(member.replicas[part]) for part in member.machine.duties if part != CATALOG)
+        if keys and not any(peer.is_eligible and not peer.has_ended for peer in others):
+            logger.warning(
+                "the last member of group %s is closing, and %d stored %s only in its memory: to keep data across restarts,"
+                ' give the node database="sqlite:///%s.db"',
+                self._node.ring.id,
+                keys,
+                "key is" if keys == 1 else "keys are",
+                self._node.ring.id,
+            )
+
+
+def _unpack_outcomes(done: OnOutcomes, packed: bytes | None) -> None:
+    done(None if packed is None else unpack_rows(packed))

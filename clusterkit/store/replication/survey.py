@@ -1,0 +1,48 @@
+"""Asks all members which partitions they have, without changing anything."""
+
+import asyncio
+from collections import defaultdict
+from typing import NamedTuple
+
+from clusterkit.store.protocol.catalog import recorded_parts, records_of
+from clusterkit.store.protocol.messages import Survey
+from clusterkit.store.protocol.placement import CATALOG, MAX_COPIES, PARTITIONS
+from clusterkit.store.protocol.replica import ReplicaStatus
+from clusterkit.store.protocol.tally import Tally
+from clusterkit.store.replication.member import StoreMember
+
+_TIMEOUT = 2.0  # seconds
+_ALL = (CATALOG, *range(PARTITIONS, (MAX_COPIES + 1) * PARTITIONS))
+
+
+class Census(NamedTuple):
+    """What the members that answered know."""
+
+    tallies: dict[int, Tally]
+    """Every partition that any of them knows, or that this member's catalog records."""
+    silent: list[str]
+    """The replicas that may have data and have not answered: members of the ring, and voters that are outside it."""
+    blocked: list[int]
+    """The partitions that cannot elect a leader."""
+
+
+async def take_census(member: StoreMember) -> Census:
+    """Ask every member that can be reached. O(members + partitions)."""
+    asked = member.view.reachable(member.view.peers)
+    request = Survey(list(_ALL))
+    replies = await asyncio.gather(
+        *(member.ask(replica, request, _TIMEOUT) for replica in asked), return_exceptions=True
+    )
+    answers = {replica: reply for replica, reply in zip(asked, replies, strict=True) if isinstance(reply, dict)}
+    found: defaultdict[int, dict[str, ReplicaStatus]] = defaultdict(dict)
+    for replica, statuses in answers.items():
+        for part, status in statuses.items():
+            found[part][replica] = status
+    view, catalog = member.view, member.catalog
+    tallies = {part: Tally(found[part], records_of(catalog, part)) for part in (*list(found), *recorded_parts(catalog))}
+    if CATALOG not in tallies and catalog is not None and catalog.sets:
+        tallies[CATALOG] = Tally({}, [catalog.status])
+    absent = [voter for tally in tallies.values() for voter in tally.missing() if not view.is_reachable(voter)]
+    silent = dict.fromkeys([*view.silent(answers), *(voter for voter in absent if not view.is_lost(voter))])
+    blocked = [part for part, tally in tallies.items() if tally.is_blocked(view)]
+    return Census(tallies, list(silent), blocked)

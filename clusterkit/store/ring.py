@@ -1,0 +1,315 @@
+"""The back end that keeps stores in the ring.
+
+A node takes part when its program uses a store, when another member does, and from its start if its state directory has
+replicas.
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable, Container
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from threading import get_ident
+from typing import Any, TypeAlias
+
+from clusterkit.actors.host import Host
+from clusterkit.actors.process import Process
+from clusterkit.errors import ClusterError, NoQuorum, StoreError, UsageError
+from clusterkit.kernel.events import StoreConflict
+from clusterkit.runtime import Tasks, clock, entropy, now, task_of
+from clusterkit.store.client.fences import read_fences
+from clusterkit.store.client.pages import Page, Scope
+from clusterkit.store.client.pending import OnOutcome, PendingOperation, report_to
+from clusterkit.store.client.status import Holding, StoreStatus, is_under_replicated
+from clusterkit.store.client.watch import Source
+from clusterkit.store.limits import MAX_VALUE, unpack
+from clusterkit.store.protocol.catalog import losses_of
+from clusterkit.store.protocol.entries import StoreEntry
+from clusterkit.store.protocol.events import Conflicted
+from clusterkit.store.protocol.fencing import NamedToken, count_keys
+from clusterkit.store.protocol.messages import Peek
+from clusterkit.store.protocol.operations import MOVED, SILENT, KeyOperation, Outcome, outcome_of
+from clusterkit.store.protocol.placement import CATALOG, copies_of
+from clusterkit.store.protocol.quorum import voters_of
+from clusterkit.store.protocol.records import unpack_entry
+from clusterkit.store.replication.directory import has_file, open_disk
+from clusterkit.store.replication.journal import Disk
+from clusterkit.store.replication.presence import META_KEY
+from clusterkit.store.replication.readers import Readers
+from clusterkit.store.replication.recovery import RecoveryPlan
+from clusterkit.store.replication.server import SERVER, StoreServer
+from clusterkit.store.replication.service import RingService
+from clusterkit.store.replication.views import VIEWS, Views
+
+OpenDisk: TypeAlias = Callable[[], Awaitable[Disk | StoreError | None]]
+logger = logging.getLogger("clusterkit.store")
+
+_GATHER = 1.0  # seconds to wait for the other members before a store may be created
+_POLL = 0.01  # seconds
+_PEEK_TIMEOUT = 1.0  # seconds
+OVERHEAD = 4_096  # bytes of a message besides one value
+
+
+class RingBackend:
+    """Implements `clusterkit.store.backend.Backend`. ``merges`` has the stores whose readers merge siblings."""
+
+    service: RingService
+    """Set when the node takes part, as are the next two."""
+    _readers: Readers
+    _views: Views
+
+    def __init__(self, node: Host, merges: Container[str]) -> None:
+        self._node = node
+        self._kernel = node.kernel
+        self.max_value = min(MAX_VALUE, self._kernel.config.message_limit - OVERHEAD)
+        self.operations: Counter[tuple[str, int]] = Counter()
+        self._directory = node.ring.state_directory
+        self._server: Process | None = None
+        self._tasks = Tasks(f"stores/{self._kernel.id.name}")
+        self._retries = Tasks(f"stores/{self._kernel.id.name}", self._tasks, logged=False)
+        self._gathering: asyncio.Task[None] | None = None
+        self._merges = merges
+        self._now = clock()
+        self._has_service = self._has_gathered = self._is_closing = self._is_closed = False
+        self._is_open = False  # for operations, without further checks
+        self._prefix = b""  # of the write ids of this node, drawn for the first one
+        self._numbers = count(1)
+        node.ring.presence.follow(self._member_changed)
+        if has_file(self._directory):
+            self._begin(partial(open_disk, self._directory, self._kernel.id.name))
+
+    # -- taking part
+
+    @property
+    def is_used(self) -> bool:
+        """Whether this node takes part in the stores of its ring: all members do as soon as one uses them."""
+        return self._server is not None
+
+    def _member_changed(self, name: str) -> None:
+        if name == self._kernel.id.name:
+            self._is_open = self._is_open and not self._node.ring.exclusion
+        elif self._server is None and not self._is_closing:
+            member = self._node.ring.member(name)
+            if member is not None and META_KEY in member.meta:
+                self._begin(self._try_disk)
+
+    def _begin(self, open_disk: OpenDisk) -> Process:
+        """Take part from now on: the actor opens the disk first."""
+        if self._server is None:
+            self._server = self._node.spawn(StoreServer(partial(self._open, open_disk)), SERVER)
+        return self._server
+
+    async def _open(self, open_disk: OpenDisk) -> RingService:
+        self.service = service = RingService(self._node, await open_disk(), self._end)
+        service.member.on(Conflicted, self._conflicted)
+        self._readers = Readers(self._node, service)
+        self._views = Views(service.member, self._kernel.config.message_limit // 2)
+        self._node.spawn(self._views, VIEWS)
+        self._has_service = True
+        return service
+
+    async def _try_disk(self) -> Disk | StoreError | None:
+        """Open the disk of a node that runs already. If that fails, the node continues without replicas."""
+        try:
+            return await open_disk(self._directory, self._kernel.id.name)
+        except ClusterError as error:
+            logger.error("this node holds no replicas until it is restarted: %s", error)
+            return error if isinstance(error, StoreError) else StoreError(str(error))
+
+    async def _ready(self, timeout: float | None = None) -> None:
+        """Take part, and wait while this node is outside its ring. Raises `NoQuorum` if that takes too long."""
+        deadline = now() + (self._kernel.config.call_timeout if timeout is None else timeout)
+        await self._take_part()
+        while reason := self._node.ring.exclusion:
+            if now() >= deadline or self._is_closed:
+                raise NoQuorum(
+                    f"node {self._kernel.id.name} {reason}, and does not answer alone; nothing was read or written",
+                    silent=self.service.locator.waiting_for(CATALOG),
+                )
+            await asyncio.sleep(_POLL)
+        if not self._has_gathered:
+            self._gathering = self._gathering or self._tasks.spawn(self._gather(), "members")
+            await asyncio.wait([self._gathering])
+        self._is_open = not (self._is_closed or self._node.ring.exclusion)
+
+    async def _take_part(self) -> None:
+        if self._is_closed:
+            raise UsageError(f"node {self._kernel.id.name} is closing or closed: its stores are over")
+        self._kernel.check_loop()
+        if not self._has_service:
+            await asyncio.shield(self._begin(self._try_disk).started)
+
+    async def _gather(self) -> None:
+        """Wait until the other members take part too, so that there is one store, replicated from its first write on."""
+        member, deadline = self.service.member, now() + _GATHER
+        while now() < deadline and (member.presence.unpublished() or self._node.ring.is_discovering):  # noqa: ASYNC110 - once
+            await asyncio.sleep(_POLL)
+        member.update_view()
+        self._has_gathered = True
+
+    def _conflicted(self, conflict: Conflicted) -> None:
+        """Report that a key has several values, unless its readers merge them."""
+        store, _, key = conflict.key.partition("\0")
+        if store not in self._merges and self._kernel.events.wants(StoreConflict):
+            self._kernel.events.notify(StoreConflict(store, key, _values_of(conflict.entry)))
+
+    # -- one key
+
+    def new_request(self) -> bytes:
+        """Return an id for a write."""
+        if not self._prefix:
+            self._prefix = entropy(6)
+        return self._prefix + next(self._numbers).to_bytes(6)
+
+    async def do(self, operation: KeyOperation, timeout: float | None = None) -> Outcome:
+        """Do an operation wherever its partition is led. Raises `NoQuorum`, or `StoreError` if all depends on a failed disk."""
+        deadline = self._now() + (self._kernel.config.call_timeout if timeout is None else timeout)
+        if not self._is_open or get_ident() != self._kernel.home.thread or task_of(self._kernel.loop) is None:
+            await self._ready(timeout)
+        sent = self._kernel.loop.create_future()
+        outcome: Outcome | None = await sent if self.service.router.send(operation, deadline, sent) else None
+        if outcome is None or outcome[0] >= MOVED:
+            return await self._try_again(operation, deadline, outcome)
+        self.operations[operation.kind, outcome[0]] += 1
+        return outcome
+
+    async def _try_again(self, operation: KeyOperation, deadline: float, outcome: Outcome | None) -> Outcome:
+        self._check_disk(is_sent=outcome is not None)
+        try:
+            outcome = await self.service.router.try_again(operation, deadline, outcome)
+        except NoQuorum as error:
+            self.operations[operation.kind, SILENT] += 1
+            self._check_disk(is_sent=error.executed == "maybe")
+            raise
+        self.operations[operation.kind, outcome[0]] += 1
+        return outcome
+
+    def _check_disk(self, *, is_sent: bool) -> None:
+        """Raise the error of this node's disk, if no other member has replicas either."""
+        member = self.service.member
+        if (failure := member.failure) is not None and not any(map(member.view.is_candidate, member.view.peers)):
+            raise StoreError(str(failure), reason=failure.reason, executed="maybe" if is_sent else "no")
+
+    def submit(self, operation: KeyOperation, timeout: float, callback: OnOutcome) -> None:
+        """Start what `do` does, on the node's loop. ``callback`` gets the outcome or the error later, and must not raise."""
+        pending = PendingOperation(operation, self._now() + timeout, callback, self._tried)
+        if not (self._is_open and self.service.router.send(operation, pending.deadline, pending)):
+            report_to(callback, self._retries.spawn(self.do(operation, timeout), "operation"))
+
+    def _tried(self, pending: PendingOperation, outcome: Outcome) -> None:
+        if outcome[0] < MOVED:
+            self.operations[pending.operation.kind, outcome[0]] += 1
+            pending.callback(outcome)
+        else:
+            again = self._try_again(pending.operation, pending.deadline, outcome)
+            report_to(pending.callback, self._retries.spawn(again, "operation"))
+
+    async def stale(self, part: int, key: str) -> Outcome:
+        """Read a key from any one replica. If none is known to have the partition, only a quorum can say that it is missing."""
+        if not self._is_open:
+            await self._ready()
+        member = self.service.member
+        if (replica := member.machine.readable(part)) is not None:
+            return outcome_of(replica.entries.get(key), 0.0)
+        for voter in member.view.reachable(voters_of(self.service.locator.config(part))):
+            with suppress(ClusterError):
+                if found := await member.ask(voter, Peek(part, key), _PEEK_TIMEOUT):
+                    return outcome_of(unpack_entry(found[0], 0.0) if found[0] else None, 0.0)
+        return await self.do(KeyOperation("get", part, key))
+
+    # -- many keys
+
+    async def page(self, scope: Scope, after: str, timeout: float | None = None) -> Page:
+        """Return the first keys after one."""
+        await self._ready(timeout)
+        return await self._readers.page(scope, after, timeout)
+
+    async def fences(self, copies: int, after: str, timeout: float | None = None) -> list[NamedToken]:
+        """Return the first fences after one."""
+        return await read_fences(self.page, self.do, copies, after, timeout)
+
+    async def watch(self, scope: Scope) -> Source:
+        """Begin to watch the keys of a scope."""
+        await self._ready()
+        return await self._readers.watch(scope)
+
+    async def copies_in_use(self) -> list[int]:
+        """Return the values of ``copies`` under which keys may be stored."""
+        await self._ready()
+        return await self._readers.copies_in_use()
+
+    # -- for operators
+
+    async def status(self, scope: Scope) -> StoreStatus:
+        """Return how well the keys of a scope are replicated."""
+        await self._take_part()
+        return await self._readers.status(scope)
+
+    def holding(self) -> Holding | None:
+        """Count what this node holds; None if it takes no part. O(partitions)."""
+        if not self._has_service:
+            return None
+        member = self.service.member
+        held = [r for part, r in member.replicas.items() if part != CATALOG and member.me in voters_of(r.sets)]
+        led = [leader for leader in member.leaders.values() if leader.part != CATALOG]
+        return Holding(
+            keys=sum(map(count_keys, held)),
+            keys_led=sum(count_keys(leader.replica) for leader in led),
+            partitions=len(held),
+            partitions_led=len(led),
+            under_replicated=sum(
+                is_under_replicated(member.view, one.part, copies_of(one.part), one.replica.sets, one.acknowledged)
+                for one in led
+            ),
+            forced=self.service.bookkeeper.losses,
+        )
+
+    async def recovery_plan(self) -> RecoveryPlan:
+        """Return what `recover` would give up."""
+        await self._ready()
+        return await self.service.recovery.plan()
+
+    async def recover(self, plan: RecoveryPlan, timeout: float) -> None:
+        """Give up the replicas of a plan."""
+        await self._ready()
+        await self.service.recovery.recover(plan, timeout)
+
+    async def acknowledge_losses(self) -> None:
+        """Remove the recorded losses from the status."""
+        await self._ready()
+        unrecorded = self.service.bookkeeper.unrecorded
+        keys = [*losses_of(self.service.member.catalog), *unrecorded]
+        unrecorded.clear()
+        for key in keys:
+            await self.service.router.try_again(
+                KeyOperation("delete", CATALOG, key), now() + self._readers.timeout, None
+            )
+
+    # -- the end
+
+    async def aclose(self) -> None:
+        """End listings and watches. Single operations continue, since actors may save their state when they stop."""
+        self._is_closing = True
+        if self._has_service:
+            self._views.close()
+            await self._readers.aclose()
+        else:
+            await self._end()
+
+    async def _end(self) -> None:
+        """Take no more operations: all actors of the program have stopped."""
+        self._is_closed = True
+        self._is_open = False
+        if self._has_service:
+            self.service.router.close()
+        await self._retries.aclose()
+        await self._tasks.aclose()
+
+
+def _values_of(entry: StoreEntry) -> tuple[Any, ...]:
+    try:
+        return tuple(unpack(version.packed) for version in (entry, *entry.siblings))
+    except UsageError:
+        return ()
