@@ -48,7 +48,8 @@ async def test_a_worker_keeps_no_port_and_no_connection_of_a_killed_parent(start
 @pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize("story", STORIES)
 async def test_a_program_that_forks_beside_its_node(story: str, loop: str) -> None:
-    command = (sys.executable, "-W", "error", "-m", "tests.integration.forking_stories", story, loop)
+    warnings = ("-W", "error", "-W", "ignore:This process:DeprecationWarning")  # of forks with threads, from 3.12 on
+    command = (sys.executable, *warnings, "-m", "tests.integration.forking_stories", story, loop)
     process = await asyncio.create_subprocess_exec(
         *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
     )

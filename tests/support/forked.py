@@ -99,8 +99,13 @@ class Popen(subprocess.Popen[Any]):
         return self._ended(self.pid, flags)
 
     def _internal_poll(self, _deadstate: int | None = None) -> int | None:
-        code: int | None = super()._internal_poll(_deadstate, self._ended)  # type: ignore[misc]
-        return code
+        if self.returncode is None and self._waitpid_lock.acquire(blocking=False):
+            try:
+                if self.returncode is None and (ended := self._ended(self.pid, os.WNOHANG))[0]:
+                    self._handle_exitstatus(ended[1])
+            finally:
+                self._waitpid_lock.release()
+        return self.returncode
 
 
 def run(
