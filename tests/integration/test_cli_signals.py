@@ -70,8 +70,9 @@ def test_a_signal_during_a_join_ends_it_in_order(tmp_path: Path, program: list[s
 
 
 def test_a_signal_before_the_node_stands_ends_process_1(tmp_path: Path) -> None:
-    program = AS_FIRST.replace("main()", "import clusterkit.cli.main as cli; cli.run = lambda _: input(); main()")
-    program = program.replace("cli.run = lambda _: input()", "cli.run = lambda _: (print('here', flush=True), input())")
+    # Short sleeps: a signal that arrives just before a blocking call is handled only when that call returns.
+    wait = "lambda _: (print('here', flush=True), [time.sleep(0.1) for _ in range(3000)])"
+    program = AS_FIRST.replace("main()", f"import time, clusterkit.cli.main as cli; cli.run = {wait}; main()")
     with start(tmp_path, ["-c", WITHOUT_DEFAULT + program]) as process:
         read_until(process, "here")
         process.send_signal(signal.SIGTERM)
