@@ -164,6 +164,7 @@ WHEN = {
     "etcd_password": "with `etcd_user`",
     "etcd_ca": "the etcd has certificates of a private CA",
     "etcd_cert": "the etcd runs with `--client-cert-auth`",
+    "zone": "several hosts fail together, or one machine has several addresses",
     "etcd_key": "with `etcd_cert`",
     "drain_timeout": "handlers take longer to finish; let systemd or Kubernetes wait longer than this",
     "tracebacks": "other members must not see your code",

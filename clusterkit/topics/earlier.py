@@ -49,7 +49,7 @@ class EarlierMessages:
         limit, now = min(limit, self._kernel.config.message_limit), self._kernel.loop.time()
         is_complete = not self._history.has_forgotten(topic)
         if end:
-            kept = self._history.topics.get(topic, ())
+            kept = list(self._history.topics.get(topic, ()))
             is_complete &= bool(kept) and kept[0].position <= after  # else new messages may have displaced some
             messages = [message for message in kept if after < message.position <= end]
         else:

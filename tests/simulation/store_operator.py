@@ -29,6 +29,7 @@ from clusterkit.store.replication.bookkeeper import Bookkeeper
 from clusterkit.store.replication.presence import REPLICA_KEY
 from clusterkit.store.store import key_places
 from clusterkit.testing import Conditions, SimCluster
+from clusterkit.testing.machine import here
 from clusterkit.testing.sim_cluster import Crashed
 from tests.simulation.store_rules import MISSING, Evidence, act, disks_for, not_linearizable, unfinished
 
@@ -54,6 +55,7 @@ class Operator:
         self.ever_started: set[str] = set()
         self.is_idle = False
         self._actions = actions
+        self._eager: set[str] = set()
         self._numbers = count()
         latency = chance.choice((0.0005, 0.005, 0.02))
         config = Config(call_timeout=2.0, watchdog=None, auto_remove_after=chance.choice((None, AUTO_REMOVE)))
@@ -72,11 +74,19 @@ class Operator:
     async def _app(self, node: Node) -> None:
         node.ring.belong_to_group([self.sim.address(name) for name in NAMES if name != node.id.name])
         node.ring.on(MemberRemoved, lambda event: self.removed.add(event.member.name))
+        if node.id.name in self._eager:  # its first request arrives while it is joining
+            self._eager.remove(node.id.name)
+            here().spawn(self._read(node, KEYS[0]))
 
-    async def start(self, *names: str) -> None:
+    async def _read(self, node: Node, key: str):
+        return await self.evidence.history.record(
+            node.id.name, f"{key} read", None, node.store("carts").get(key, MISSING)
+        )
+
+    async def start(self, *names: str, seeds=None) -> None:
         self.note("start", *names)
         self.ever_started.update(names)
-        seeds = sorted({*self.running, *names})
+        seeds = seeds or sorted({*self.running, *names})
         await asyncio.gather(*(self.sim.start(name, seeds=[seed for seed in seeds if seed != name]) for name in names))
 
     async def stop(self, *names: str, how: str = "") -> None:
@@ -157,7 +167,11 @@ class Operator:
 
     async def grow(self) -> None:
         names = self.some(self.stopped, 3)
-        await self.start(*names)
+        seeds = [
+            name for name in self.running if self._knows_store(self.sim[name]) and not self.sim[name].ring.exclusion
+        ]
+        self._eager.update(names if seeds else ())
+        await self.start(*names, seeds=seeds)
         if self.chance.random() < 0.5:
             await self.wait()
             await self.split(names)
@@ -267,10 +281,7 @@ class Operator:
         self.problems += left
         name = self.chance.choice(self.running)
         for key in KEYS:
-            read = self.evidence.history.record(
-                name, f"{key} read", None, self.sim[name].store("carts").get(key, MISSING)
-            )
-            if await self.sim.run(name, read) is None:
+            if await self.sim.run(name, self._read(self.sim[name], key)) is None:
                 self.problems.append(f"{key} cannot be read in the end")
 
     def _unfinished(self) -> list[str]:

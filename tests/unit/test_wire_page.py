@@ -506,7 +506,7 @@ def test_the_limits_are_the_defaults() -> None:
     default = Config(value_limit=Config().large_limit)
     elsewhere = {"timers", "auto_remove_after", "tracebacks", "watchdog"}  # docs/membership.md, 6.3, docs/telemetry.md
     elsewhere |= {"lock_lease", "voters", "etcd"}  # docs/locks.md
-    elsewhere |= {"etcd_user", "etcd_password", "etcd_ca", "etcd_cert", "etcd_key"}
+    elsewhere |= {"etcd_user", "etcd_password", "etcd_ca", "etcd_cert", "etcd_key", "zone"}
     assert set(told) == {field.name for field in fields(Config)} - elsewhere
     for name, text in told.items():
         assert float(text.split()[0].replace(",", "")) == getattr(default, name), name

@@ -15,7 +15,6 @@ An election ends in one of four ways. Only the last can lose data.
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import zip_longest
 from typing import Any
 
 from clusterkit.store.protocol.context import Context
@@ -116,7 +115,8 @@ class Elections:
                 self._unsent[replica, candidate.insist].append(candidate)
 
     def _prepared(self, voter: str, batch: list[Candidate], votes: Sequence[ReplicaStatus | Refusal] | None) -> None:
-        for candidate, vote in zip_longest(batch, votes or ()):
+        for place, candidate in enumerate(batch):
+            vote = votes[place] if votes else None
             if self.candidates.get(candidate.part) is not candidate or candidate.is_won:
                 continue
             del candidate.awaited[voter]

@@ -4,7 +4,7 @@ from functools import partial
 
 from clusterkit.errors import StoreError
 from clusterkit.gossip.state_directory import StateDirectory
-from clusterkit.runtime import entropy, environment, in_thread
+from clusterkit.runtime import entropy, environment, in_thread, uninterrupted
 from clusterkit.store.replication.journal import Disk
 from clusterkit.store.replication.replica_file import FILE, ReplicaFile
 
@@ -15,6 +15,7 @@ def has_file(directory: StateDirectory) -> bool:
     return path is not None and any((path / name).exists() for name in (FILE, f"{FILE}-wal"))
 
 
+@uninterrupted  # a thread opens and locks the file, and a thread cannot be cancelled
 async def open_disk(directory: StateDirectory, name: str) -> Disk | None:
     """Open the file of a state directory, or create it; return None without a directory. Raises `StoreError`, `StateError`.
 

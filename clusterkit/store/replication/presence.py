@@ -73,6 +73,7 @@ class StorePresence:
         """The replicas that an operator has given up here, and when."""
         self.storeless: dict[str, int] = {}
         """Members of a release without stores, with their incarnations."""
+        self._published: dict[str, Any] = {}
         self._kernel = kernel
         self._ring = ring
         self._order = _Order(ring, {})
@@ -86,8 +87,12 @@ class StorePresence:
         fields = {"id": self.replica, "disk": self.is_durable, "spare": self.is_spare or self.is_leaving}
         entry = {name: value for name, value in (fields | {"zone": self._kernel.config.zone}).items() if value}
         extras = {"store": self.hint and list(self.hint), "given up": [*map(digest_of, self.given_up)]}
+        values = {META_KEY: former, REPLICA_KEY: entry | {name: value for name, value in extras.items() if value}}
+        if values == self._published:
+            return
+        self._published = values
         try:
-            self._ring.presence.put_all({META_KEY: former, REPLICA_KEY: entry | {k: v for k, v in extras.items() if v}})
+            self._ring.presence.put_all(values)
         except UsageError as error:
             logger.warning("this node cannot tell the others all about its store: %s", error)
             self._ring.presence.put_all({META_KEY: former, REPLICA_KEY: entry})
