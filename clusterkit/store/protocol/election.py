@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any
 
 from clusterkit.store.protocol.context import Context
-from clusterkit.store.protocol.entries import ReplicaSets, Term
+from clusterkit.store.protocol.entries import NO_CLOCK, ReplicaSets, Term
 from clusterkit.store.protocol.events import Campaigned, Conflicted, Forced, Seed
 from clusterkit.store.protocol.follower import promise
 from clusterkit.store.protocol.history import History
@@ -39,11 +39,13 @@ _GRACE = 0.01  # seconds for the promises that are not needed, which may bring a
 class Candidate:
     """One election."""
 
-    def __init__(self, part: int, number: int, seed: Seed, deadline: float, *, insist: bool) -> None:
+    def __init__(self, part: int, number: int, seed: Seed, deadline: float, needed: str, *, insist: bool) -> None:
         self.part = part
         self.number = number
         self.seed = seed
         self.deadline = deadline
+        self.needed = needed
+        """A replica of another branch. Its promise is awaited even after a quorum's, or the merge would be left out."""
         self.insist = insist
         self.tokens: list[Any] = []
         self.asked: dict[str, None] = {}
@@ -70,7 +72,7 @@ class Elections:
         self._refused_at: dict[int, int] = {}  # the highest term that a replica has promised instead
         self._unsent: defaultdict[tuple[str, bool], list[Candidate]] = defaultdict(list)
 
-    def start(self, part: int, seed: Seed, token: Any = None, *, insist: bool = False) -> None:
+    def start(self, part: int, seed: Seed, token: Any = None, *, insist: bool = False, needed: str = "") -> None:
         """Start an election, or join the running one. With a ``token`` its end is reported as `Campaigned`."""
         context = self._context
         if part in self._leadership.leaders:
@@ -81,13 +83,14 @@ class Elections:
         if is_new := candidate is None:
             known = [context.replica(part).promised[0], *(status.term.number for status in seed.statuses)]
             number = max(*known, self._refused_at.pop(part, 0)) + 1
-            candidate = self.candidates[part] = Candidate(part, number, seed, context.now + _TIMEOUT, insist=insist)
+            candidate = Candidate(part, number, seed, context.now + _TIMEOUT, needed, insist=insist)
+            self.candidates[part] = candidate
         assert candidate is not None
         if token is not None:
             candidate.tokens.append(token)
         if is_new:
             sets = [voters for status in (context.replica(part).status, *seed.statuses) for voters in status.sets]
-            self._ask(candidate, [*voters_of(tuple(sets)), *context.wanted(part, ())])
+            self._ask(candidate, [*voters_of(tuple(sets)), *context.wanted(part, ()), needed or context.me])
             self._count(candidate)
 
     def flush(self) -> None:
@@ -136,7 +139,7 @@ class Elections:
         lost = () if is_quorate or candidate.refusal else self._lost(candidate, tally)
         if lost:
             self._ask(candidate, view.peers)
-        if is_quorate:
+        if is_quorate and candidate.needed not in candidate.awaited:
             candidate.deadline = min(candidate.deadline, context.now + _GRACE)
         if candidate.awaited and context.now < candidate.deadline:
             context.wake_at(candidate.deadline)
@@ -156,6 +159,8 @@ class Elections:
     def _lost(self, candidate: Candidate, tally: Tally) -> tuple[str, ...]:
         if candidate.part == CATALOG and candidate.seed.may_create and not tally.branches:
             return ()  # a store is never created by force
+        if not tally.branches and has_quorum(tally.sets, candidate.promises):
+            return ()  # it has not begun, and only waits for its record to be committed
         return tally.lost(self._context.view)
 
     def _may_force(self, candidate: Candidate, tally: Tally, lost: Sequence[str]) -> bool:
@@ -202,7 +207,10 @@ class Elections:
         self._read(candidate, tally, sources, True)
 
     def _read(self, candidate: Candidate, tally: Tally, sources: list[str], has_succeeded: bool) -> None:
-        """Read the last of the sources. The first one, which comes last, replaces this member's own replica."""
+        """Read the last of the sources. The first one, which comes last, replaces this member's own replica.
+
+        If the own replica is ahead of that one, it is merged instead. So a tombstone can continue from older data.
+        """
         context = self._context
         own = context.replica(candidate.part)
         if not has_succeeded:
@@ -213,7 +221,7 @@ class Elections:
         else:
             *rest, source = sources
             then = partial(self._read, candidate, tally, rest)
-            if rest:
+            if rest or (own.status.is_ahead_of(tally.sources[source]) and (candidate.lost or own.status.has_data)):
                 candidate.others.append(Replica())
                 Transfer(context, candidate.part, source, candidate.others[-1], then).start()
             elif own.last != tally.sources[source].last:
@@ -230,7 +238,8 @@ class Elections:
         del self.candidates[part]
         self.missing.pop(part, None)
         branch, sets = self._plan(candidate, tally)
-        clock = replica.status.history
+        # A tombstone's clock covers values that it does not have. A later merge would take them for deleted.
+        clock = replica.status.history if replica.status.has_data else NO_CLOCK
         positions = {
             voter: status.last
             for voter, status in candidate.promises.items()

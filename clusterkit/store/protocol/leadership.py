@@ -29,8 +29,8 @@ class Leadership:
     def __init__(self, context: Context, wall: Callable[[], float]) -> None:
         self.leaders: dict[int, Leader] = {}
         self.streams: dict[str, Stream] = {}
-        self.branches: dict[int, ReplicaStatus] = {}
-        """Other branches that leaders have met and stepped down for. The next election merges them."""
+        self.branches: dict[int, tuple[str, ReplicaStatus]] = {}
+        """The replicas of other branches that leaders have met and stepped down for. The next election merges them."""
         self._context = context
         self._wall = wall
         self._clock = HybridClock()
@@ -75,9 +75,9 @@ class Leadership:
         leader.replica.promise(*refusal)
         self._context.changed(leader.part)
 
-    def _met_branch(self, leader: Leader, status: ReplicaStatus) -> None:
+    def _met_branch(self, leader: Leader, follower: str, status: ReplicaStatus) -> None:
         self.step_down(leader.part)
-        self.branches[leader.part] = status
+        self.branches[leader.part] = follower, status
 
     # -- followers
 
@@ -91,14 +91,12 @@ class Leadership:
             self._unflushed[follower] = None
 
     def disconnect(self, leader: Leader, follower: str) -> None:
-        """Stop replicating a partition to a follower."""
-        if (progress := leader.progress.get(follower)) is not None:
-            self.streams[follower].disconnect(progress)
+        """Stop replicating a partition to a connected follower."""
+        self.streams[follower].disconnect(leader.progress[follower])
 
     def drop_follower(self, follower: str) -> None:
         """Stop replicating anything to a follower, which cannot be reached or has restarted."""
-        if (stream := self.streams.pop(follower, None)) is not None:
-            stream.close()
+        self.streams.pop(follower).close()
 
     def confirm(self, leader: Leader, follower: str) -> None:
         """Remind a follower of its leader. If it no longer follows, its refusal makes the leader bring it up to date."""
@@ -240,8 +238,7 @@ class Leadership:
         if self._unflushed:
             followers, self._unflushed = self._unflushed, {}
             for follower in followers:
-                if (stream := self.streams.get(follower)) is not None:
-                    stream.flush()
+                self.streams[follower].flush()
         if self._unsaved:
             indexes = [(leader, leader.index) for leader in self._unsaved]
             self._unsaved.clear()

@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import Any, assert_never
+from typing import Any
 
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.store.protocol import follower, transfer
@@ -51,7 +51,6 @@ from clusterkit.store.protocol.messages import (
     ReadLog,
     ReadOldest,
     ReadStatus,
-    ReadValues,
     Release,
     Request,
     Survey,
@@ -202,9 +201,7 @@ class StoreMachine:
                 return transfer.read_log(part, replica, after, now)
             case ReadKeys(_, after):
                 return transfer.read_keys(replica, after)
-            case ReadValues(_, keys):
-                return transfer.read_values(replica, keys, now)
-        assert_never(request)
+        return transfer.read_values(replica, request.keys, now)
 
     def _invite(self, part: int, replica: str) -> None:
         if (leader := self.leadership.leaders.get(part)) is not None:
@@ -297,7 +294,8 @@ class StoreMachine:
         if part in self.elections.candidates:
             return None
         if (branch := self.leadership.branches.pop(part, None)) is not None:
-            self.elections.start(part, Seed([branch.tombstone()]), insist=True)
+            holder, status = branch
+            self.elections.start(part, Seed([status.tombstone()]), insist=True, needed=holder)
             return None
         is_voter, has_leader = context.me in voters_of(replica.sets), bool(self.leader_of(part))
         is_learner = part == CATALOG and not is_voter and part not in self.duties

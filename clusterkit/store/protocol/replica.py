@@ -244,3 +244,11 @@ class ReplicaStatus(NamedTuple):
         """Return whether this is another branch, which has merged or continued all that the other status has."""
         branch = other.term.branch
         return self.term.branch != branch and History(self.history).includes(History(other.history), branch)
+
+    def is_foreign_to(self, other: "ReplicaStatus") -> bool:
+        """Return whether it has changes of another branch, which would be lost if the other replica overwrote it."""
+        return self.has_data and self.term.branch != other.term.branch and not other.supersedes(self)
+
+    def is_ahead_of(self, other: "ReplicaStatus") -> bool:
+        """Return whether it would lose a term or a change that matters if it became equal to the other replica."""
+        return self.rank > other.rank if self.term.branch == other.term.branch else self.is_foreign_to(other)

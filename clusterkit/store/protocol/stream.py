@@ -38,7 +38,7 @@ class StreamHooks(NamedTuple):
 
     acknowledged: Callable[[Leader], object]
     outvoted: Callable[[Leader, Refusal], object]
-    met_branch: Callable[[Leader, ReplicaStatus], object]
+    met_branch: Callable[[Leader, str, ReplicaStatus], object]
     may_rest: Callable[[], bool]
 
 
@@ -58,10 +58,6 @@ class Stream:
         self._downloads = 0
         self._is_preparing = self._is_sending = self._has_appended = False
         self._retry_after = _FIRST_RETRY
-
-    def __bool__(self) -> bool:
-        """Return whether any partition uses it."""
-        return bool(self._all)
 
     # -- partitions
 
@@ -145,8 +141,8 @@ class Stream:
                 continue
             if isinstance(vote, Refusal):
                 self._hooks.outvoted(leader, vote)
-            elif is_foreign(vote, leader.replica.status):
-                self._hooks.met_branch(leader, vote)
+            elif vote.is_foreign_to(leader.replica.status):
+                self._hooks.met_branch(leader, self.follower, vote)
             else:
                 self._behind[progress] = vote.last
         self.flush()
@@ -247,8 +243,3 @@ class Stream:
         if load >= BUSY and not (was_needed or self._behind or self._unknown) and self._hooks.may_rest():
             self.resume_at = self._context.now + REST
         self.flush()
-
-
-def is_foreign(other: ReplicaStatus, own: ReplicaStatus) -> bool:
-    """Return whether a replica has changes of another branch, which would be lost if it were overwritten."""
-    return other.has_data and other.term.branch != own.term.branch and not own.supersedes(other)

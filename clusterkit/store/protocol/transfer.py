@@ -67,8 +67,8 @@ class Transfer:
         last = LogPosition(self._changes[-1].term, self._changes[-1].stamp) if self._changes else self._first
         if last != status.last:
             self._ask(ReadLog(self._part, last), self._got_log)
-        elif status.term.branch == self._target.term.branch and status.term.ballot < self._target.term.ballot:
-            self._on_done(False)  # a late request of a deposed leader
+        elif self._target.status.is_ahead_of(status):
+            self._on_done(False)  # a `Download` that has arrived late
         else:
             self._install(status)
 

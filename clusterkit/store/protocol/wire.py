@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from itertools import chain
-from typing import Any, NamedTuple, assert_never
+from typing import Any, NamedTuple
 
 from clusterkit.errors import UsageError
 from clusterkit.store.protocol.messages import (
@@ -124,6 +124,4 @@ def unpack_reply(request: Request, plain: Any) -> Any:
             return LogPage(None) if plain is None else LogPage(unpack_status(plain[0]), plain[1])
         case TakeOver() | Download() | Release() | Offer():
             return True
-        case Adopt() | Append() | ReadKeys() | ReadValues() | Peek():
-            return plain
-    assert_never(request)
+    return plain
