@@ -1,0 +1,106 @@
+"""What a view says about replicas, and where it proposes to put them."""
+
+import pytest
+
+from clusterkit.store.protocol.placement import (
+    CATALOG,
+    Peer,
+    View,
+    copies_of,
+    digest_of,
+    memory_replica,
+    parts_of,
+    placeholder,
+    ring_key_of,
+)
+from tests.unit.store.protocol.cluster import PART, A, B, Belief, C, D, X, Y
+
+
+def peer(replica, **fields):
+    name = replica.partition("/")[0]
+    return Peer(name, replica, name, **{"is_durable": "/d" in replica} | fields)
+
+
+def view(*peers, removed=0, given_up=()):
+    positions = [one.position for one in peers]
+    return View(peers[0].replica, peers, lambda _: positions, lambda _: removed, [*map(digest_of, given_up)])
+
+
+def test_stores_with_different_copies_have_their_own_partitions_at_the_same_places():
+    assert {copies_of(part) for part in parts_of(2)} == {2}
+    assert [*map(ring_key_of, parts_of(2))] == [*map(ring_key_of, parts_of(3))]
+
+
+def test_a_disk_is_lost_only_when_it_is_given_up_and_away():
+    assert not view(peer(A), removed=9).is_lost(B)
+    assert not view(peer(A), peer(B), given_up=[B]).is_lost(B)
+    assert view(peer(A), peer(B, is_reachable=False), given_up=[B]).is_lost(B)
+
+
+@pytest.mark.parametrize(
+    ("others", "removed", "is_lost"),
+    [
+        ([peer("y/m5", is_reachable=False)], 0, False),
+        ([peer("y/m5", has_ended=True)], 0, True),
+        ([], 0, False),
+        ([], 4, False),
+        ([], 5, True),
+        ([peer("y/m4", incarnation=4)], 0, False),
+        ([peer("y/m6", incarnation=6)], 0, True),
+        ([peer(placeholder("y"), incarnation=5)], 0, False),
+        ([peer(placeholder("y"), incarnation=6)], 0, True),
+    ],
+)
+def test_memory_is_lost_only_when_its_process_has_ended_or_was_removed(others, removed, is_lost):
+    assert view(peer(X), *others, removed=removed).is_lost(memory_replica("y", 5)) == is_lost
+
+
+def test_a_replica_of_the_first_release_is_taken_to_be_of_this_members_kind():
+    assert view(peer(A)).is_durable("old/5f")
+    assert not view(peer(X)).is_durable("old/5f")
+
+
+def test_a_member_of_the_first_release_answers_for_its_replica_while_it_leaves():
+    leaver = peer(placeholder("old"), is_legacy=True)
+    seen = view(peer(A), leaver, peer(placeholder("new")))
+    assert leaver.is_anonymous
+    assert seen.reachable(["old/5f", "new/5f", placeholder("new")]) == ["old/5f"]
+
+
+def test_a_replica_belongs_to_the_member_that_has_it_open():
+    seen = view(peer(A), Peer("heir", B, "b"))
+    assert (seen.member_of(B), seen.member_of(C)) == ("heir", "c")
+    assert (seen.reaches_member("heir"), seen.reaches_member("b")) == (True, False)
+
+
+def test_replicas_go_to_different_zones_first():
+    peers = [peer(A, zone="1"), peer(B, zone="1"), peer(C, zone="2"), peer(D, zone="3")]
+    assert view(*peers).wanted(PART, 3, ()) == (A, C, D)
+    assert view(*peers).survives_zone_loss(((A, C, D),), (A, C, D))
+    assert not view(*peers).survives_zone_loss(((A, B, C),), (A, B, C))
+
+
+def test_a_voter_that_is_down_keeps_its_place_and_no_such_member_gets_one():
+    seen = Belief((A, B, C, D), down=(B,)).view(A)
+    assert seen.wanted(PART, 3, ((A, B, C),)) == (A, B, C)
+    assert seen.wanted(PART, 3, ()) == (A, C, D)
+    assert seen.wanted(PART, 2, ((A, B, C),)) == (A,)  # with B they would be no quorum
+
+
+def test_memory_gets_no_replicas_once_there_is_a_disk():
+    assert Belief((X, A, Y)).view(X).wanted(PART, 3, ()) == (A,)
+    assert Belief((X, Y)).view(X).wanted(PART, 3, ((A,),)) == ()
+    assert Belief((X, Y), given_up=(A,)).view(X).wanted(PART, 3, ((A,),)) == (X, Y)
+
+
+def test_next_to_the_first_release_replicas_are_placed_as_it_places_them():
+    seen = Belief((X, A, B), legacy=(B,)).view(A)
+    assert seen.wanted(PART, 3, ()) == (X, A, B)
+    assert seen.wanted(CATALOG, 3, ()) == (A,)
+
+
+def test_silent_members_may_hide_a_partition_if_they_could_be_its_quorum():
+    seen = Belief((A, B, C, D, X), down=(D, X), ended=(X,), given_up=(D,)).view(A)
+    assert seen.silent({A}) == [B, C]
+    assert [seen.may_hide_quorum(silent, 3) for silent in ([], [B], [B, C])] == [False, False, True]
+    assert seen.may_hide_quorum([B], 1)

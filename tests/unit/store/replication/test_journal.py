@@ -1,0 +1,63 @@
+"""When a save is reported, and how a failure of the disk is."""
+
+import asyncio
+from functools import partial
+
+import pytest
+
+from clusterkit.errors import StoreError
+from clusterkit.runtime import Tasks, now
+from clusterkit.store.protocol.events import Save
+from clusterkit.store.replication.journal import Journal
+
+
+class FakeDisk:
+    """Remembers what is written, or fails."""
+
+    replica = "a/d00000001"
+    clock = 100.0
+
+    def __init__(self, error=None):
+        self.error = error
+        self.calls = []
+
+    def write(self, entries, headers, clock):
+        if self.error is not None:
+            raise self.error
+        self.calls.append(len(entries))
+
+    def pack(self, *arguments):
+        return partial(self.write, *arguments)
+
+    def close(self):
+        self.calls.append("close")
+
+
+def save_of(count):
+    return Save({(768, f"key {number}"): None for number in range(count)}, {})
+
+
+async def test_each_save_is_reported_after_it_is_written_and_closing_waits_for_the_last():
+    disk, later = FakeDisk(), [save_of(5_000)]
+
+    def saved(error):
+        disk.calls.append(error)
+        if later:
+            journal.save(later.pop())
+
+    journal = Journal(disk, Tasks("test"), saved)
+    assert now() + journal.offset >= disk.clock  # the store's time continues where the disk left it
+    journal.save(save_of(1))
+    await journal.aclose()
+    assert disk.calls == [1, None, 5_000, None, "close"]
+
+
+@pytest.mark.parametrize("error", [StoreError("no room", reason="full"), OverflowError("too large")])
+async def test_any_failure_of_a_write_is_reported_as_a_store_error(error):
+    disk, reported = FakeDisk(error), asyncio.get_running_loop().create_future()
+    journal = Journal(disk, Tasks("test"), reported.set_result)
+    journal.save(save_of(1))
+    assert isinstance(await reported, StoreError)
+    assert str(error) in str(reported.result())
+    await journal.aclose()
+    assert disk.calls == ["close"]
