@@ -130,7 +130,7 @@ class Database:
         return is_committed
 
     async def _settle(self) -> None:
-        """Make sure that no earlier attempt commits from now on.
+        """Make sure that no earlier attempt commits a conditional write from now on.
 
         A statement can outlive its connection. Otherwise a write could be decided again, be reported as a conflict,
         and then be applied by its first attempt.

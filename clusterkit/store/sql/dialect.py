@@ -39,7 +39,7 @@ class Attempt:
 
     def __init__(self, attempt_id: bytes) -> None:
         self.id = attempt_id
-        """Once this id is in the table of requests, the attempt cannot commit."""
+        """Once this id is in the table of requests, the attempt cannot commit a plan that has guards."""
         self.is_rolled_back = False
         self._claim = threading.Lock()
 

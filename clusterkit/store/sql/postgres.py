@@ -41,7 +41,8 @@ CREATE TABLE clusterkit_change (
 CREATE TABLE clusterkit_request (stamp bigint PRIMARY KEY, id bytea NOT NULL UNIQUE);
 CREATE FUNCTION clusterkit_commit(
     attempt bytea, valid_until float8, guard_keys bytea[], guard_versions bytea[],
-    new_keys bytea[], new_values bytea[], requests bytea[], expiries float8[], are_expired boolean[]
+    new_keys bytea[], new_values bytea[], requests bytea[], expiries float8[], are_expired boolean[],
+    are_kept boolean[], deleted_keys bytea[]
 ) RETURNS boolean LANGUAGE plpgsql
 -- The plans are kept, and must not depend on how small the tables were when they were made.
 SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET jit = off
@@ -52,35 +53,34 @@ DECLARE
 BEGIN
     LOCK TABLE clusterkit_meta IN EXCLUSIVE MODE;  -- until the commit; it does not block readers or pg_dump
     locked_at := date_part('epoch', clock_timestamp());
-    IF locked_at >= valid_until OR EXISTS (SELECT FROM clusterkit_request WHERE id = ANY(requests || attempt)) OR EXISTS (
-        SELECT FROM unnest(guard_keys, guard_versions) AS guard (key, version)
-        LEFT JOIN clusterkit_entry AS entry ON entry.key = guard.key
-        WHERE CASE guard.version WHEN '' THEN entry.key IS NULL ELSE entry.version IS DISTINCT FROM guard.version END
-    ) THEN
-        RETURN false;
+    IF cardinality(guard_keys) > 0 THEN
+        IF locked_at >= valid_until OR EXISTS (SELECT FROM clusterkit_request WHERE id = attempt) OR EXISTS (
+            SELECT FROM unnest(guard_keys, guard_versions) AS guard (key, version)
+            LEFT JOIN clusterkit_entry AS entry ON entry.key = guard.key
+            WHERE CASE guard.version WHEN '' THEN entry.key IS NULL ELSE entry.version IS DISTINCT FROM guard.version END
+        ) THEN
+            RETURN false;
+        END IF;
     END IF;
     SELECT coalesce(max(stamp), 0) INTO newest FROM clusterkit_change;
-    WITH batch AS (
-        SELECT * FROM unnest(new_keys, new_values, requests, expiries, are_expired)
-        WITH ORDINALITY AS batch (key, value, request, expires, expired, place)
-    ), logged AS (
-        INSERT INTO clusterkit_change SELECT newest + place, locked_at, key, request, expired, value FROM batch
-    ), remembered AS (
-        INSERT INTO clusterkit_request SELECT newest + place, request FROM batch
-    ), latest AS (
-        SELECT DISTINCT ON (key) * FROM batch ORDER BY key, place DESC
-    ), deleted AS (
-        DELETE FROM clusterkit_entry WHERE key = ANY(ARRAY(SELECT key FROM latest WHERE value IS NULL))
-    )
-    INSERT INTO clusterkit_entry SELECT key, request, expires, value FROM latest WHERE value IS NOT NULL
+    -- A request that was applied before violates the unique index, which rolls everything back.
+    INSERT INTO clusterkit_request SELECT newest + generate_subscripts(requests, 1), unnest(requests);
+    INSERT INTO clusterkit_change SELECT newest + generate_subscripts(requests, 1), locked_at,
+        unnest(new_keys), unnest(requests), unnest(are_expired), unnest(new_values);
+    INSERT INTO clusterkit_entry SELECT key, request, expires, value FROM (
+        SELECT unnest(new_keys), unnest(requests), unnest(expiries), unnest(new_values), unnest(are_kept)
+    ) AS batch (key, request, expires, value, is_kept) WHERE is_kept
     ON CONFLICT (key) DO UPDATE SET version = excluded.version, expires = excluded.expires, value = excluded.value;
+    IF cardinality(deleted_keys) > 0 THEN
+        DELETE FROM clusterkit_entry WHERE key = ANY(deleted_keys);
+    END IF;
     IF current_setting('synchronous_commit') = 'off' THEN
         PERFORM set_config('synchronous_commit', 'on', true);
     END IF;
     RETURN true;
 END $$;
 """  # noqa: S608 - made of constants
-_COMMIT = "SELECT clusterkit_commit($1, $2, $3, $4, $5, $6, $7, $8, $9)"
+_COMMIT = "SELECT clusterkit_commit($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
 _HAS_TABLES = "SELECT to_regclass('clusterkit_meta') IS NOT NULL"
 _META = "SELECT schema_version, id, tableoid::bigint, current_database()::text FROM clusterkit_meta"
 _GREETING = "SELECT pg_backend_pid(), pg_is_in_recovery(), $1::bytea[], $2::float8[], $3::boolean[]"
@@ -88,7 +88,8 @@ _GREETING = "SELECT pg_backend_pid(), pg_is_in_recovery(), $1::bytea[], $2::floa
 # By the beginning of SQLSTATE: https://www.postgresql.org/docs/current/errcodes-appendix.html
 _UNKNOWN_OUTCOME = ("08", "57P", "58", "XX")  # the connection or the server failed, perhaps after the commit
 _PASSING = ("08", "25006", "40", "53200", "53300", "55P03", "57")  # 25006: a former primary is read-only now
-_OUTRUN = ("23505", "40001")  # a stricter isolation level than READ COMMITTED has shown the function an old snapshot
+# A request is known, or an isolation level above READ COMMITTED has shown the function an old snapshot.
+_OUTRUN = ("23505", "40001")
 _CREATED_MEANWHILE = ("23505", "42P07")
 
 
@@ -199,7 +200,10 @@ class PostgresDialect:
     async def commit(self, plan: Plan, attempt: Attempt) -> bool:
         """Apply a plan if its guards hold."""
         guards = list(plan.guards), list(plan.guards.values())
-        arguments = attempt.id, plan.valid_until, *guards, *zip(*plan.changes, strict=True)
+        latest = {change.key: change for change in plan.changes}  # a statement can update a row only once
+        are_kept = [change.value is not None and latest[change.key] is change for change in plan.changes]
+        deleted = [key for key, change in latest.items() if change.value is None]
+        arguments = attempt.id, plan.valid_until, *guards, *zip(*plan.changes, strict=True), are_kept, deleted
 
         async def call(connection: _Connection) -> bool:
             attempt.begin()

@@ -3,6 +3,9 @@
 One thread writes, under the lock of `clusterkit.storage.writers`, and syncs before it answers. Two more read. A thread
 has to get the interpreter's lock back after every step of a statement, which takes milliseconds while the event loop
 computes. So a commit is a single INSERT into the change log, and a trigger updates the other tables.
+
+Reading a few keys from the system's cache is several times quicker than a switch to a thread, so the event loop does that
+itself. After reads that were slow, because they needed the disk or had large values, the threads take over for a while.
 """
 
 import os
@@ -19,11 +22,11 @@ from typing import Any, Self, TypeVar
 
 from clusterkit.errors import StoreError
 from clusterkit.forks import give_up_in_children, no_fork
-from clusterkit.runtime import Threads, entropy, environment, now, until
+from clusterkit.runtime import Threads, entropy, environment, machine_time, now, until
 from clusterkit.storage.sqlite import find_fault, never_close, sync_directory, transaction
 from clusterkit.storage.wal_pin import WalPin
 from clusterkit.storage.writers import WriterLock
-from clusterkit.store.sql.dialect import SCHEMA_VERSION, Attempt, Unavailable, check_schema
+from clusterkit.store.sql.dialect import LOAD, SCHEMA_VERSION, Attempt, Unavailable, check_schema
 from clusterkit.store.sql.lane import MAX_BATCH
 from clusterkit.store.sql.plan import ANY_VERSION, Plan
 
@@ -33,6 +36,9 @@ _APPLICATION = 0x636B6462  # "ckdb"
 _READERS = 2
 _IDLE = 5.0  # seconds after which an unused thread ends
 _BUSY = 1.0  # seconds to wait for a program that does not take the writers' lock, such as the sqlite3 shell
+_SLOW_READ, _VERY_SLOW_READ = 0.001, 0.05  # seconds
+_MAX_SLOW_READS = 3  # in a row: a single one may only have waited for a processor
+_PAUSE_FACTOR = 50  # the threads then read for this many times as long as the last read took
 _CLOSE = 2.0  # seconds to wait for a running statement when the node closes
 _SCHEMA = (
     f"PRAGMA application_id = {_APPLICATION}",
@@ -75,6 +81,9 @@ class SqliteDialect:
         self._lock: WriterLock | None = None
         self._pin: WalPin | None = None
         self._db: sqlite3.Connection | None = None  # the writer's
+        self._quick: sqlite3.Connection | None = None  # the event loop's
+        self._quick_after = 0.0  # in `machine_time`
+        self._slow_reads = 0
         self._inode = 0
         self._is_waiting = False  # for the writers' lock
         self._is_closed = False
@@ -105,6 +114,8 @@ class SqliteDialect:
         with no_fork:
             version, database_id = db.execute("SELECT schema_version, id FROM clusterkit_meta").fetchall()[0]
             self._pin = WalPin(path)
+            self._quick = self._connect()
+            self._quick.execute("PRAGMA busy_timeout = 0")
         check_schema(version, path)
         self._inode = path.stat().st_ino  # a copy of the file is another database
         self.identity = f"sqlite-{_digest(f'{database_id} {self._inode}')[:12]}-{_digest(_boot_id())[:4]}"
@@ -156,7 +167,20 @@ class SqliteDialect:
 
     async def query(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
         """Run a statement that reads."""
+        if sql is LOAD and not self._is_closed and machine_time() >= self._quick_after:
+            with suppress(sqlite3.Error):  # a thread waits for a lock, or reports the error
+                return self._query_on_loop(sql, arguments)
         return await self._readers.run(partial(self._explained, partial(self._query, sql, arguments)))
+
+    def _query_on_loop(self, sql: str, arguments: Sequence[Any]) -> list[Any]:
+        assert self._quick is not None
+        began = machine_time()
+        rows = self._quick.execute(*self._bind(sql, arguments)).fetchall()
+        taken = machine_time() - began
+        self._slow_reads = self._slow_reads + 1 if taken > _SLOW_READ else 0
+        if self._slow_reads >= _MAX_SLOW_READS or taken > _VERY_SLOW_READ:
+            self._quick_after = began + taken * _PAUSE_FACTOR
+        return rows
 
     def _query(self, sql: str, arguments: Sequence[Any]) -> list[Any]:
         with no_fork, self._reader() as db:
@@ -269,10 +293,9 @@ class SqliteDialect:
 
     def _close(self) -> None:
         with no_fork:
-            if self._db is not None:
-                with self._guard:
-                    self._idle.append(self._db)
-                self._db = None
+            with self._guard:
+                self._idle += filter(None, (self._db, self._quick))
+            self._db = self._quick = None
             self._close_idle()
         if self._lock is not None:
             self._lock.close()
