@@ -40,6 +40,7 @@ class Database:
         self._numbers = count(1)
         self._in_doubt: list[bytes] = []  # the ids of attempts that may still commit
         self._is_closed = False
+        self._was_tidied = True
         self._reads = Lane(self._read, self._explain, self._tasks)
         self._writes = Lane(self._write, self._explain, self._tasks)
         self._locks = Lane(self._write, self._explain, self._tasks)  # a lease is renewed however many puts wait
@@ -147,12 +148,18 @@ class Database:
     # -- upkeep
 
     async def tidy(self) -> bool:
-        """Remove some expired keys and old history. Return whether more is left. Failures are logged."""
+        """Remove some expired keys and old history. Return whether more is left. The first failure in a row is logged."""
         try:
-            return await self._expire() | await until(now() + self.timeout, self._trim())
+            has_more = await self._expire() | await until(now() + self.timeout, self._trim())
         except (ClusterError, TimeoutError) as error:
-            logger.debug("database %s was not tidied: %s", self.url, error)
+            if self._was_tidied:
+                logger.warning(
+                    "expired keys and old changes stay in %s for now: %s", self.url, str(error) or "no answer"
+                )
+            self._was_tidied = False
             return False
+        self._was_tidied = True
+        return has_more
 
     async def _expire(self) -> bool:
         keys = [key.decode() for (key,) in await self.query(sql.EXPIRED)]

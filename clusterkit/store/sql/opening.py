@@ -32,9 +32,6 @@ logger = logging.getLogger("clusterkit.store")
 
 NOTE = "database.txt"
 _OPEN = 10.0  # seconds at least for a database to answer at first: many workers may start together
-_MOVE = """Move the data first:
-    clusterkit store export shop.backup    # while the ring runs {before}
-    clusterkit store import shop.backup    # while a node runs {after}, and without this state_dir"""
 
 
 async def open_database(url: DatabaseUrl, config: Config) -> Database:
@@ -67,29 +64,31 @@ async def check_state_directory(directory: Path, database: Database | None) -> N
     former_identity, _, former = (await in_thread(partial(_read_note, note))).partition(" ")
     if database is None:
         if former:
-            raise ConfigError(
-                f"the node of state_dir {directory} kept its data in {former}, and now has no database: set database= or"
-                f" CLUSTERKIT_DATABASE again. To keep the data in the ring instead, delete {note} afterwards. "
-                + _MOVE.format(before="with the database", after="without it")
+            problem = (
+                f"state_dir {directory} was used with {former}, and now there is no database= or CLUSTERKIT_DATABASE"
             )
+            raise _refusal(f"{problem}. If that is intended and you need the data", f"delete {note}")
         return
     if former_identity == _lasting_part(database.identity):
         return
     [(newest,)] = await database.query(sql.NEWEST)
     if not newest and former:
-        raise ConfigError(
-            f"database {database.url} is empty, and the node of state_dir {directory} kept its data in another one, at"
-            f" {former}. To start without that data, delete {note}. "
-            + _MOVE.format(before="with the former database", after="with the new one")
-        )
+        problem = f"database {database.url} is empty, and state_dir {directory} was used with another one, at {former}"
+        raise _refusal(f"{problem}. To keep that data", f"delete {note}")
     if not newest and await in_thread(partial(_holds_data, directory, environment().wall_time)):
-        raise ConfigError(
-            f"database {database.url} is empty, and state_dir {directory} still holds the data of its stores and actors."
-            f" To start without that data, move {directory / FILE}* away. "
-            + _MOVE.format(before="without the database", after="with the database")
-        )
+        problem = f"database {database.url} is empty, and state_dir {directory} still holds data"
+        raise _refusal(f"{problem}. To keep that data", f"move {directory / FILE}* away")
     if newest and await in_thread((directory / FILE).exists):
         logger.warning("%s is no longer used: this node keeps its data in %s", directory / FILE, database.url)
+
+
+def _refusal(problem: str, last_step: str) -> ConfigError:
+    return ConfigError(
+        f"{problem}, move it:\n"
+        "    clusterkit store export shop.backup    # while the ring runs with its former settings\n"
+        "    clusterkit store import shop.backup    # while a node runs with the new ones, but without this state_dir\n"
+        f"Afterwards, or to start empty, {last_step}"
+    )
 
 
 async def note_database(directory: Path, database: Database) -> None:

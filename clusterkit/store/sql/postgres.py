@@ -46,7 +46,9 @@ CREATE FUNCTION clusterkit_commit(
 ) RETURNS boolean LANGUAGE plpgsql
 -- The plans are kept, and must not depend on how small the tables were when they were made.
 SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET jit = off
-SET plan_cache_mode = force_generic_plan AS $$
+SET plan_cache_mode = force_generic_plan
+-- Otherwise the statements of callers that have given up would pile up behind a foreign lock.
+SET lock_timeout = '2s' AS $$
 DECLARE
     newest bigint;
     locked_at float8;
@@ -158,7 +160,10 @@ class PostgresDialect:
         return _Connection(raw, is_direct=pid == raw.get_server_pid())
 
     async def _use(self, work: Callable[[_Connection], Awaitable[T]]) -> T:
-        """Do something with a connection. After an error or a cancellation that connection is not used again."""
+        """Do something with a connection. After an error or a cancellation, continue with new connections.
+
+        What has cut one off, such as a failover, has probably done the same to the idle ones.
+        """
         async with self._places:
             connection = None
             try:
@@ -167,7 +172,8 @@ class PostgresDialect:
                 result = await work(connection)
             except BaseException as error:
                 if connection is not None:
-                    connection.raw.terminate()
+                    for suspect in (connection, *self._idle):
+                        suspect.raw.terminate()
                 if isinstance(error, ClusterError) or not isinstance(error, Exception):
                     raise
                 failure = self._explain(error)

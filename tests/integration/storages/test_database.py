@@ -3,14 +3,16 @@
 import asyncio
 import sys
 from asyncio.subprocess import PIPE
+from contextlib import suppress
 
 import pytest
 
-from clusterkit import KeyPut, Node, Resynced, Synced, UsageError
+from clusterkit import ClusterError, KeyPut, Node, Resynced, Synced, UsageError
 from clusterkit.store.protocol.operations import KeyOperation
 from clusterkit.store.sql import dialect, feed, plan
 from clusterkit.store.sql.dialect import Attempt
 from tests.support import forked
+from tests.support.carts import Cart
 from tests.support.nodes import QUICK, eventually
 
 
@@ -61,6 +63,22 @@ async def test_the_poll_finds_the_writes_of_another_ring(database):
     async with two.store("stock").watch() as changes, asyncio.timeout(60):
         version = await one.store("stock").put("pears", 1)
         assert [await anext(changes), await anext(changes)] == [Synced(), KeyPut("pears", 1, version)]
+
+
+async def test_two_activations_of_one_actor_cannot_both_commit(database):
+    [one], [two] = await database.start(group="blue"), await database.start(group="green")  # each runs every key
+    counts = []
+
+    async def add(cart):
+        for _ in range(20):
+            with suppress(ClusterError):
+                counts.append(await cart.add("pear"))
+
+    await asyncio.gather(add(one.actors(Cart)["ada"]), add(two.actors(Cart)["ada"]))
+    assert sorted(counts) == list(range(1, len(counts) + 1))
+    await database.stop()
+    [node] = await database.start()
+    assert await node.actors(Cart)["ada"].read() == {"pear": len(counts)}
 
 
 async def test_history_is_trimmed_and_a_watcher_behind_it_starts_again(database, monkeypatch):

@@ -124,6 +124,19 @@ async def test_writes_and_watches_continue_after_a_restart(postgres, make_storag
     assert await two.store("s").get("refused") is None
 
 
+async def test_a_foreign_lock_delays_writes_but_not_reads(make_storage):
+    storage = make_storage("postgresql")
+    [node] = await storage.start()
+    connection = await asyncpg.connect(storage.url)
+    async with connection.transaction():
+        await connection.execute("LOCK TABLE clusterkit_meta IN EXCLUSIVE MODE")
+        waiting = asyncio.create_task(node.store("s").put("key", 1, version=""))
+        await asyncio.sleep(2.2)  # the server gives the first attempt up
+        assert (await node.store("s").get("key"), waiting.done()) == (None, False)
+    await connection.close()
+    assert await waiting == (await node.store("s").item("key")).version
+
+
 @pytest.mark.parametrize("level", ["repeatable read", "serializable"])
 async def test_a_stricter_default_isolation_changes_nothing(postgres, make_storage, level):
     storage = make_storage("postgresql")

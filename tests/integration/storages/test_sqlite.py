@@ -38,6 +38,15 @@ async def main():
                 await asyncio.sleep(600)
 asyncio.run(main())
 """
+COUNTER = """
+import asyncio, sys, clusterkit
+async def main():
+    async with clusterkit.Node("shop", database=sys.argv[1], config=clusterkit.Config(call_timeout=300, watchdog=None)) as node:
+        while True:
+            print(await node.store("s").update("count", lambda count: (count or 0) + 1), flush=True)
+            await asyncio.sleep(1)
+asyncio.run(main())
+"""
 
 
 @pytest.fixture
@@ -95,6 +104,34 @@ async def test_the_locks_of_a_killed_worker_are_free_before_their_lease_ends(sql
         assert await node.locks.state("report") == "held"
     async with node.lock("report", wait=60):
         pass
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+async def test_64_workers_start_together_and_are_all_killed(sqlite):
+    workers = [await forked.start(sys.executable, "-c", COUNTER, sqlite.url, stdout=PIPE) for _ in range(64)]
+    try:
+        counts = [int(await worker.stdout.readline()) for worker in workers for _ in range(3)]
+    finally:
+        for worker in workers:
+            worker.kill()
+        rest = [(await worker.communicate())[0] for worker in workers]
+    counts += [int(line) for output in rest for line in output.split(b"\n")[:-1]]
+    assert len(set(counts)) == len(counts)
+    [node] = await sqlite.start()
+    assert max(counts) <= await node.store("s").get("count") <= len(counts) + 64
+    with closing(sqlite3.connect(sqlite.path)) as db:
+        assert db.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+
+
+async def test_slow_reads_move_to_threads(sqlite, monkeypatch):
+    [node] = await sqlite.start()
+    await node.store("s").put("key", 1)
+    monkeypatch.setattr("clusterkit.store.sql.sqlite._SLOW_READ", 0.0)
+    monkeypatch.setattr("clusterkit.store.sql.sqlite._PAUSE_FACTOR", 1e12)
+    assert [await node.store("s").get("key") for _ in range(3)] == [1, 1, 1]
+    monkeypatch.setattr(node.database._dialect, "_query_on_loop", None)
+    assert await node.store("s").update("key", lambda value: value + 1) == 2
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs locks that belong to a descriptor")
