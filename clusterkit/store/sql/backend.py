@@ -132,7 +132,7 @@ class SqlBackend:
         try:
             [(keys,)] = await self._database.query(sql.COUNT, *_range_of(scope))
         except NoQuorum:
-            return StoreStatus(0, 1, 0, 0, unavailable=1, can_stop=False)
+            return StoreStatus(0, 1, 0, 0, unavailable=1, can_stop=False, waiting_for=(str(self._database.url),))
         return StoreStatus(keys, 1, 0, 0, 0, can_stop=True)
 
     def holding(self) -> Holding | None:
