@@ -187,7 +187,8 @@ class Config:
 
     voters: Sequence[str] = ()
     """The names of three, five or seven members that agree on the locks; a majority of them must run. Each needs a
-    ``state_dir``. Without them, and without ``etcd``, locks need all members on one machine."""
+    ``state_dir``. In a group, name machines by their host names or addresses. Without voters, and without ``etcd``,
+    locks need all members on one machine."""
 
     etcd: str = ""
     """The address of an etcd that keeps the locks, as "http://10.0.0.9:2379"; several endpoints are separated by commas."""

@@ -24,6 +24,7 @@ from clusterkit.errors import ConfigError, UsageError
 from clusterkit.gossip.group import Group
 from clusterkit.gossip.ring import GossipRing
 from clusterkit.gossip.state_directory import StateDirectory
+from clusterkit.gossip.takeover import Takeover
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.watchdog import Watchdog
 from clusterkit.locks.places import is_on_this_machine
@@ -78,6 +79,7 @@ class Lifecycle:
         self._actors = actors
         self._tasks = tasks
         self._capabilities: list[Capability] = []
+        self._takeover: Takeover | None = None
         self._opening: asyncio.Event | None = None
         self._closing: Uninterrupted[None] | None = None
         self._drain = False
@@ -114,6 +116,8 @@ class Lifecycle:
             kernel.set_port(port)
         if group is not None:
             await group.join(kernel.id, ring)
+        if self.state_directory.shared is not None:
+            self._takeover = Takeover(ring, kernel.id.name, self._tasks)
         if self.database is not None and self._plan.state_dir is not None:
             await note_database(Path(self._plan.state_dir), self.database)
 
@@ -132,9 +136,7 @@ class Lifecycle:
     @uninterrupted  # threads open and lock files here, and a thread cannot be cancelled
     async def _start(self) -> tuple[Kernel, GossipRing]:
         if (directory := self._plan.state_dir) is not None:
-            self.state_directory = StateDirectory(
-                await in_thread(partial(StateFile.open, directory, self.address.name))
-            )
+            self.state_directory = await self._open_state_directory(directory)
         kernel = self.kernel = self._plan.make_kernel(self.address.with_incarnation(await self.state_directory.draw()))
         ring = self.ring = GossipRing(kernel, self.state_directory)
         if (limit := kernel.config.watchdog) is not None:
@@ -144,6 +146,12 @@ class Lifecycle:
         for process in list(self._actors.processes.values()):
             await self._actors.started(process)
         return kernel, ring
+
+    async def _open_state_directory(self, directory: str | os.PathLike[str]) -> StateDirectory:
+        if (group := self._plan.group) is None:
+            return StateDirectory(await in_thread(partial(StateFile.open, directory, self.address.name)))
+        shared = group.share(directory, self.address.name)
+        return StateDirectory(await in_thread(shared.open), shared, group.machine_names(self.address.host))
 
     # -- closing
 
@@ -186,7 +194,11 @@ class Lifecycle:
                 yield _Step(partial(self._hand_over, ring, timeout), drains=True)
             kernel.links.leaving = True
             yield _Step(lambda: self._actors.stop_all(self.deadline, drain=self._drain), drains=True)
+            if self._takeover is not None:
+                yield _Step(self._takeover.aclose)
             yield _Step(lambda: ring.aclose(leave=reason is Reason.LEAVE, deadline=self.deadline))
+            if self._takeover is not None:
+                yield _Step(self.state_directory.aclose)  # early, because another worker may be waiting for it
             yield _Step(lambda: kernel.aclose(reason, self.deadline), drains=True)
             yield _Step(lambda: kernel.events.callbacks.aclose(self.deadline))
             yield _Step(lambda: kernel.telemetry.callbacks.aclose(self.deadline))

@@ -86,7 +86,8 @@ class Node:
       names.
     - ``tls``: encrypt all connections, with certificates on both sides.
     - ``config``: limits and timeouts.
-    - ``state_dir``: a directory in which the node keeps its ring, incarnation and stores between restarts.
+    - ``state_dir``: a directory in which the node keeps its ring, incarnation and stores between restarts. The
+      workers of a group on one machine may share one.
     - ``database``: ``"sqlite:///shop.db"`` or ``"postgresql://app@db.internal/shop"``, in which all members keep their
       stores, actors by key and locks (docs/storage.md). Without it CLUSTERKIT_DATABASE is read; ``""`` means none.
     - ``seeds``: for a group only. A node with an address gives its seeds to ``node.ring.join``.

@@ -5,6 +5,7 @@ files of `clusterkit.storage.local_group`, on other machines by seeds. With seed
 the first node of each machine listens on port 7022, so a seed needs no port.
 """
 
+import os
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
@@ -16,6 +17,7 @@ from clusterkit.errors import ConfigError, JoinTimeout, ListenError
 from clusterkit.gossip.discovery import Seeds, check_seeds, find_addresses
 from clusterkit.runtime import entropy, in_thread, resolve, uninterrupted
 from clusterkit.storage.local_group import LocalGroup
+from clusterkit.storage.shared_directory import SharedDirectory
 from clusterkit.transport.own_address import address_towards, host_name
 
 FIRST_PORT = 7022
@@ -138,6 +140,17 @@ class Group:
             )
         assert self._place is not None
         return self._place.cookie
+
+    def share(self, directory: str | os.PathLike[str], worker: str) -> SharedDirectory:
+        """Return a worker's access to a state directory, which the other workers on this machine may have too."""
+        assert self._place is not None
+        return SharedDirectory(directory, self.name, worker, self._place.cookie)
+
+    def machine_names(self, host: str) -> tuple[str, ...]:
+        """Return what a setting may call this machine, if there may be several. ``host`` is its address."""
+        machine = host_name()
+        prefix = node_name(self.name, 1, machine).removesuffix("-1")
+        return (machine, machine.partition(".")[0], prefix, host) if self.seeds else ()
 
     async def join(self, node: NodeId, ring: Ring) -> None:
         """Let the others on this machine find the node, and join all that run; alone it starts their ring."""

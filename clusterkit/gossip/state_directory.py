@@ -1,22 +1,51 @@
-"""The state directory of a node: its incarnations and the last state of its ring survive restarts."""
+"""The state directory of a node: its incarnations and the last state of its ring survive restarts.
 
+The workers of a group may share one: see `clusterkit.gossip.takeover`.
+"""
+
+import asyncio
 import logging
+from collections.abc import Sequence
 from pathlib import Path
+from typing import Protocol
 
 from clusterkit.errors import ClusterError, ProtocolError, StateError, WrongRing
 from clusterkit.gossip.messages import FullState, pack, unpack
 from clusterkit.gossip.replication.frames import Full
 from clusterkit.kernel.kernel import new_incarnation
-from clusterkit.runtime import entropy, in_thread, wall_time
+from clusterkit.runtime import entropy, in_thread, uninterrupted, wall_time
+from clusterkit.storage.shared_directory import SharedDirectory
 from clusterkit.storage.state_file import StateFile
 
 logger = logging.getLogger("clusterkit.ring")
 
 
-class StateDirectory:
-    """The state directory of one node. Without one, every method does nothing."""
+class DirectoryUser(Protocol):
+    """A part of a node that keeps a file in the directory. Neither method may raise."""
 
-    def __init__(self, store: StateFile | None) -> None:
+    async def take_over(self) -> None:
+        """Open the file: this worker holds the directory now."""
+
+    async def let_go(self) -> None:
+        """Close the file: another worker is about to hold the directory."""
+
+
+class StateDirectory:
+    """The state directory of one node. Without one, and while another worker holds it, nothing is read or saved.
+
+    A node of a group has ``shared``, and in ``machine_names`` what a setting may call its machine.
+    """
+
+    def __init__(
+        self, store: StateFile | None, shared: SharedDirectory | None = None, machine_names: Sequence[str] = ()
+    ) -> None:
+        self.shared = shared
+        self.machine_names = machine_names
+        self.users: list[DirectoryUser] = []
+        self.changing = asyncio.Lock()
+        """Held while this worker takes the directory or lets it go. A user holds it to open its file and add itself."""
+        self.is_leaving = False
+        """Whether this worker has told the others that share the directory not to count on it."""
         self._store = store
 
     def check(self, ring_id: str) -> None:
@@ -31,6 +60,8 @@ class StateDirectory:
         """Return the ring's state as an earlier run saved it; raises `StateError` if it cannot be read."""
         if self._store is None or self._store.saved is None:
             return None
+        if self.shared is not None and not self.shared.has_one_user:
+            return None  # it lists workers of this machine that have ended, and would stay in the ring as members that are down
         try:
             message = unpack(self._store.saved.state)
         except ProtocolError as error:
@@ -64,20 +95,51 @@ class StateDirectory:
                 logger.error("the state of the ring was not deleted from %s: %s", store.directory, error)
 
     async def aclose(self) -> None:
-        """Release the directory for other processes."""
-        if (store := self._store) is not None:
-            await in_thread(store.close)
+        """Release the directory for other processes. May be called twice."""
+        async with self.changing:
+            if self.shared is not None:
+                self.shared.withdraw()
+            if (store := self._store) is not None:
+                await in_thread(store.close)
 
     @property
     def keeps(self) -> bool:
-        """Whether there is a directory."""
+        """Whether this node holds a directory."""
         return self._store is not None
+
+    # -- for the workers of a group
+
+    @uninterrupted  # a thread takes the lock, and cannot be cancelled
+    async def take_over(self) -> None:
+        """Take the directory if no other worker holds it. Raises `StateError`."""
+        assert self.shared is not None
+        async with self.changing:
+            self._store = await in_thread(self.shared.take_over)
+            if self._store is not None:
+                await asyncio.gather(*(user.take_over() for user in self.users))
+
+    @uninterrupted
+    async def let_go(self) -> None:
+        """Release the directory if another worker is waiting for it. Raises `StateError`."""
+        assert self.shared is not None
+        async with self.changing:
+            if self._store is not None and self.shared.others_stay():
+                await asyncio.gather(*(user.let_go() for user in self.users))
+                store, self._store = self._store, None
+                await in_thread(store.close)
+
+    def leave(self) -> bool:
+        """Tell the other workers that this one is leaving. Return whether one of them stays, and will keep the directory."""
+        self.is_leaving = True
+        return self.shared is not None and self.shared.others_stay()
 
     # -- for others who keep a file here
 
     @property
     def path(self) -> Path | None:
-        """Where the directory is, if there is one."""
+        """Where the directory is, if there is one. Files in it may be opened only while this node `keeps` it."""
+        if self.shared is not None:
+            return self.shared.path
         return self._store.directory if self._store is not None else None
 
     async def is_latest(self, file: str, opened: int) -> bool:

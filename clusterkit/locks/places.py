@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Any
 from clusterkit.actors.host import Host
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import ClusterError, ConfigError, NodeDown
+from clusterkit.errors import ClusterError, ConfigError
 from clusterkit.kernel.address import Address
 from clusterkit.locks.one_machine import OneMachine
 from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.locks.voter import SERVER as VOTER
 from clusterkit.locks.voter import Voter, answer_of
+from clusterkit.locks.voter_names import VoterNames
 from clusterkit.locks.voters import Vote, VoterRegisters
 from clusterkit.locks.voting import Ballot
 from clusterkit.runtime import Threads, in_thread
@@ -45,7 +46,7 @@ class LockPlace:
 
     def __init__(self, node: Host) -> None:
         self._node = node
-        config, me = node.kernel.config, node.kernel.id.name
+        config = node.kernel.config
         named = f"voters {', '.join(sorted(config.voters))}" if config.voters else "an etcd" if config.etcd else None
         self._id = named  # of the place: that of a file is known when it is open
         self._etcd: EtcdRegisters | None = None
@@ -55,12 +56,10 @@ class LockPlace:
         """Opens the registers if `Config` names no place, instead of the user's file; returns them and their identity."""
         if named is not None:
             node.ring.presence.put(META_KEY, named)
-        if me in config.voters:
-            if node.ring.state_directory.path is None:
-                raise ConfigError(
-                    f"{me} is one of the voters, and must keep its promises: give Node(..., state_dir=...)"
-                )
-            node.spawn(Voter(me, config.voters, node.ring.state_directory, self._ask_voter), VOTER)
+        self._voters = VoterNames(node)
+        if (vote := self._voters.own) is not None:
+            directory = node.ring.state_directory
+            node.spawn(Voter(vote, config.voters, directory, self._ask_voter, self._voters.announce), VOTER)
 
     def check(self) -> None:
         """Raise `ConfigError` unless all members take their locks in the same place."""
@@ -100,7 +99,7 @@ class LockPlace:
             self._etcd = await in_thread(partial(_open_etcd, config))
             return self._etcd
         if config.voters:
-            return VoterRegisters(me, config.voters, self._vote, self._keys)
+            return VoterRegisters(self._voters.own or me, config.voters, self._vote, self._keys)
         registers, self._id = await (self.default or self.open_file)()
         self._node.ring.presence.put(META_KEY, self._id)
         return registers
@@ -139,11 +138,8 @@ class LockPlace:
     # -- voters
 
     async def _ask_voter(self, voter: str, handler: str, *arguments: Any) -> Any:
-        """Call the actor of a voter; raises `NodeDown` for one that is not a member."""
-        kernel = self._node.kernel
-        node = None if voter == kernel.id.name else self._node.ring.get(voter)
-        if node is None and voter != kernel.id.name:
-            raise NodeDown(f"voter {voter} is not a member of the ring", reason="unknown")
+        """Call the actor of a voter; raises as `VoterNames.find` does."""
+        kernel, node = self._node.kernel, self._voters.find(voter)
         return await kernel.call(Address(node, VOTER), handler, arguments, {}, kernel.config.call_timeout)
 
     async def _vote(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> Vote:

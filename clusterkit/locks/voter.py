@@ -38,9 +38,20 @@ AskVoter = Callable[..., Awaitable[Any]]
 
 
 class Voter(GenServer):
-    """Answers as a voter. It stops after the actors of the program."""
+    """Answers as a voter. It stops after the actors of the program.
 
-    def __init__(self, name: str, voters: Sequence[str], directory: StateDirectory, ask: AskVoter) -> None:
+    The vote belongs to the state directory. Each worker that shares one runs this actor, and only the holder's has the file
+    open. ``announce`` is called with whether it has.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        voters: Sequence[str],
+        directory: StateDirectory,
+        ask: AskVoter,
+        announce: Callable[[bool], object] = lambda _: None,
+    ) -> None:
         self._name = name
         self._others = [voter for voter in voters if voter != name]
         self._majority = len(voters) // 2 + 1
@@ -48,13 +59,61 @@ class Voter(GenServer):
         self._ask = ask
         self._threads = Threads(1, f"clusterkit/voter/{name}", idle=1.0)
         self._admitting = asyncio.Lock()
-        self._votes = False
+        self._announce = announce
+        self._votes = self._has_ended = False
         self._why = f"voter {name} has not met the others yet"  # it does not vote
+        self._is_elsewhere = False  # whether another worker holds the directory
+        self._is_opened = asyncio.Event()
 
     async def init(self) -> None:
         """Open the file, and meet the others. Raises `StateError`."""
-        self._file = await self._open()
-        self.create_task(self.meet())
+        async with self._directory.changing:
+            self._use(await self._open() if self._directory.keeps else None)
+            self._directory.users.append(self)
+        self.create_task(self._meet_after_each_opening())
+
+    def _use(self, file: VoterFile | None) -> None:
+        self._votes, self._is_elsewhere = False, file is None
+        if file is None:
+            self._why = f"voter {self._name} is moving to another worker of its machine"
+        else:
+            self._file, self._why = file, f"voter {self._name} has not met the others yet"
+            self._is_opened.set()
+        self._announce(file is not None)
+
+    def _check_file(self) -> None:
+        if self._is_elsewhere:
+            raise StateError(self._why)
+
+    async def take_over(self) -> None:
+        """Cast the vote of the directory, which another worker has held until now."""
+        if self._has_ended:
+            return
+        try:
+            file = await self._open()
+        except StateError as error:
+            self._why = str(error)
+            logger.error("%s does not vote: %s", self._name, error)
+            return
+        if self._has_ended:
+            await self._run(file.close)
+        else:
+            self._use(file)
+
+    async def let_go(self) -> None:
+        """Stop voting, and close the file."""
+        if not self._is_elsewhere:
+            self._use(None)
+            await self._run(self._file.close)
+
+    async def _meet_after_each_opening(self) -> None:
+        while await self._is_opened.wait():
+            self._is_opened.clear()
+            try:
+                await self.meet()
+            except StateError:
+                if not self._is_elsewhere:
+                    raise
 
     async def _open(self) -> VoterFile:
         path = self._directory.path
@@ -75,7 +134,7 @@ class Voter(GenServer):
 
     async def meet(self) -> None:
         """Find out whether this file votes."""
-        while not self._votes:
+        while not (self._votes or self._is_elsewhere):
             answers = {voter: found for voter in self._others if (found := await self._introduction_of(voter))}
             if (files := self._decide(answers)) is not None:
                 epoch, names = files
@@ -85,7 +144,7 @@ class Voter(GenServer):
                     return
                 if epoch > self._file.epoch:
                     await self._run(partial(self._file.enter, epoch, names))
-                self._votes = True
+                self._votes = not self._is_elsewhere
             else:
                 missing = ", ".join(voter for voter in self._others if voter not in answers)
                 has_voted = any((self._file.epoch, *(epoch for _, epoch, _ in answers.values())))
@@ -133,6 +192,7 @@ class Voter(GenServer):
     @call
     async def introduce(self) -> list[Any]:
         """Return the id of this voter's file, its epoch, and the ids of all files that vote."""
+        self._check_file()
         return [self._file.id, self._file.epoch, dict(self._file.files)]
 
     # -- votes
@@ -150,6 +210,7 @@ class Voter(GenServer):
     @call(concurrent=True)
     async def keys(self, prefix: str, most: int) -> list[str]:
         """List registers that have a value."""
+        self._check_file()
         return await self._run(partial(self._file.keys, prefix, most))
 
     # -- a new file
@@ -160,6 +221,7 @@ class Voter(GenServer):
         async with self._admitting:
             if self._votes:
                 return False
+            self._check_file()
             answers = [found for voter in self._others if (found := await self._introduction_of(voter))]
             if len(answers) < self._majority:  # an epoch that has begun would be missed
                 raise NoQuorum(f"{len(answers)} other voters answer, and {self._majority} are needed: try again")
@@ -181,7 +243,7 @@ class Voter(GenServer):
                     f"{handed} voters have handed over what they have, and {self._majority} are needed: try again"
                 )
             await self._run(partial(self._file.enter, epoch, files, rows))
-            self._votes = True
+            self._votes = not self._is_elsewhere
             return True
 
     async def _fetch(self, voter: str, epoch: int, files: Mapping[str, str]) -> list[Row]:
@@ -203,7 +265,8 @@ class Voter(GenServer):
 
     async def terminate(self, reason: object) -> None:  # noqa: ARG002 - one end is as the other
         """Close the file."""
-        await self._run(self._file.close)
+        self._has_ended = True
+        await self.let_go()
         self._threads.close()
 
 

@@ -33,16 +33,17 @@ class ExclusiveFile:
     """A locked file and its connection, ``db``. The caller sets ``PRAGMA locking_mode = EXCLUSIVE`` on it.
 
     The file must exist. Raises `OSError` and `sqlite3.Error`; if the file is in use, that is sqlite's SQLITE_BUSY.
+    With ``wait`` it first allows another process a moment to release the file.
     The lock ends with its process, and forked children do not keep it.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, wait: bool = True) -> None:
         self._descriptor = -1
         if os.name == "posix":
             with suppress(PermissionError):  # then this process cannot write to it either, which sqlite reports
                 self._descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
         try:
-            replaces_locks = self._descriptor >= 0 and _wait_for_lock(self._descriptor)
+            replaces_locks = self._descriptor >= 0 and _wait_for_lock(self._descriptor, wait=wait)
             self.db = connect(path, locks=not replaces_locks)
         except BaseException:
             self._unlock()
@@ -69,13 +70,13 @@ class ExclusiveFile:
             os.close(descriptor)
 
 
-def _wait_for_lock(descriptor: int) -> bool:
+def _wait_for_lock(descriptor: int, *, wait: bool) -> bool:
     deadline = lock_deadline()
     while True:
         try:
             return _lock(descriptor)
         except (BlockingIOError, PermissionError):
-            if machine_time() > deadline:
+            if not wait or machine_time() > deadline:
                 busy = sqlite3.OperationalError("database is locked")
                 busy.sqlite_errorcode = sqlite3.SQLITE_BUSY
                 raise busy from None

@@ -23,7 +23,7 @@ import os
 import platform
 import sqlite3
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Self
@@ -75,23 +75,31 @@ class StateFile:
         give_up_in_children(self)
 
     @classmethod
-    def open(cls, directory: str | os.PathLike[str], name: str) -> Self:
+    def open(
+        cls,
+        directory: str | os.PathLike[str],
+        name: str,
+        *,
+        accepts: Callable[[str], bool] | None = None,
+        wait: bool = True,
+    ) -> Self:
         """Open and lock ``directory``; create it (mode 0700) if only its parent exists.
+
+        The file of another node is opened if ``accepts`` is true for that node's name, and keeps that name. With ``wait``
+        another process gets a moment to release the directory.
 
         Raises `StateError` if it is not a directory or cannot be written, if another process holds it, and if the file
         in it is damaged, another node's, in another format, or not a state file.
         """
         check_name(name)
-        if not os.fspath(directory):
-            raise StateError("the state directory is an empty path")
-        where = Path(directory).absolute()
+        where = locate(directory)
         with _explained(where):
             fresh = _prepare(where)
-            file = cls(where, name, ExclusiveFile(where / _FILE))
+            file = cls(where, name, ExclusiveFile(where / _FILE, wait=wait))
         try:
             with _explained(where):
                 file._lock()
-                file._load(fresh=fresh)
+                file._load(accepts, fresh=fresh)
                 file._sign()
         except BaseException:
             with no_fork:
@@ -199,7 +207,7 @@ class StateFile:
         self._db.execute("BEGIN EXCLUSIVE")
         self._db.execute("PRAGMA locking_mode = EXCLUSIVE")
 
-    def _load(self, *, fresh: bool) -> None:
+    def _load(self, accepts: Callable[[str], bool] | None, *, fresh: bool) -> None:
         file = self.directory / _FILE
         empty = file.stat().st_size <= 1  # sqlite takes a file of one byte for an empty one
         if empty and not fresh:
@@ -210,7 +218,7 @@ class StateFile:
             raise StateError(f"{file} is a sqlite file, and none of clusterkit's")
         if (version := self._one("PRAGMA user_version")) != FORMAT:
             raise StateError(f"{file} has format {version}: this clusterkit reads format {FORMAT} alone")
-        self._read()
+        self._read(accepts)
 
     def _sign(self) -> None:
         """Write which process holds the directory, and write to the file once, so that a read-only one fails now."""
@@ -231,20 +239,27 @@ class StateFile:
         row = [self.name, "0", None, None, None]
         self._db.execute(_WRITE, [*row, _digest(row)])
 
-    def _read(self) -> None:
+    def _read(self, accepts: Callable[[str], bool] | None) -> None:
         if (report := self._one("PRAGMA integrity_check(1)")) != "ok":
             raise _damaged(self.directory, str(report))
         rows = self._db.execute(_READ).fetchall()
         if len(rows) != 1 or rows[0][-1] != _digest(rows[0][:-1]):
             raise _damaged(self.directory, "its content does not match its digest")
         name, boot, ring, ring_boot, state, _ = rows[0]
-        if name != self.name:
+        if name != self.name and not (accepts is not None and accepts(name)):
             raise StateError(f"the state directory {self.directory} is of node {name!r}, not of {self.name!r}")
-        self._boot = int(boot)
+        self.name, self._boot = name, int(boot)
         self._saved = None if ring is None else Saved(ring, int(ring_boot), state)
 
     def _one(self, question: str) -> Any:
         return self._db.execute(question).fetchall()[0][0]
+
+
+def locate(directory: str | os.PathLike[str]) -> Path:
+    """Return the absolute path of a state directory. Raises `StateError` for an empty path."""
+    if not os.fspath(directory):
+        raise StateError("the state directory is an empty path")
+    return Path(directory).absolute()
 
 
 def _prepare(directory: Path) -> bool:
@@ -278,6 +293,11 @@ def _digest(row: Any) -> bytes:
 
 
 # -- errors
+
+
+def is_in_use(error: StateError) -> bool:
+    """Return whether `StateFile.open` has failed only because somebody else holds the directory."""
+    return isinstance(error.__cause__, sqlite3.Error) and find_fault(error.__cause__) == "in use"
 
 
 @contextmanager

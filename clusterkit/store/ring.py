@@ -18,7 +18,7 @@ from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
 from clusterkit.errors import ClusterError, NoQuorum, StoreError, UsageError
 from clusterkit.kernel.events import StoreConflict
-from clusterkit.runtime import Tasks, clock, entropy, now, task_of
+from clusterkit.runtime import Tasks, clock, entropy, in_thread, now, task_of
 from clusterkit.store.client.fences import read_fences
 from clusterkit.store.client.pages import Page, Scope
 from clusterkit.store.client.pending import OnOutcome, PendingOperation, report_to
@@ -102,7 +102,9 @@ class RingBackend:
         return self._server
 
     async def _open(self, open_disk: OpenDisk) -> RingService:
-        self.service = service = RingService(self._node, await open_disk(), self._end)
+        async with self._directory.changing:
+            self.service = service = RingService(self._node, await open_disk(), self._end)
+            self._directory.users.append(self)
         service.member.on(Conflicted, self._conflicted)
         self._readers = Readers(self._node, service)
         self._views = Views(service.member, self._kernel.config.message_limit // 2)
@@ -117,6 +119,21 @@ class RingBackend:
         except ClusterError as error:
             logger.error("this node holds no replicas until it is restarted: %s", error)
             return error if isinstance(error, StoreError) else StoreError(str(error))
+
+    async def take_over(self) -> None:
+        """Continue with the replicas in the state directory, which another worker has held until now."""
+        if self._is_closed:
+            return
+        disk = await self._try_disk()
+        if not self._is_closed:
+            await self.service.member.switch(disk)
+        elif disk is not None and not isinstance(disk, StoreError):
+            await in_thread(disk.close)
+
+    async def let_go(self) -> None:
+        """Close the replicas in the state directory, and wait for it as the other workers did."""
+        if not self._is_closed:
+            await self.service.member.switch(None)
 
     async def _ready(self, timeout: float | None = None) -> None:
         """Take part, and wait while this node is outside its ring. Raises `NoQuorum` if that takes too long."""

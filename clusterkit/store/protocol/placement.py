@@ -84,6 +84,8 @@ class Peer(NamedTuple):
     """Whether it runs release 0.1, which knows no catalog, zones or kinds of replicas."""
     has_ended: bool = False
     """Whether its process has certainly ended."""
+    is_waiting: bool = False
+    """Whether it waits for a state directory that another worker holds. It has no data, and counts for no majority."""
 
     @property
     def is_anonymous(self) -> bool:
@@ -107,6 +109,8 @@ class View:
         given_up: Container[int] = (),
     ) -> None:
         self.peers = {peer.replica: peer for peer in peers}
+        self.keepers = [peer for peer in self.peers.values() if not (peer.has_ended or peer.is_waiting)]
+        """The members that may have data."""
         self.has_legacy = any(peer.is_legacy for peer in peers)
         self._me = self.peers[me]
         self._by_name = {peer.name: peer for peer in reversed(peers)}
@@ -183,14 +187,12 @@ class View:
     def silent(self, answered: Container[str]) -> list[str]:
         """Return the members of the ring that have not answered, although they may have data, as replica ids."""
         return [
-            peer.replica
-            for peer in self.peers.values()
-            if not (peer.replica in answered or peer.has_ended or self.is_given_up(peer.replica))
+            peer.replica for peer in self.keepers if not (peer.replica in answered or self.is_given_up(peer.replica))
         ]
 
     def may_hide_quorum(self, silent: Collection[str], copies: int) -> bool:
         """Return whether so many replicas are silent that a partition could be working on them unnoticed."""
-        return bool(silent) and 2 * len(silent) >= min(copies, sum(not peer.has_ended for peer in self.peers.values()))
+        return bool(silent) and 2 * len(silent) >= min(copies, len(self.keepers))
 
     def is_candidate(self, replica: str) -> bool:
         """Return whether a replica may stay in a replica set."""

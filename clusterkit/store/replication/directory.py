@@ -17,15 +17,18 @@ def has_file(directory: StateDirectory) -> bool:
 
 @uninterrupted  # a thread opens and locks the file, and a thread cannot be cancelled
 async def open_disk(directory: StateDirectory, name: str) -> Disk | None:
-    """Open the file of a state directory, or create it; return None without a directory. Raises `StoreError`, `StateError`.
+    """Open the file of a state directory, or create it; return None unless the node holds a directory.
 
+    Raises `StoreError` and `StateError`.
     ``name`` is the node's name. It becomes part of the replica id of a file that has none yet.
     """
-    if (path := directory.path) is None:
+    if (path := directory.path) is None or not directory.keeps:
         return None
     file = await in_thread(partial(ReplicaFile.open, path, name, f"d{entropy(4).hex()}", environment().wall_time))
     try:
         if await directory.is_latest(f"{FILE} {file.id}", file.opened):
+            if directory.shared is not None:
+                await in_thread(partial(directory.shared.note_replica, file.replica))
             return file
         await in_thread(file.discount_opening)
         raise StoreError(

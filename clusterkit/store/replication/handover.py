@@ -1,4 +1,11 @@
-"""A member that leaves the ring waits until the other members have taken its replicas over."""
+"""A member that leaves the ring waits until the other members have taken its replicas over.
+
+The replicas in a shared state directory stay where they are while any of its workers stays. The last worker to leave hands them
+over, and takes the directory first if it does not hold it.
+
+When all members of a group without disks leave at once, the last by name accepts replicas until the others have gone. So actors
+can save their state to the end, a worker that starts meanwhile gets everything, and one member reports what is lost.
+"""
 
 import asyncio
 import logging
@@ -6,11 +13,12 @@ from collections.abc import Collection
 from contextlib import suppress
 
 from clusterkit.errors import ClusterError
+from clusterkit.gossip.ring import GossipRing
 from clusterkit.runtime import now, until
 from clusterkit.store.client.router import StoreRouter
 from clusterkit.store.protocol.fencing import count_keys
 from clusterkit.store.protocol.placement import CATALOG, placeholder
-from clusterkit.store.protocol.quorum import voters_of
+from clusterkit.store.protocol.quorum import name_of, voters_of
 from clusterkit.store.replication.locator import Locator
 from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.replication.server import StoreServer
@@ -24,24 +32,51 @@ _CATALOG_TIMEOUT = 1.0  # seconds
 class HandOver:
     """The leaders of the partitions do the work. This member only says that it is leaving, and waits while that can help."""
 
-    def __init__(self, member: StoreMember, locator: Locator, router: StoreRouter) -> None:
+    def __init__(self, member: StoreMember, locator: Locator, router: StoreRouter, ring: GossipRing) -> None:
         self._member = member
         self._locator = locator
         self._router = router
+        self._ring = ring
+        self._directory = ring.state_directory
 
     async def run(self, deadline: float) -> None:
         """Announce the leave, and return when nothing more can be handed over. Logs what is left, even if cancelled."""
         member = self._member
+        if self._directory.leave():
+            return
         member.presence.is_leaving = True
         member.update_view()
         try:
+            while member.presence.is_waiting:
+                if now() >= deadline or not self._has_successor():
+                    return
+                await asyncio.sleep(_POLL)
             while now() < deadline and member.presence.unpublished():  # noqa: ASYNC110 - they may be the successors
                 await asyncio.sleep(_POLL)
             expected = await self._expected(deadline)
-            while now() < deadline and any(map(self._can_move, self._left(expected))):  # noqa: ASYNC110 - as above
+            while now() < deadline and (self._leave_in_turn() or any(map(self._can_move, self._left(expected)))):  # noqa: ASYNC110 - as above
                 await asyncio.sleep(_POLL)
         finally:
             self._report()
+
+    def _leave_in_turn(self) -> bool:
+        """If all members of a group in memory are leaving, let the last accept replicas. Return whether to wait for that."""
+        member, presence = self._member, self._member.presence
+        if not self._ring.is_group or presence.is_durable or presence.is_spare:
+            return False
+        others = [peer for peer in member.view.keepers if peer.replica != member.me and peer.is_reachable]
+        are_all_leaving = bool(others) and not any(peer.is_eligible or peer.is_durable for peer in others)
+        is_last = are_all_leaving and all(peer.name < name_of(member.me) for peer in others)
+        if presence.is_leaving == is_last:
+            presence.is_leaving = not is_last
+            member.update_view()
+        return is_last or (are_all_leaving and bool(member.machine.duties))
+
+    def _has_successor(self) -> bool:
+        """Return whether another disk could take the replicas of the directory for which this worker is waiting."""
+        view, shared = self._member.view, self._directory.shared
+        disks = [peer.replica for peer in view.keepers if peer.is_durable and peer.is_eligible and peer.is_reachable]
+        return shared is not None and any(replica != shared.note.replica for replica in disks)
 
     async def _expected(self, deadline: float) -> list[int]:
         """Return the partitions that were just registered with this member as a voter, and start them."""

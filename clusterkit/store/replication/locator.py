@@ -92,7 +92,7 @@ class Locator:
         member, ring = self._member, self._ring
         if self.config(CATALOG) or member.presence.hints() or ring.exclusion or ring.has_former_ring:
             return Seed()
-        everyone = tuple(peer.replica for peer in member.view.peers.values() if not (peer.is_legacy or peer.has_ended))
+        everyone = tuple(peer.replica for peer in member.view.keepers if not peer.is_legacy)
         voters = member.machine.context.wanted(CATALOG, ())
         if not voters and member.presence.is_leaving and not member.presence.is_spare:
             voters = (member.me,)
@@ -117,6 +117,6 @@ class Locator:
         sets = self.config(part)
         if not sets and part != CATALOG:
             return self.waiting_for(CATALOG)
-        replicas = [*member.machine.elections.missing.get(part, ()), *(voters_of(sets) or view.peers)]
+        replicas = [*member.machine.elections.missing.get(part, ()), *(voters_of(sets) or view.silent(()))]
         names = [view.member_of(replica) for replica in replicas if not view.is_reachable(replica)]
         return tuple(dict.fromkeys(names + list(self._catalog_silent if part == CATALOG else ())))

@@ -53,7 +53,7 @@ class StoreMember:
     """The replicas of one node: on ``disk``, or in memory for None.
 
     After a failure of the disk the member continues as a *spare*. It follows the catalog and routes operations, and is given
-    no replicas.
+    no replicas. A worker is a spare too while it waits for a state directory that another worker holds.
     """
 
     machine: StoreMachine
@@ -85,7 +85,8 @@ class StoreMember:
         """Begin with a new machine. Replies to the requests of an earlier one are ignored."""
         kernel, presence = self._node.kernel, self.presence
         presence.replica = memory_replica(kernel.id.name, kernel.id.incarnation) if disk is None else disk.replica
-        presence.is_durable, presence.is_spare = disk is not None, self.failure is not None
+        presence.is_waiting = disk is None and self.failure is None and self._node.ring.state_directory.path is not None
+        presence.is_durable, presence.is_spare = disk is not None, self.failure is not None or presence.is_waiting
         if disk is not None:
             self._journal = Journal(disk, self._tasks, self._saved)
             self._offset = self._journal.offset
@@ -94,6 +95,19 @@ class StoreMember:
         context = Context(presence.replica, replicas, presence.view(), limit, is_durable=disk is not None)
         self.machine = StoreMachine(context, environment().wall_time)
         self._arm(self.now())
+
+    async def switch(self, disk: Disk | StoreError | None) -> None:
+        """Continue with another disk, or without one. To the protocol, one replica crashes and another one starts."""
+        journal, self._journal = self._journal, None
+        self._restart(disk)
+        if journal is not None:
+            await journal.aclose()
+
+    def _restart(self, disk: Disk | StoreError | None) -> None:
+        self.failure = disk if isinstance(disk, StoreError) else None
+        self._start(None if isinstance(disk, StoreError) else disk)
+        self._fail_pending()
+        self.update_view()
 
     # -- reading
 
@@ -211,11 +225,8 @@ class StoreMember:
         if error is None:
             self._run(Saved(), self.now())  # even while closing, so that the last changes are written
             return
-        self.failure = error
         logger.error("this node holds no replicas any more, until it is restarted: %s", error)
-        self._start(None)
-        self._fail_pending()
-        self.update_view()
+        self._restart(error)
 
     # -- effects
 

@@ -7,19 +7,26 @@ False if it has no replicas. ``clusterkit.replica`` is a map:
 ``id``        the replica id
 ``disk``      True if the replica is on disk
 ``spare``     True if the member takes no replicas: it is leaving, or cannot use its state directory
+``dir``       in a group: a key that is the same for the workers that share a state directory
+``waits``     while another worker holds that directory: the replica id in it, or an empty string, and that worker's name
 ``zone``      `Config.zone`, if that is set
 ``store``     the store that it knows: identity, ring id, and a stamp with the catalog's voters at that time
 ``given up``  digests of the replicas that an operator has given up through this member
 ============  ==============================================================================================
+
+The replica in a shared directory is one peer, whichever worker has it open. While none has, the entries of the waiting workers
+keep it in the view as a peer that cannot be reached, so that no replica set changes during a takeover.
 """
 
 import logging
 from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import Any, NamedTuple
 
 from clusterkit.errors import UsageError
 from clusterkit.gossip.members import Member, State
 from clusterkit.gossip.ring import GossipRing
+from clusterkit.hashring.ring import HashRing
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.store.protocol.placement import PARTITIONS, Peer, View, digest_of, placeholder, ring_key_of
 from clusterkit.store.protocol.quorum import name_of
@@ -44,18 +51,26 @@ class StoreHint(NamedTuple):
 
 
 class _Order:
-    """The preference order of each partition, for one set of members and weights."""
+    """The preference order of each partition, for one set of positions and weights."""
 
     def __init__(self, ring: GossipRing, weights: Mapping[str, int]) -> None:
         self.weights = weights
         self._ring = ring
         self._orders: dict[int, list[str]] = {}
 
+    @cached_property
+    def _own_hashes(self) -> HashRing[str] | None:
+        """A hash ring of the positions; None if the node's own has them all, which saves building another."""
+        return None if self.weights.items() <= self._ring.weights.items() else HashRing(self.weights)
+
     def __call__(self, part: int) -> list[str]:
         if (order := self._orders.get(part % PARTITIONS)) is None:
-            found = {node.name: None for node in self._ring.range(ring_key_of(part), len(self.weights))}
+            key, hashes = ring_key_of(part), self._own_hashes
+            found = (
+                [node.name for node in self._ring.range(key, len(self._ring))] if hashes is None else hashes.walk(key)
+            )
             # The ring may have changed in this very turn of the loop.
-            order = [name for name in {**found, **self.weights} if name in self.weights]
+            order = [name for name in {**dict.fromkeys(found), **self.weights} if name in self.weights]
             self._orders[part % PARTITIONS] = order
         return order
 
@@ -67,6 +82,7 @@ class StorePresence:
         self.replica = ""
         self.is_durable = False
         self.is_spare = False
+        self.is_waiting = False
         self.is_leaving = False
         self.hint: StoreHint | None = None
         self.given_up: dict[str, float] = {}
@@ -77,6 +93,7 @@ class StorePresence:
         self._kernel = kernel
         self._ring = ring
         self._order = _Order(ring, {})
+        self._names: set[str] = set()  # of the members when the order was made
 
     # -- this member
 
@@ -84,8 +101,7 @@ class StorePresence:
         """Write this member's entry, if it has changed."""
         is_readable = not self.is_spare and name_of(self.replica) == self._kernel.id.name
         former = ("" if self.is_leaving else self.replica.rpartition("/")[2]) if is_readable else False
-        fields = {"id": self.replica, "disk": self.is_durable, "spare": self.is_spare or self.is_leaving}
-        entry = {name: value for name, value in (fields | {"zone": self._kernel.config.zone}).items() if value}
+        entry = self._own_entry()
         extras = {"store": self.hint and list(self.hint), "given up": [*map(digest_of, self.given_up)]}
         values = {META_KEY: former, REPLICA_KEY: entry | {name: value for name, value in extras.items() if value}}
         if values == self._published:
@@ -97,14 +113,30 @@ class StorePresence:
             logger.warning("this node cannot tell the others all about its store: %s", error)
             self._ring.presence.put_all({META_KEY: former, REPLICA_KEY: entry})
 
+    def _own_entry(self) -> dict[str, Any]:
+        fields: dict[str, Any] = {
+            "id": self.replica,
+            "disk": self.is_durable,
+            "spare": self.is_spare or self.is_leaving,
+        }
+        fields["zone"] = self._kernel.config.zone
+        if (shared := self._ring.state_directory.shared) is not None:
+            fields |= {"dir": shared.key, "waits": self.is_waiting and [shared.note.replica, shared.note.holder]}
+        return {name: value for name, value in fields.items() if value}
+
     # -- the others
 
     def view(self) -> View:
         """Return the members as they are now. O(members)."""
-        me, members = self._kernel.id.name, self._members()
-        if (weights := {member.name: member.weight for member in members}) != self._order.weights:
-            self._order = _Order(self._ring, weights)
-        peers = [self._own_peer() if member.name == me else self._peer(member) for member in members]
+        members = {member.name: member for member in self._members()}
+        peers = _with_positions(self._peers(members))
+        weights = {
+            peer.position: members[peer.name].weight if peer.name in members else 1
+            for peer in peers
+            if not peer.is_waiting
+        }
+        if weights != self._order.weights or members.keys() != self._names:
+            self._order, self._names = _Order(self._ring, weights), set(members)
         given_up = {digest for entry in self._entries(reachable=True) for digest in entry.get("given up", ())}
         given_up.update(map(digest_of, self.given_up))
         return View(self.replica, peers, self._order, self._ring.last_removed, given_up)
@@ -140,11 +172,37 @@ class StorePresence:
             if entry and member.name != self._kernel.id.name and (not reachable or self._is_linked(member)):
                 yield entry
 
+    def _peers(self, members: Mapping[str, Member]) -> list[Peer]:
+        """Return one peer for each replica id.
+
+        Several entries may name the replica of a shared directory. The best is that of a holder that can be reached, then
+        that of a waiting worker that can be reached, then that of a holder that is down.
+        """
+        me, own = self._kernel.id.name, self._own_entry()
+        pairs = [
+            (self._own_peer(), own) if name == me else (self._peer(member), member.meta.get(REPLICA_KEY) or {})
+            for name, member in members.items()
+        ]
+        held = {entry.get("dir") for peer, entry in pairs if peer.is_reachable and not peer.is_waiting}
+        claims = [(4 if peer.name == me else 3 if peer.is_reachable else 1, peer) for peer, _ in pairs]
+        for peer, entry in pairs:
+            if peer.is_waiting and entry["waits"][0] and entry["dir"] not in held:
+                replica, holder = entry["waits"]
+                last = self._ring.last_removed(holder)
+                absent = Peer(holder, replica, holder, peer.zone, last, is_reachable=False, is_durable=True)
+                claims.append((2 if peer.is_reachable else 0, absent))
+        best: dict[str, tuple[int, Peer]] = {}
+        for rank, peer in claims:
+            if peer.replica not in best or rank > best[peer.replica][0]:
+                best[peer.replica] = rank, peer
+        return [peer for rank, peer in claims if best[peer.replica][1] is peer]
+
     def _own_peer(self) -> Peer:
         me = self._kernel.id
         zone = self._kernel.config.zone or me.host
         is_eligible = not (self.is_spare or self.is_leaving)
-        return Peer(me.name, self.replica, me.name, zone, me.incarnation, True, is_eligible, self.is_durable)
+        peer = Peer(me.name, self.replica, me.name, zone, me.incarnation, True, is_eligible, self.is_durable)
+        return peer._replace(is_waiting=self.is_waiting)
 
     def _peer(self, member: Member) -> Peer:
         former, entry = member.meta.get(META_KEY), member.meta.get(REPLICA_KEY) or {}
@@ -161,8 +219,21 @@ class StorePresence:
             is_durable=entry.get("disk", False),
             is_legacy=is_legacy,
             has_ended=is_local and member.state is State.DOWN and member.why in _ENDED and not entry.get("disk"),
+            is_waiting="waits" in entry,
         )
 
     def _is_linked(self, member: Member) -> bool:
         link = self._kernel.links.get(member.name)
         return not member.is_out and link is not None and link.open
+
+
+def _with_positions(peers: Sequence[Peer]) -> list[Peer]:
+    """Place each replica under the name in its id, which does not depend on who has it open.
+
+    Groups reuse names, so several ids may have the same one. A disk gets it first, and the others are placed under their ids.
+    """
+    owners: dict[str, str] = {}
+    for peer in sorted(peers, key=lambda peer: (not peer.is_durable, peer.is_waiting, peer.replica)):
+        owners.setdefault(name_of(peer.replica), peer.replica)
+    positions = {replica: name for name, replica in owners.items()}
+    return [peer._replace(position=positions.get(peer.replica, peer.replica)) for peer in peers]

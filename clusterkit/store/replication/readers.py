@@ -135,7 +135,8 @@ class Readers:
         recorded = [part for part in recorded_parts(member.catalog) if scope.copies in (0, copies_of(part))]
         health = dict.fromkeys(recorded) | health_of([Report(*reply) for reply in replies])
         catalog = health_of([Report(*reply) for reply in of_catalog])
-        if self._service.locator.config(CATALOG) or 2 * len(replies) <= len(member.view.peers):
+        keepers = {peer.replica for peer in member.view.keepers}
+        if self._service.locator.config(CATALOG) or 2 * sum(reply[0] in keepers for reply in replies) <= len(keepers):
             catalog.setdefault(CATALOG, None)
         copies = {part: member.machine.context.copies(part) for part in (*health, CATALOG)}
         status, own = status_of(health, member.view, copies), status_of(catalog, member.view, copies)

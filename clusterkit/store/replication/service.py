@@ -51,7 +51,8 @@ class RingService:
         self.recovery = Recovery(member, self.locator, router, self.bookkeeper)
         self._registrar = registrar
         self._fast = FastServer(node, {"work": self._work_fast, "append": self._append_fast})
-        self._stay = node.ring.presence.before_leave(HandOver(member, self.locator, router).run, essential=True)
+        hand_over = HandOver(member, self.locator, router, node.ring)
+        self._stay = node.ring.presence.before_leave(hand_over.run, essential=True)
         member.update_view()
 
     # -- for the router

@@ -1,0 +1,83 @@
+"""When a worker takes the state directory that it shares with the other workers of its machine, and when it lets it go.
+
+Only a file lock decides who holds the directory. The ring merely says when it is worth trying, so a wrong suspicion or a paused
+holder never leads to two holders. A worker that is outside the group's ring is of no use to the others: it does not take the
+directory, and lets it go if another worker is waiting.
+"""
+
+import asyncio
+import logging
+from contextlib import suppress
+
+from clusterkit.errors import StateError
+from clusterkit.gossip.ring import GossipRing
+from clusterkit.kernel.events import LinkDown
+from clusterkit.runtime import Tasks, now, until
+
+logger = logging.getLogger("clusterkit.ring")
+
+_FIRST_RETRY, _LAST_RETRY = 0.01, 0.5  # seconds: a holder releases its lock shortly after the ring has noticed its end
+_WHILE_LEAVING = (
+    0.1  # seconds between the attempts of a worker that leaves, so that one which stays usually comes first
+)
+
+
+class Takeover:
+    """Follows the ring for the shared directory of the worker ``name``, until `aclose`."""
+
+    def __init__(self, ring: GossipRing, name: str, parent: Tasks) -> None:
+        assert ring.state_directory.shared is not None
+        self._ring = ring
+        self._name = name
+        self._directory = ring.state_directory
+        self._shared = ring.state_directory.shared
+        self._has_changed = asyncio.Event()
+        self._failure = ""
+        self._unfollow = [ring.presence.follow(self._ring_changed), ring.on(LinkDown, self._ring_changed)]
+        self._tasks = Tasks(f"directory/{name}", parent)
+        self._tasks.spawn(self._run(), "takeover")
+
+    @property
+    def _is_member(self) -> bool:
+        return self._ring.id == self._shared.group
+
+    def _ring_changed(self, _: object) -> None:
+        if not self._is_member:
+            self._directory.is_leaving = False  # it has left, and may join again
+        self._has_changed.set()
+
+    async def _run(self) -> None:
+        delay = _FIRST_RETRY
+        while True:
+            self._has_changed.clear()
+            await self._look()
+            await asyncio.sleep(_WHILE_LEAVING if self._directory.is_leaving else _FIRST_RETRY)
+            if not self._directory.is_leaving:
+                with suppress(TimeoutError):
+                    await until(now() + delay, self._has_changed.wait())
+            delay = _FIRST_RETRY if self._has_changed.is_set() else min(2 * delay, _LAST_RETRY)
+
+    async def _look(self) -> None:
+        directory, shared, note = self._directory, self._shared, self._shared.note
+        if not self._is_member:
+            shared.withdraw()
+        elif not directory.is_leaving:
+            shared.stay()
+        if directory.keeps == self._is_member:
+            return
+        try:
+            await (directory.take_over() if self._is_member else directory.let_go())
+        except StateError as error:
+            if str(error) != self._failure:
+                logger.error("node %s cannot take over or release its state directory: %s", self._name, error)
+            self._failure = str(error)
+        if directory.keeps and self._is_member:
+            logger.info("node %s has taken over the state directory %s", self._name, shared.path)
+        if shared.note != note:
+            self._ring.presence.changed(self._name)  # the store publishes parts of it
+
+    async def aclose(self) -> None:
+        """Stop. A takeover that has begun is completed."""
+        for unfollow in self._unfollow:
+            unfollow()
+        await self._tasks.aclose()

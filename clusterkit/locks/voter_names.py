@@ -1,0 +1,72 @@
+"""Which member answers for each name in `Config.voters`.
+
+Outside a group a voter is the member of that name. In a group a vote belongs to a state directory, which is named by its
+machine or by the worker that created it. Each of its workers publishes the vote, the directory's key, and whether
+it has the voter's file open.
+"""
+
+from clusterkit.actors.host import Host
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import ConfigError, NodeDown, StateError
+
+META_KEY = "clusterkit.voter"
+
+
+class VoterNames:
+    """The voters as one node finds them. Raises `ConfigError` if the node is named as a voter and cannot be one."""
+
+    def __init__(self, node: Host) -> None:
+        self._kernel = node.kernel
+        self._ring = node.ring
+        self._claims: dict[str, dict[str, NodeId]] | None = None  # by voter and directory; None after a change
+        me, voters, directory = node.kernel.id.name, node.kernel.config.voters, node.ring.state_directory
+        names = [me] if directory.shared is None else [directory.shared.note.name, *directory.machine_names]
+        self.own = next((name for name in names if name in voters), None)
+        """The voter that this node is, or becomes when it takes its directory over."""
+        if me in voters and directory.path is None:
+            raise ConfigError(f"{me} is one of the voters, and must keep its promises: give Node(..., state_dir=...)")
+        if me in voters and self.own != me and (self.own is None or not directory.keeps):
+            raise ConfigError(
+                f"{me} is one of the voters, but its state_dir is that of {names[0]}, and a directory has one vote. In a"
+                " group, let Config(voters=...) name machines by their host names or addresses; on one machine, remove it"
+            )
+        if voters:
+            node.ring.presence.follow(self._forget)
+
+    def announce(self, is_open: bool) -> None:
+        """Tell the members whether this worker has the file of its directory's voter open."""
+        if (shared := self._ring.state_directory.shared) is not None:
+            self._ring.presence.put(META_KEY, [self.own, shared.key, is_open])
+
+    def find(self, voter: str) -> NodeId | None:
+        """Return the member that answers for a voter; None for this node.
+
+        Raises `NodeDown` if there is none. Raises `StateError` while two directories claim any one vote: at the voters' first
+        meeting, both could come to believe that they have it.
+        """
+        claims = self._claims = self._read_claims() if self._claims is None else self._claims
+        for name, nodes in claims.items():
+            if len(nodes) > 1:
+                raise StateError(
+                    f"voter {name} has several state directories, those of {', '.join(n.name for n in nodes.values())}:"
+                    " give the workers of a machine the same state_dir"
+                )
+        node = next(iter(claims[voter].values())) if voter in claims else self._named(voter)
+        if node is None:
+            raise NodeDown(f"no member of the ring answers for voter {voter}", reason="unknown")
+        return None if node.name == self._kernel.id.name else node
+
+    def _named(self, voter: str) -> NodeId | None:
+        """Return the member of that name, unless it has published which vote it has."""
+        member = self._ring.member(voter)
+        return None if member is None or META_KEY in member.meta else member.node
+
+    def _read_claims(self) -> dict[str, dict[str, NodeId]]:
+        claims: dict[str, dict[str, NodeId]] = {}
+        for member in self._ring.members:
+            if not member.is_out and (claim := member.meta.get(META_KEY)) and claim[2]:
+                claims.setdefault(claim[0], {})[claim[1]] = member.node
+        return claims
+
+    def _forget(self, _: object) -> None:
+        self._claims = None

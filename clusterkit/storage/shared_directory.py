@@ -1,0 +1,185 @@
+"""A state directory that the workers of one group on one machine share. One of them at a time holds it.
+
+The lock of `clusterkit.storage.state_file` decides who that is. The system releases it when its process ends, and never
+while the process is only paused. Two more files tell the workers about each other:
+
+======================  ===================================================================================
+``clusterkit.group``    a `Note` in JSON, written by the holder. It is only a hint, and is not synced.
+``clusterkit.workers``  locked in shared mode by each worker that intends to stay. It is empty until a worker
+                        has had to wait.
+======================  ===================================================================================
+
+All functions block. Any thread may call them, one at a time.
+"""
+
+import hashlib
+import json
+import logging
+import os
+import re
+import threading
+from contextlib import suppress
+from typing import NamedTuple
+
+from clusterkit.errors import StateError
+from clusterkit.forks import keep_from_children, no_fork
+from clusterkit.runtime import machine_time
+from clusterkit.storage.local_group import LockedFile
+from clusterkit.storage.state_file import StateFile, is_in_use, locate
+
+logger = logging.getLogger("clusterkit.ring")
+
+_NOTE, _WORKERS = "clusterkit.group", "clusterkit.workers"
+_NOTE_TIMEOUT = 5.0  # seconds for a worker that has just locked the directory to write its note
+_PAUSE = threading.Event()  # never set: a thread waits for it between two attempts
+
+
+class Note(NamedTuple):
+    """What the latest holder says to the workers that wait."""
+
+    group: str = ""
+    key: str = ""
+    """The `SharedDirectory.key` of the holder."""
+    name: str = ""
+    """The name of the directory, which is that of the worker that created it."""
+    holder: str = ""
+    replica: str = ""
+    """The id of the store's replica in the directory; empty while there is none."""
+
+
+class SharedDirectory:
+    """One worker's access to the directory. ``secret`` is known to all workers of the group that can find each other."""
+
+    def __init__(self, directory: str | os.PathLike[str], group: str, worker: str, secret: bytes) -> None:
+        self.path = locate(directory)
+        self.group = group
+        self.note = Note()
+        self.key = ""
+        """The same for all workers that share this directory, and for no other member of the ring."""
+        self.has_one_user = True
+        """Whether no worker of another name has used the directory, when this worker opened it."""
+        self._worker = worker
+        self._secret = secret
+        self._staying: LockedFile | None = None
+
+    def open(self) -> StateFile | None:
+        """Take the directory, or return None if another worker of this group holds it. Raises `StateError`."""
+        deadline = machine_time() + _NOTE_TIMEOUT
+        while True:
+            try:
+                file = self._take()
+            except StateError as error:
+                if not is_in_use(error):
+                    raise
+                if self.note.key == self._find_key():
+                    self._mark_shared()
+                    self.stay()
+                    return None
+                if self.note.group not in ("", self.group) or machine_time() > deadline:
+                    raise StateError(
+                        f"{error}. Only the workers of one group can share it, on one machine and with the same"
+                        " CLUSTERKIT_LOCAL_DIR"
+                    ) from None
+                _PAUSE.wait(0.01)
+            else:
+                with suppress(OSError):
+                    self.has_one_user = file.name == self._worker and not (self.path / _WORKERS).stat().st_size
+                self.stay()
+                return file
+
+    def take_over(self) -> StateFile | None:
+        """Take the directory if it is free; otherwise read `note` again and return None. Raises `StateError`."""
+        if self._find_key() != self.key:  # a new directory would be empty, while the holder still uses the former one
+            raise StateError(f"the state directory {self.path} was replaced while the group was running")
+        try:
+            return self._take()
+        except StateError as error:
+            if not is_in_use(error):
+                raise
+            return None
+
+    def _take(self) -> StateFile:
+        self.note = self._read_note()
+        file = StateFile.open(self.path, self._worker, accepts=self._is_of_group, wait=False)
+        try:
+            self.note = self._read_note()  # the last holder may have changed it in the meantime
+            self._write_note(Note(self.group, self._find_key(), file.name, self._worker, self.note.replica))
+            if file.name != self._worker:
+                self._mark_shared()
+        except BaseException:
+            file.close()
+            raise
+        return file
+
+    def _is_of_group(self, name: str) -> bool:
+        """Return whether a worker of this group has created the directory. Release 0.1 wrote no note."""
+        if self.note.name == name:
+            return self.note.group == self.group
+        return re.fullmatch(rf"{re.escape(self.group[:56])}(-.*|(?<=.{{56}}).*)?-\d+", name) is not None
+
+    def _find_key(self) -> str:
+        try:
+            status = self.path.stat()
+        except OSError as error:
+            raise StateError(f"cannot use the state directory {self.path}: {error.strerror or error}") from None
+        key = hashlib.sha256(self._secret + f" {status.st_dev} {status.st_ino}".encode()).hexdigest()[:12]
+        self.key = self.key or key
+        return key
+
+    # -- the note
+
+    def note_replica(self, replica: str) -> None:
+        """As the holder, tell the other workers which replica the directory has."""
+        if replica != self.note.replica:
+            try:
+                self._write_note(self.note._replace(replica=replica))
+            except StateError as error:
+                logger.warning("replicas of the store may move when another worker takes over: %s", error)
+
+    def _read_note(self) -> Note:
+        with suppress(OSError, ValueError, AttributeError):
+            fields = json.loads((self.path / _NOTE).read_bytes())
+            return Note(*(str(fields.get(name, "")) for name in Note._fields))
+        return Note()
+
+    def _write_note(self, note: Note) -> None:
+        new = self.path / f"{_NOTE}.new"
+        try:
+            new.write_text(json.dumps(note._asdict()))
+            new.replace(self.path / _NOTE)
+        except OSError as error:
+            raise StateError(f"cannot write {self.path / _NOTE}: {error.strerror or error}") from None
+        self.note = note
+
+    # -- the workers that stay
+
+    @property
+    def is_staying(self) -> bool:
+        """Whether the other workers may count on this one to take the directory over."""
+        return self._staying is not None
+
+    def stay(self) -> None:
+        """Let the other workers count on this one. It fails while one of them runs `others_stay`: see `is_staying`."""
+        with suppress(OSError), no_fork:
+            self._staying = self._staying or LockedFile(self.path / _WORKERS, shared=True)
+            keep_from_children(self._staying)
+
+    def withdraw(self) -> None:
+        """Undo `stay`."""
+        staying, self._staying = self._staying, None
+        if staying is not None:
+            staying.close()
+
+    def others_stay(self) -> bool:
+        """Withdraw, and return whether another worker stays. Of workers that all call this at once, at least one gets False."""
+        self.withdraw()
+        try:
+            with no_fork:
+                LockedFile(self.path / _WORKERS).close()
+        except OSError as error:
+            return isinstance(error, BlockingIOError)
+        return False
+
+    def _mark_shared(self) -> None:
+        with suppress(OSError):
+            (self.path / _WORKERS).write_text("shared\n")
