@@ -55,6 +55,8 @@ class Candidate:
         self.is_won = False
         """Whether it has enough promises, and is reading the state or saving its own promise."""
         self.lost: tuple[str, ...] = ()
+        self.survivors: tuple[str, ...] = ()
+        """The voters of the new branch, if replicas are lost. The view may propose none by the time it leads."""
         self.others: list[Replica] = []
         """Replicas of other branches, to be merged."""
 
@@ -144,7 +146,7 @@ class Elections:
         if candidate.awaited and context.now < candidate.deadline:
             context.wake_at(candidate.deadline)
         elif is_quorate or (lost and self._may_force(candidate, tally, lost)):
-            candidate.lost = lost
+            candidate.lost, candidate.survivors = lost, self._forced_config(candidate, tally) if lost else ()
             self._win(candidate, tally)
         else:
             self.missing[candidate.part] = view.silent(candidate.promises) if lost else tally.missing()
@@ -271,7 +273,7 @@ class Elections:
         context = self._context
         new_branch = f"{self._leadership.stamp():x}.{context.me}"
         if candidate.lost:
-            return new_branch, (self._forced_config(candidate, tally),)
+            return new_branch, (candidate.survivors,)
         if not tally.sources:
             return candidate.seed.statuses[0].term.branch or new_branch, tally.sets
         if candidate.others:

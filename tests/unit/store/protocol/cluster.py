@@ -88,6 +88,9 @@ class Pending(NamedTuple):
     request: bytes = b""
     reply: bytes | None = None
 
+    def __repr__(self):
+        return f"<{self.kind} {self.method} {self.number} of {self.sender[0]} to {self.to[:1]}>"
+
     def unpack(self):
         return unpack_request(PlainRequest(*msgpack.unpackb(self.request)))
 

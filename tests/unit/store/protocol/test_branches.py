@@ -84,6 +84,15 @@ def test_nothing_is_forced_if_no_member_accepts_replicas(cluster):
     assert cluster.leaders() == []
 
 
+def test_a_view_that_changes_during_the_election_does_not_leave_the_partition_without_voters(cluster):
+    give_up(cluster, A, B)
+    cluster.hold("save", sender=C)
+    cluster.campaign(C)
+    cluster.gossip(leaving=(C, D, E, F))
+    cluster.resume()
+    assert cluster.get("ada") == b"1"
+
+
 def test_a_tombstone_continues_from_older_data_that_a_leaver_has_retained():
     cluster = Cluster(A, B, C, D, E, F)
     cluster.gossip(leaving=(D, E, F))
