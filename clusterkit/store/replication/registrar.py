@@ -23,7 +23,7 @@ from clusterkit.store.protocol.catalog import (
     text_of,
 )
 from clusterkit.store.protocol.operations import MOVED, KeyOperation
-from clusterkit.store.protocol.placement import CATALOG, USUAL_COPIES, copies_of
+from clusterkit.store.protocol.placement import CATALOG, USUAL_COPIES, View, copies_of
 from clusterkit.store.protocol.quorum import voters_of
 from clusterkit.store.protocol.replica import Replica
 from clusterkit.store.replication.member import StoreMember
@@ -40,6 +40,7 @@ class Registrar:
         self._member = member
         self._ring = ring
         self._preparing = asyncio.Lock()
+        self._surveyed: View | None = None  # the view in which a full census last found nobody silent
 
     async def register(self, parts: Sequence[int]) -> list[list[bytes]]:
         """Return the committed records of partitions. A missing one is created, with the voters that this member proposes."""
@@ -68,9 +69,8 @@ class Registrar:
         async with self._preparing:
             catalog = self._catalog()
             if STORE not in catalog.entries:
-                await self._commit(
-                    []
-                )  # until the first configuration is committed, another member may create the store
+                # Until the first configuration is committed, another member may create the store.
+                await self._commit([])
                 await self._commit([_create(STORE, entropy(8).hex().encode())])
             if self._ring.id not in ("", text_of(catalog, RING)):
                 await self._commit([KeyOperation("put", CATALOG, RING, self._ring.id.encode())])
@@ -82,7 +82,7 @@ class Registrar:
 
     async def _complete(self, catalog: Replica) -> Census | None:
         branch = catalog.term.branch
-        census = await take_census(self._member)
+        census = await self._take_census()
         found = {part: tally for part, tally in census.tallies.items() if part != CATALOG}
         operations = [
             _create(record_key(part), pack_record(tally.branches[0].latest.tombstone()))
@@ -94,6 +94,17 @@ class Registrar:
             operations.append(KeyOperation("put", CATALOG, COMPLETE, branch.encode()))
         await self._commit(operations)
         return None if is_sure else census
+
+    async def _take_census(self) -> Census:
+        """Next to members of release 0.1 each new partition needs a census. While they all answer, a partial one is enough."""
+        view = self._member.view
+        if view.has_legacy and view is self._surveyed:
+            census = await take_census(self._member, only_unrecorded=True)
+            if not census.silent and view is self._member.view:
+                return census
+        census = await take_census(self._member)
+        self._surveyed = None if census.silent else view
+        return census
 
     def _check(self, census: Census | None, copies: Iterable[int]) -> None:
         """Raise if a partition without a record may exist on the members that have not answered."""

@@ -26,10 +26,11 @@ class Census(NamedTuple):
     """The partitions that cannot elect a leader."""
 
 
-async def take_census(member: StoreMember) -> Census:
-    """Ask every member that can be reached. O(members + partitions)."""
+async def take_census(member: StoreMember, *, only_unrecorded: bool = False) -> Census:
+    """Ask every member that can be reached about all partitions, or about those without a record. O(members + partitions)."""
+    skipped = {CATALOG, *recorded_parts(member.catalog)} if only_unrecorded else set()
     asked = member.view.reachable(member.view.peers)
-    request = Survey(list(_ALL))
+    request = Survey([part for part in _ALL if part not in skipped])
     replies = await asyncio.gather(
         *(member.ask(replica, request, _TIMEOUT) for replica in asked), return_exceptions=True
     )
@@ -39,8 +40,9 @@ async def take_census(member: StoreMember) -> Census:
         for part, status in statuses.items():
             found[part][replica] = status
     view, catalog = member.view, member.catalog
-    tallies = {part: Tally(found[part], records_of(catalog, part)) for part in (*list(found), *recorded_parts(catalog))}
-    if CATALOG not in tallies and catalog is not None and catalog.sets:
+    parts = dict.fromkeys(part for part in (*found, *recorded_parts(catalog)) if part not in skipped)
+    tallies = {part: Tally(found[part], records_of(catalog, part)) for part in parts}
+    if CATALOG not in (*tallies, *skipped) and catalog is not None and catalog.sets:
         tallies[CATALOG] = Tally({}, [catalog.status])
     absent = [voter for tally in tallies.values() for voter in tally.missing() if not view.is_reachable(voter)]
     silent = dict.fromkeys([*view.silent(answers), *(voter for voter in absent if not view.is_lost(voter))])
