@@ -142,12 +142,14 @@ class Readers:
         status, own = status_of(health, member.view, copies), status_of(catalog, member.view, copies)
         # Without the catalog, the partitions that have no record cannot be used either.
         unrecorded = max(0, PARTITIONS - len(health)) if own.unavailable else 0
+        # Members of release 0.1 cannot vote in the catalog, and an upgrade must be able to stop the next of them.
+        is_upgrading = member.view.has_legacy and not (own.unavailable or own.under_replicated or own.moving)
         return replace(
             status,
             under_replicated=max(status.under_replicated, own.under_replicated),
             moving=max(status.moving, own.moving),
             unavailable=max(status.unavailable + unrecorded, own.unavailable),
-            can_stop=status.can_stop and own.can_stop,
+            can_stop=status.can_stop and (own.can_stop or is_upgrading),
             survives_machine_loss=status.survives_machine_loss and own.survives_machine_loss,
             waiting_for=self._waiting_for([part for part, found in (health | catalog).items() if found is None]),
             losses=tuple(sorted((losses_of(member.catalog) | self._service.bookkeeper.unrecorded).values())),
