@@ -95,6 +95,10 @@ class Terminal:
         """Type a line at the prompt."""
         await self.types(line + ENTER)
 
+    def answers(self, line: str) -> None:
+        """Type a line for a plain question, which leaves the editing to the system."""
+        os.write(self._ours, (line + ENTER).encode())
+
     async def interrupts(self) -> None:
         """Press Ctrl-C while a command runs."""
         await self._is(raw=False)
