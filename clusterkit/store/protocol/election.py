@@ -71,7 +71,7 @@ class Elections:
         self._context = context
         self._leadership = leadership
         self._on_failure = on_failure
-        self._refused_at: dict[int, int] = {}  # the highest term that a replica has promised instead
+        self._refusals: dict[int, Refusal] = {}  # the highest term that a replica preferred in the last election
         self._unsent: defaultdict[tuple[str, bool], list[Candidate]] = defaultdict(list)
 
     def start(self, part: int, seed: Seed, token: Any = None, *, insist: bool = False, needed: str = "") -> None:
@@ -84,7 +84,11 @@ class Elections:
         candidate = self.candidates.get(part)
         if is_new := candidate is None:
             known = [context.replica(part).promised[0], *(status.term.number for status in seed.statuses)]
-            number = max(*known, self._refused_at.pop(part, 0)) + 1
+            if (refusal := self._refusals.pop(part, None)) is not None:
+                known.append(refusal.number)
+                # A voter that has missed a whole term would stay loyal to its former leader for good.
+                insist = insist or refusal < context.replica(part).term.ballot
+            number = max(known) + 1
             candidate = Candidate(part, number, seed, context.now + _TIMEOUT, needed, insist=insist)
             self.candidates[part] = candidate
         assert candidate is not None
@@ -188,7 +192,7 @@ class Elections:
         context, part = self._context, candidate.part
         del self.candidates[part]
         if candidate.refusal is not None:
-            self._refused_at[part], hint = candidate.refusal
+            self._refusals[part], hint = candidate.refusal, candidate.refusal.leader
         hint = "" if hint == context.me else hint
         context.effects += [Campaigned(token, part, hint) for token in candidate.tokens]
         self._on_failure(part)

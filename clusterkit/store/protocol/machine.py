@@ -299,7 +299,12 @@ class StoreMachine:
             return None
         is_voter, has_leader = context.me in voters_of(replica.sets), bool(self.leader_of(part))
         is_learner = part == CATALOG and not is_voter and part not in self.duties
-        if has_leader if is_voter else (is_learner or replica.is_released or not replica.last.stamp):
+        if is_voter:
+            # A voter that is to be replaced may miss that change, and the next leader would not know of it.
+            is_looked_after = has_leader and context.me in context.wanted(part, replica.sets)
+        else:
+            is_looked_after = is_learner or replica.is_released or not replica.last.stamp
+        if is_looked_after:
             self._orphans.pop(part, None)
             return None
         at, delay = self._orphans.setdefault(part, (context.now + self._turn(part), _FIRST_RETRY))

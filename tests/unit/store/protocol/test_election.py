@@ -139,6 +139,19 @@ def test_a_candidate_cannot_disturb_a_leader_that_the_others_can_reach(cluster):
     assert (cluster.leader(), cluster.replica(A).term, cluster.replica(C).promised) == (A, term, term.ballot)
 
 
+def test_a_voter_that_still_believes_in_a_former_leader_does_not_block_elections(cluster):
+    for order in ((B, A, C, D, E, F), (B, D, C, A, E, F)):  # B cannot reach C, takes over, and replaces A
+        for member in (A, C, D):
+            cluster.act(member, "see", cluster.belief._replace(order=order))
+        cluster.act(B, "see", cluster.belief._replace(order=order, down=(C,)))
+        cluster.run()
+    assert (cluster.replica(D).sets, cluster.machine(C).leader_of(PART)) == (((B, D, C),), A)
+    cluster.belief = cluster.belief._replace(order=order)
+    cluster.stop(B)
+    cluster.run()
+    assert cluster.leaders() == [D]
+
+
 def test_a_candidate_that_follows_a_leader_again_gives_up(cluster):
     cluster.stop(A)
     cluster.hold("reply", sender=B)

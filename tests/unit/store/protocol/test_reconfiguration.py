@@ -129,6 +129,16 @@ def test_a_former_voter_that_is_slow_is_released_when_it_has_the_configuration(c
     assert not cluster.machine(C).duties
 
 
+def test_a_slow_former_voter_is_released_even_if_the_leader_has_changed_meanwhile(cluster):
+    cluster.hold(to=C)
+    cluster.gossip(leaving=(A, C))
+    cluster.run()
+    assert cluster.leader() == B
+    cluster.resume()
+    cluster.run()
+    assert (holders(cluster), cluster.machine(C).duties) == ([B, D, E], {})
+
+
 def test_a_voter_that_was_replaced_while_it_was_away_offers_itself_and_is_released(cluster):
     cluster.stop(C)
     cluster.gossip(order=(D, E, F, A, B, C))
