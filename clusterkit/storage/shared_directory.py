@@ -35,13 +35,13 @@ _PAUSE = threading.Event()  # never set: a thread waits for it between two attem
 
 
 class Note(NamedTuple):
-    """What the latest holder says to the workers that wait."""
+    """The latest holder's message to the workers that wait."""
 
     group: str = ""
     key: str = ""
     """The `SharedDirectory.key` of the holder."""
     name: str = ""
-    """The name of the directory, which is that of the worker that created it."""
+    """The name of the directory, taken from the worker that created it."""
     holder: str = ""
     replica: str = ""
     """The id of the store's replica in the directory; empty while there is none."""
@@ -171,7 +171,7 @@ class SharedDirectory:
             staying.close()
 
     def others_stay(self) -> bool:
-        """Withdraw, and return whether another worker stays. Of workers that all call this at once, at least one gets False."""
+        """Withdraw, and return whether another worker stays. If all workers call this, at least one gets False."""
         self.withdraw()
         try:
             with no_fork:

@@ -3,11 +3,13 @@
 import asyncio
 import shutil
 import signal
+from pathlib import Path
 
 import pytest
 
 from clusterkit import Config, ConfigError, GenServer, Node, NoQuorum, StateError
 from clusterkit.storage import shared_directory
+from clusterkit.store.protocol.context import Context
 from clusterkit.store.protocol.events import CatalogChanged
 from tests.integration.group_workers import SOON, Workers, contents, holds, settled, writing
 from tests.support.nodes import eventually
@@ -176,6 +178,20 @@ async def test_the_last_worker_of_a_machine_hands_its_replicas_over(workers, has
         await asyncio.gather(*(node.aclose() for node in order))
 
 
+async def test_a_new_worker_ends_the_hand_over(workers, monkeypatch, caplog):
+    old, other = await workers.on("a"), await workers.on("b")
+    async with writing(other):
+        await settled(other)
+        with monkeypatch.context() as patch:
+            patch.setattr(Context, "wanted", lambda _, __, sets: sets[0] if sets else ())  # no replica ever moves
+            closing = asyncio.create_task(old.aclose())
+            await eventually(lambda: member_of(old).presence.is_leaving)
+            new = await workers.on("a")
+            await closing
+        await eventually(lambda: holds(new))
+    assert "without having handed over" not in caplog.text
+
+
 async def test_two_directories_cannot_share_the_vote_of_a_machine(workers):
     await workers.on("a", voters=VOTERS)
     await workers.on("a", "second", voters=VOTERS)
@@ -190,3 +206,20 @@ async def test_workers_that_share_a_directory_are_not_several_voters(workers, tm
     await workers.node(voters=voters)
     with pytest.raises(ConfigError, match="a directory has one vote"):
         await Node("shop", state_dir=tmp_path / "state", config=Config(voters=voters)).open()
+
+
+# -- earlier directories
+
+
+async def test_a_directory_without_a_note_is_taken_by_a_worker_of_any_name(workers, tmp_path):
+    async with Node("shop-old-host-7@127.0.0.1:0", cookie="x" * 16, state_dir=tmp_path / "state") as former:
+        await former.ring.join("shop")
+        await former.store("carts").put("ada", 1)
+    nodes = await asyncio.gather(workers.node(), workers.node())
+    assert [await contents(node) for node in nodes] == [{"ada": 1}] * 2
+
+
+async def test_a_replica_of_format_1_is_named_after_its_directory_and_not_its_holder(workers, tmp_path):
+    await (await Node("shop-7@127.0.0.1:0", cookie="x" * 16, state_dir=tmp_path / "state").open()).aclose()
+    shutil.copy(Path(__file__).parents[1] / "unit/store/samples/replicas_1.sqlite", tmp_path / "state/store.sqlite")
+    assert member_of(await workers.node()).me.startswith("shop-7/")

@@ -20,10 +20,13 @@ async def open_disk(directory: StateDirectory, name: str) -> Disk | None:
     """Open the file of a state directory, or create it; return None unless the node holds a directory.
 
     Raises `StoreError` and `StateError`.
-    ``name`` is the node's name. It becomes part of the replica id of a file that has none yet.
+    ``name`` is the node's name. It, or in a group the directory's name, becomes part of the replica id of a file that has
+    none yet.
     """
     if (path := directory.path) is None or not directory.keeps:
         return None
+    if directory.shared is not None:
+        name = directory.shared.note.name  # the other members know a file of release 0.1 under this name
     file = await in_thread(partial(ReplicaFile.open, path, name, f"d{entropy(4).hex()}", environment().wall_time))
     try:
         if await directory.is_latest(f"{FILE} {file.id}", file.opened):

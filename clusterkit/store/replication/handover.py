@@ -1,9 +1,9 @@
 """A member that leaves the ring waits until the other members have taken its replicas over.
 
 The replicas in a shared state directory stay where they are while any of its workers stays. The last worker to leave hands them
-over, and takes the directory first if it does not hold it.
+over, and takes the directory first if it does not hold it. It stops when a new worker arrives, as during a reload.
 
-When all members of a group without disks leave at once, the last by name accepts replicas until the others have gone. So actors
+When all members of a group without disks leave together, the last by name accepts replicas until the others have gone. So actors
 can save their state to the end, a worker that starts meanwhile gets everything, and one member reports what is lost.
 """
 
@@ -46,18 +46,25 @@ class HandOver:
             return
         member.presence.is_leaving = True
         member.update_view()
+        is_replaced = False
         try:
             while member.presence.is_waiting:
-                if now() >= deadline or not self._has_successor():
+                if now() >= deadline or self._directory.leave() or not self._has_successor():
                     return
                 await asyncio.sleep(_POLL)
             while now() < deadline and member.presence.unpublished():  # noqa: ASYNC110 - they may be the successors
                 await asyncio.sleep(_POLL)
             expected = await self._expected(deadline)
-            while now() < deadline and (self._leave_in_turn() or any(map(self._can_move, self._left(expected)))):  # noqa: ASYNC110 - as above
+            while now() < deadline and (self._leave_in_turn() or any(map(self._can_move, self._left(expected)))):
+                if self._directory.leave():
+                    member.presence.is_leaving = False
+                    member.update_view()
+                    is_replaced = True
+                    return
                 await asyncio.sleep(_POLL)
         finally:
-            self._report()
+            if not is_replaced:
+                self._report()
 
     def _leave_in_turn(self) -> bool:
         """If all members of a group in memory are leaving, let the last accept replicas. Return whether to wait for that."""

@@ -175,8 +175,8 @@ class StorePresence:
     def _peers(self, members: Mapping[str, Member]) -> list[Peer]:
         """Return one peer for each replica id.
 
-        Several entries may name the replica of a shared directory. The best is that of a holder that can be reached, then
-        that of a waiting worker that can be reached, then that of a holder that is down.
+        Several entries may name the replica of a shared directory. This member's own entry counts first. Then come a
+        holder that can be reached, a waiting worker that can be reached, a holder that is down, and a waiting worker that is down.
         """
         me, own = self._kernel.id.name, self._own_entry()
         pairs = [

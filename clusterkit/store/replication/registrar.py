@@ -136,7 +136,7 @@ class Registrar:
         leader = self._member.leaders.get(CATALOG)
         *_, (code, _, silent, _, _) = await self._member.decide([*operations, _READ], _TIMEOUT)
         if code >= MOVED or self._member.leaders.get(CATALOG) is not leader:
-            raise NoQuorum("the catalog has no quorum", silent=tuple(silent.split()))
+            raise NoQuorum("the catalog has no quorum", silent=tuple(silent.split()) if code >= MOVED else ())
 
 
 def _create(key: str, value: bytes) -> KeyOperation:
