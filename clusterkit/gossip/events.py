@@ -196,6 +196,13 @@ class Stopped:
 
 
 @dataclass(frozen=True, slots=True)
+class ReasonChanged:
+    """A member is still down, but for another reason. Users get no event; the node's own services look at it again."""
+
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
 class JoinAgain:
     """Join again through this member: it invites this node, which had been removed."""
 
@@ -214,6 +221,7 @@ Effect = (
     | DialNow
     | EndLink
     | Notify
+    | ReasonChanged
     | Accepted
     | StartAgain
     | Stopped

@@ -24,6 +24,7 @@ from clusterkit.gossip.events import (
     Leave,
     LeaveAcknowledged,
     Notify,
+    ReasonChanged,
     SetReady,
     StartAgain,
     Started,
@@ -323,6 +324,8 @@ class JoinedRing:
         match effect:
             case Notify(event=event):
                 self._notify(event)
+            case ReasonChanged(name=name):
+                self._presence.changed(name)
             case Accepted(name=name):
                 self._accepted[name] = None
                 self.dialer.accepted.set()

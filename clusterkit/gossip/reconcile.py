@@ -2,7 +2,7 @@
 
 from clusterkit.gossip import messages
 from clusterkit.gossip.detection import Detection
-from clusterkit.gossip.events import DialNow, Effects, EndLink, KeepLink, Notify, SetVerdict
+from clusterkit.gossip.events import DialNow, Effects, EndLink, KeepLink, Notify, ReasonChanged, SetVerdict
 from clusterkit.gossip.liveness import events as liveness
 from clusterkit.gossip.members import Member, State, changes
 from clusterkit.gossip.peers import Peers
@@ -30,6 +30,8 @@ class Reconciler:
             self._follow(name, before, after, now)
         if not (has_left and after is None):  # users have had `MemberLeft`
             self._effects.add(*(Notify(event) for event in changes(before, after)))
+        if before is not None and after is not None and before.state is after.state and before.why != after.why:
+            self._effects.add(ReasonChanged(name))
 
     def _let_refute(self, name: str, now: float) -> None:
         """Give a linked member that others call down, and that was not suspected here, time to refute."""

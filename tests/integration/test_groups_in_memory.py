@@ -45,6 +45,15 @@ async def test_the_last_process_continues_when_all_others_die_at_once(workers):
     assert (await node.store.status()).losses  # a write may have been only on the two others
 
 
+async def test_a_process_that_dies_after_it_was_declared_down_is_known_to_be_dead(workers):
+    process = await workers.process(None)
+    async with writing(node := await workers.node(None)):
+        await settled(node)
+        process.send_signal(signal.SIGSTOP)
+        await eventually(lambda: node.ring.member("shop-1").is_out)
+        process.kill()
+
+
 @pytest.mark.parametrize("is_at_once", [False, True])
 async def test_the_last_member_warns_once_that_the_keys_end_with_it(workers, caplog, is_at_once):
     nodes = [await workers.node(None) for _ in range(4)]

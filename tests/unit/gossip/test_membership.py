@@ -22,6 +22,7 @@ from clusterkit.gossip.events import (
     LinkOpened,
     NameTaken,
     Notify,
+    ReasonChanged,
     Remove,
     RequestDigests,
     Send,
@@ -463,7 +464,7 @@ def test_the_reason_of_a_later_dial_is_the_reason_that_is_shown() -> None:
     mesh.kill("b")
     mesh.step("a", ConnectFailed(B, "connection refused", True))
     assert mesh["a"].members["b"].why == "connection refused"
-    mesh.step("a", ConnectFailed(B, "it is in ring 'other'", True))
+    assert ReasonChanged("b") in mesh.step("a", ConnectFailed(B, "it is in ring 'other'", True))
     assert mesh["a"].members["b"].why == "it is in ring 'other'"
 
 
