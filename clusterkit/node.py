@@ -203,8 +203,8 @@ class Node:
         """Stop the actors, leave the ring and close all connections.
 
         With ``drain``, running handlers, queued messages and unacknowledged messages get up to `Config.drain_timeout`
-        seconds together; without it half a second. Without ``leave`` the node stays a member that is down: with a
-        state directory its next run is in the ring again.
+        seconds together; without it half a second. Handing over the replicas of a store may take as long again.
+        Without ``leave`` the node stays a member that is down: with a state directory its next run is in the ring again.
 
         Closing cannot be interrupted: if the caller is cancelled, the draining ends, and the cancellation takes effect
         when the node is closed. Closing a closed node does nothing; a second call during the first waits for it.

@@ -29,7 +29,7 @@ _ANY_KEY = "-"  # listings and watches need all partitions
 class Store:
     """Values by key, shared by the members of a ring: ``node.store("carts")``.
 
-    Each key has copies on three members, or as many as ``copies`` says. A write returns when a majority of them has it, and a
+    Each key has replicas on three members, or as many as ``copies`` says. A write returns when a majority of them has it, and a
     read asks a majority: it sees every write that has returned. So all goes on while one of the three is away. Without a
     majority the methods raise `NoQuorum`, after `Config.call_timeout` seconds.
 

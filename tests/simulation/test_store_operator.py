@@ -72,7 +72,8 @@ def any_member_creates_a_partition(monkeypatch):
 def a_joining_node_answers_alone(monkeypatch):
     """Without rule 3."""
     monkeypatch.setattr(GossipRing, "exclusion", "")
-    return "disk", [Operator.restart_in_turn, Operator.grow]
+    monkeypatch.setattr(GossipRing, "is_discovering", False)
+    return "disk", [Operator.run_script, Operator.grow]
 
 
 def memory_votes_next_to_disks(monkeypatch):
