@@ -259,6 +259,7 @@ class Elections:
             leadership.reconfigure(leader, sets, clock)
         if candidate.others or candidate.lost:
             leader.guests.update({voter: None for voter, status in candidate.promises.items() if status.has_data})
+            leader.guests.update(voters_of(tally.sets))
         if candidate.lost:
             context.effects.append(Forced(part, candidate.lost))
         context.effects += [Campaigned(token, part, context.me) for token in candidate.tokens]

@@ -35,7 +35,7 @@ def promise(
         return Refusal(*replica.promised)
     if ballot > replica.promised:
         depose(part)
-        replica.promised, replica.leader = ballot, ""
+        replica.promised, replica.leader, replica.candidate_seen_at = ballot, "", context.now
         context.changed(part)
         context.to_review[part] = None
     return replica.status

@@ -63,6 +63,7 @@ from clusterkit.store.protocol.replica import Replica
 
 _SETTLE = 0.02  # seconds in which several changes of the view are taken together
 _TURN = 0.3  # seconds that each voter leaves to the ones before it, so that they do not campaign against each other
+_ELECTION = 1.0  # seconds after its last request for which a candidate is left alone
 _FIRST_RETRY, _LAST_RETRY = 0.05, 3.0  # seconds
 
 
@@ -91,6 +92,14 @@ class StoreMachine:
         """Return the leader that this member follows or is; empty if it knows none."""
         replica = self.context.replicas.get(part)
         return "" if replica is None else follower.live_leader(self.context, replica)
+
+    def candidate_of(self, part: int, now: float) -> str:
+        """Return another member's election that is under way. It may need many round trips, and must not be interrupted."""
+        replica = self.context.replicas.get(part)
+        if replica is None or replica.promised <= replica.term.ballot or now >= replica.candidate_seen_at + _ELECTION:
+            return ""
+        candidate = replica.promised[1]
+        return candidate if candidate != self.context.me and self.context.view.is_reachable(candidate) else ""
 
     def readable(self, part: int) -> Replica | None:
         """Return this member's replica of a partition if it is good for stale reads."""
@@ -190,6 +199,8 @@ class StoreMachine:
             }
         leader = self.leadership.leaders.get(request.part)
         replica = leader.snapshot.replica if leader and leader.snapshot else replicas.get(request.part) or Replica()
+        if not isinstance(request, Peek):
+            replica.candidate_seen_at = now
         match request:
             case Peek(part, key):
                 return [] if (own := self.readable(part)) is None else transfer.read_values(own, [key], now)
@@ -307,6 +318,8 @@ class StoreMachine:
         if is_looked_after:
             self._orphans.pop(part, None)
             return None
+        if self.candidate_of(part, context.now):
+            return replica.candidate_seen_at + _ELECTION
         at, delay = self._orphans.setdefault(part, (context.now + self._turn(part), _FIRST_RETRY))
         if at > context.now:
             return at
@@ -326,8 +339,7 @@ class StoreMachine:
         context = self.context
         replica = context.replicas[part]
         order = [*context.view.reachable(voters_of(replica.sets)), context.me]
-        is_election_running = replica.promised > replica.term.ballot and context.view.is_reachable(replica.promised[1])
-        return _TURN * (order.index(context.me) + is_election_running)
+        return _TURN * order.index(context.me)
 
     def _election_failed(self, part: int) -> None:
         context = self.context

@@ -53,7 +53,9 @@ class Replica:
         """The stamp of each of the last writes."""
         self._request_order: deque[Any] = deque()  # each of them, then its term: flat, as the log is
         self.leader = ""
-        """The leader that it follows now. This and the next two attributes are not saved."""
+        """The leader that it follows now. This and the next three attributes are not saved."""
+        self.candidate_seen_at = 0.0
+        """When a candidate last asked for its promise or read it."""
         self.is_recent = False
         """Whether it has had a leader since the member started. Otherwise its data may be weeks old."""
         self.is_released = False

@@ -52,7 +52,7 @@ class Locator:
     def _next(self, part: int, *, insist: bool) -> str:
         """Return the leader, or the replica whose turn it is to campaign; empty if it is this member's turn."""
         member = self._member
-        if leader := member.machine.leader_of(part):
+        if leader := member.machine.leader_of(part) or (not insist and member.machine.candidate_of(part, member.now())):
             return leader
         replica = member.replicas.get(part)
         if insist or (replica is not None and replica.term.leader == member.me and not replica.is_released):

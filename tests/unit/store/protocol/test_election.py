@@ -4,7 +4,7 @@ import pytest
 
 from clusterkit.store.protocol.catalog import first_record
 from clusterkit.store.protocol.events import Campaign, Campaigned, Forced, Seed
-from clusterkit.store.protocol.messages import Prepare, Refusal, Release, TakeOver
+from clusterkit.store.protocol.messages import Prepare, ReadStatus, Refusal, Release, TakeOver
 from clusterkit.store.protocol.placement import CATALOG
 from tests.unit.store.protocol.cluster import PART, A, B, C, Cluster, D, E, F, X, Y, Z
 
@@ -235,3 +235,17 @@ def test_a_candidate_keeps_its_data_when_a_late_release_arrives(cluster):
     cluster.campaign(C)
     cluster.ask(C, Release([PART], keep=False))
     assert cluster.values(C) == {"ada": b"1"}
+
+
+def test_a_candidate_is_left_alone_for_as_long_as_it_reads():
+    cluster = Cluster(A, B, C).create(A, B, C)
+    leader = cluster.leader()
+    candidate = next(member for member in (A, B, C) if member != leader)
+    cluster.hold()
+    cluster.ask(leader, Prepare(candidate, [(PART, 99)], True))
+    for _ in range(4):
+        cluster.run(0.6)
+        cluster.ask(leader, ReadStatus(PART))
+        assert not cluster.machine(leader).elections.candidates
+    cluster.run(1.5)
+    assert PART in cluster.machine(leader).elections.candidates
