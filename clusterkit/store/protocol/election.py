@@ -273,7 +273,8 @@ class Elections:
         """Return the branch of the new term, and its configuration if that is a new one.
 
         A merge begins a new branch too. If its leader fails before the commit, replicas that were already overwritten then
-        still count as having something that the others lack.
+        still count as having something that the others lack. It is also a merge if the data comes from one branch and the
+        quorum from another.
         """
         context = self._context
         new_branch = f"{self._leadership.stamp():x}.{context.me}"
@@ -281,9 +282,10 @@ class Elections:
             return new_branch, (candidate.survivors,)
         if not tally.sources:
             return candidate.seed.statuses[0].term.branch or new_branch, tally.sets
-        if candidate.others:
+        own = context.replica(candidate.part).term.branch
+        if candidate.others or own not in [branch.latest.term.branch for branch in tally.quorate]:
             return new_branch, tuple(dict.fromkeys(voters for branch in tally.quorate for voters in branch.sets))
-        return context.replica(candidate.part).term.branch, ()
+        return own, ()
 
     def _merge(self, leader: Leader, history: History, other: Replica) -> None:
         merged = meet(leader.replica.entries, history, other.entries, History(other.status.history))

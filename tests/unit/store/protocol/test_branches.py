@@ -139,6 +139,27 @@ def test_a_tombstone_that_continues_without_data_does_not_take_the_lost_keys_for
     assert cluster.get("ada") == b"1"
 
 
+def test_a_quorum_of_one_branch_does_not_begin_a_term_of_another(cluster):
+    leader = cluster.replica(A).status
+    record = leader._replace(last=leader.last._replace(stamp=leader.last.stamp + 1)).tombstone()  # never committed
+    give_up(cluster, A, B)
+    cluster.gossip(order=(D, E, F, A, B, C))
+    cluster.run()
+    cluster.stop(D)
+    cluster.run()
+    cluster.put("bob")
+    cluster.stop(E, F)
+    cluster.start(A, B, D)
+    cluster.replica(B).promise(20, B)
+    cluster.step(B, Campaign({PART: Seed([record])}, "token"))
+    cluster.settle()
+    assert cluster.replica(B).term.number > 20
+    assert cluster.replica(B).term.branch != cluster.replica(E).term.branch  # D alone is no quorum of that one
+    cluster.start(E, F)
+    cluster.run(30.0)
+    assert (cluster.get("ada"), cluster.get("bob")) == (b"1", b"1")
+
+
 def test_two_rings_that_meet_keep_the_writes_of_both():
     cluster = two_rings((A, B, C), (D, E, F))
     cluster.gossip(order=(A, D, B, C, E, F))
