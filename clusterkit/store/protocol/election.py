@@ -86,7 +86,7 @@ class Elections:
             known = [context.replica(part).promised[0], *(status.term.number for status in seed.statuses)]
             if (refusal := self._refusals.pop(part, None)) is not None:
                 known.append(refusal.number)
-                # A voter that has missed a whole term would stay loyal to its former leader for good.
+                # A voter that has missed a whole term would stay loyal to its former leader forever.
                 insist = insist or refusal < context.replica(part).term.ballot
             number = max(known) + 1
             candidate = Candidate(part, number, seed, context.now + _TIMEOUT, needed, insist=insist)

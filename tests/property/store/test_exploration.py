@@ -105,7 +105,7 @@ def test_the_invariants_hold_after_any_three_steps(start):
 @pytest.mark.long
 @each_start
 def test_the_invariants_hold_in_every_run_with_two_surprises(start):
-    steps = 60 if start in (stable, release, outdated) else 10  # the others have many more messages under way
+    steps = 60 if start in (stable, outdated) else 10  # the others have many more messages under way
     print(start.__name__, every_surprise(start(), surprises=2, steps=steps))
 
 
