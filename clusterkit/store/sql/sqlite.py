@@ -204,11 +204,9 @@ class SqliteDialect:
                 self._close_idle()
 
     def _bind(self, sql: str, arguments: Sequence[Any]) -> tuple[str, list[Any]]:
-        text, needs_time = _translate(sql, tuple(len(arg) if type(arg) is list else -1 for arg in arguments))
-        values = list(chain.from_iterable(arg if type(arg) is list else (arg,) for arg in arguments))
-        if needs_time:
-            values.append(self._wall_time())
-        return text, values
+        text, places = _translate(sql, tuple(len(arg) if type(arg) is list else 1 for arg in arguments))
+        groups = [[self._wall_time()], *(arg if type(arg) is list else [arg] for arg in arguments)]
+        return text, list(chain.from_iterable(groups[place] for place in places))
 
     # -- writing
 
@@ -317,31 +315,29 @@ class SqliteDialect:
 
 
 @lru_cache(4 * MAX_BATCH)
-def _translate(sql: str, lengths: tuple[int, ...]) -> tuple[str, bool]:
-    """Rewrite a shared statement for SQLite; return it, and whether it takes the time as a last parameter.
+def _translate(sql: str, lengths: tuple[int, ...]) -> tuple[str, tuple[int, ...]]:
+    """Rewrite a shared statement for SQLite, given the number of values in each argument.
 
-    ``lengths`` has the length of each argument that is a list, and -1 for the others.
+    Also return the numbers of the arguments in the order of their use; 0 is the time. Numbered parameters would be
+    simpler, but Python 3.12.0 to 3.12.3 warn about them.
 
-    >>> _translate("SELECT NOW WHERE a = ANY($1) AND b < $2", (2, -1))
-    ('SELECT ?4 WHERE a IN (?1, ?2) AND b < ?3', True)
+    >>> _translate("SELECT NOW WHERE a = ANY($1) AND b < $2", (2, 1))
+    ('SELECT ? WHERE a IN (?, ?) AND b < ?', (0, 1, 2))
     """
-    number = 1
-    for place, length in enumerate(lengths, 1):
-        if length < 0:
-            sql = sql.replace(f"${place}", f"?{number}")
-        else:
-            sql = sql.replace(
-                f"= ANY(${place})", f"IN ({', '.join(f'?{number + offset}' for offset in range(length))})"
-            )
-        number += abs(length)
-    text, uses = re.subn(r"\bNOW\b", f"?{number}", sql)
-    return text, uses > 0
+    places = []
+
+    def replace(match: re.Match[str]) -> str:
+        places.append(place := int(match["list"] or match["single"] or 0))
+        return f"IN ({', '.join('?' * lengths[place - 1])})" if match["list"] else "?"
+
+    return re.sub(r"= ANY\(\$(?P<list>\d)\)|\$(?P<single>\d)|\bNOW\b", replace, sql), tuple(places)
 
 
 @lru_cache(MAX_BATCH)
 def _insert(rows: int) -> str:
-    values = ", ".join(["(?1, ?, ?, ?, ?, ?)"] * rows)
-    return f"INSERT INTO clusterkit_change (written, key, value, request, expires, expired) VALUES {values}"  # noqa: S608
+    values = ", ".join(["(?, ?, ?, ?, ?)"] * rows)
+    columns = "written, key, value, request, expires, expired"
+    return f"INSERT INTO clusterkit_change ({columns}) SELECT ?, * FROM (VALUES {values})"  # noqa: S608
 
 
 def _is_outdated(db: sqlite3.Connection, plan: Plan) -> bool:
