@@ -3,7 +3,8 @@
     python -m benchmarks.store --databases    # 90 s; needs redis-server and postgresql, and the extras [dev] and [bench]
 
 Four processes with 16 callers each write and read values of 100 bytes. Every write is synced before it returns. Rounds
-alternate, and the figures are medians. Plain asyncpg has one connection for each caller, and makes one upsert per call.
+alternate, and the figures are medians. Plain asyncpg makes one upsert per call, through a pool with a connection for each
+caller. That pool resets a connection after each use; the tuned one does not.
 """
 
 import asyncio
@@ -27,7 +28,12 @@ KEYS = 2_000
 VALUE = bytes(100)
 CHANGES = 200  # whose way to a watcher is timed
 SIZES = (100_000, 1_000_000)
-RATIOS = [("sqlite", "redis", "put", 1.5), ("sqlite", "redis", "get", 3.0), ("postgresql", "asyncpg", "put", 3.0)]
+RATIOS = [
+    ("sqlite", "redis", "put", 1.5),
+    ("sqlite", "redis", "get", 3.0),
+    ("postgresql", "asyncpg", "put", 3.0),
+    ("postgresql", "asyncpg, tuned", "put", 3.0),
+]
 UPSERT = "INSERT INTO plain VALUES ($1, $2) ON CONFLICT (key) DO UPDATE SET value = excluded.value"
 CONFIG = Config(call_timeout=60.0, watchdog=None)
 Call = Callable[[str], Awaitable[Any]]
@@ -49,21 +55,16 @@ class Worker:
 
             client = await self.stack.enter_async_context(Redis.from_url(url))
             self.calls[name] = {"put": lambda key: client.set(key, VALUE), "get": client.get}
-        elif name == "asyncpg":
+        elif name.startswith("asyncpg"):
             import asyncpg  # noqa: PLC0415 - of [postgres]
 
-            pool = await self.stack.enter_async_context(asyncpg.create_pool(url, min_size=CALLERS, max_size=CALLERS))
+            options = {"reset": lambda _: asyncio.sleep(0)} if name == "asyncpg, tuned" else {}
+            pool = asyncpg.create_pool(url, min_size=CALLERS, max_size=CALLERS, **options)
+            await self.stack.enter_async_context(pool)
             await pool.execute("CREATE TABLE IF NOT EXISTS plain (key text PRIMARY KEY, value bytea NOT NULL)")
-            idle = [await self.stack.enter_async_context(pool.acquire()) for _ in range(CALLERS)]
-
-            async def run(*statement: Any) -> None:  # the pool would reset a connection after each call
-                connection = idle.pop()
-                await connection.fetch(*statement)
-                idle.append(connection)
-
             self.calls[name] = {
-                "put": lambda key: run(UPSERT, key, VALUE),
-                "get": lambda key: run("SELECT value FROM plain WHERE key = $1", key),
+                "put": lambda key: pool.execute(UPSERT, key, VALUE),
+                "get": lambda key: pool.fetchval("SELECT value FROM plain WHERE key = $1", key),
             }
         else:
             node = self.nodes[name] = await self.stack.enter_async_context(Node(name, database=url, config=CONFIG))
@@ -188,7 +189,7 @@ async def start_servers(stack: AsyncExitStack, folder: Path) -> dict[str, str]:
         print("Redis is missing: apt-get install redis-server")
     if postgres.which("initdb"):
         server = stack.enter_context(postgres.run_postgres(durable=True))
-        urls["postgresql"] = urls["asyncpg"] = server.new_database()
+        urls["postgresql"] = urls["asyncpg"] = urls["asyncpg, tuned"] = server.new_database()
     else:
         print("PostgreSQL is missing: apt-get install postgresql")
     return urls
@@ -206,7 +207,7 @@ async def compare_rates(workers: list[Ask], names: list[str], rounds: int, secon
         for row, found in rates.items():
             found.append(await rate(*row, seconds))
     for (name, operation), found in rates.items():
-        print(f"{operation}, {PROCESSES * CALLERS} callers, {name:12} {median(found):10,.0f} a second")
+        print(f"{operation}, {PROCESSES * CALLERS} callers, {name:14} {median(found):10,.0f} a second")
     for ours, theirs, operation, goal in RATIOS:
         if ours in names and theirs in names:
             ratios = [one / other for one, other in zip(rates[ours, operation], rates[theirs, operation], strict=True)]
@@ -215,15 +216,18 @@ async def compare_rates(workers: list[Ask], names: list[str], rounds: int, secon
 
 
 async def compare_sizes(workers: list[Ask], name: str, url: str, folder: Path) -> None:
-    """Fill a store in steps, and start a new worker after each."""
+    """Fill a store in steps, and start new workers after each."""
     filled = 0
     for size in SIZES:
         share = (size - filled) // PROCESSES
         firsts = range(filled, size, share)
         await asyncio.gather(*(ask("fill", name, at, at + share) for ask, at in zip(workers, firsts, strict=True)))
         filled = size
-        async with run_worker(folder) as ask:
-            taken, used = await ask("connect", name, url), await ask("scatter", name, size)
+        starts = []
+        for _ in range(3):
+            async with run_worker(folder) as ask:
+                starts.append((await ask("connect", name, url), await ask("scatter", name, size)))
+        taken, used = map(median, zip(*starts, strict=True))
         print(f"{name}, {size:9,} keys: a worker starts in {taken * 1000:.0f} ms, and takes {used / 1e6:.1f} MB")
 
 

@@ -111,6 +111,7 @@ def run_postgres(*, certificate=None, durable=False):
             "listen_addresses = '127.0.0.1'",
             f"port = {server.port}",
             f"unix_socket_directories = '{folder}'",
+            "max_connections = 200",
             f"fsync = {'on' if durable else 'off'}",
         ]
         if certificate is not None:
