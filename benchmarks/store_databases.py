@@ -14,6 +14,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from importlib import import_module
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -35,6 +36,10 @@ RATIOS = [
     ("postgresql", "asyncpg, tuned", "put", 3.0),
 ]
 UPSERT = "INSERT INTO plain VALUES ($1, $2) ON CONFLICT (key) DO UPDATE SET value = excluded.value"
+COPY_ROW = """
+    INSERT INTO clusterkit_entry SELECT $1::bytea || number::text::bytea, version, NULL, value
+    FROM generate_series($2::int, $3::int - 1) AS number, clusterkit_entry WHERE key = $1::bytea || '0'::bytea
+    ON CONFLICT DO NOTHING"""
 CONFIG = Config(call_timeout=60.0, watchdog=None)
 Call = Callable[[str], Awaitable[Any]]
 
@@ -95,7 +100,7 @@ class Worker:
                     delays.append(time.monotonic() - change.value)
                 if len(delays) == CHANGES:
                     break
-        return median(delays)
+        return float(median(delays))
 
     async def change(self, name: str) -> float:
         """Write the time, for `watch` in another process."""
@@ -106,7 +111,12 @@ class Worker:
         return 0.0
 
     async def fill(self, name: str, first: int, end: int) -> float:
-        """Write a range of keys."""
+        """Write a range of keys. PostgreSQL copies an existing row instead, which saves a minute."""
+        if name == "postgresql":
+            database = self.nodes[name].database
+            assert database is not None
+            await database.query(COPY_ROW, b"benchmark\0key-", first, end)
+            return 0.0
         numbers = iter(range(first, end))
 
         async def caller() -> None:
@@ -180,7 +190,7 @@ async def run_redis(folder: Path) -> AsyncIterator[str]:
 
 async def start_servers(stack: AsyncExitStack, folder: Path) -> dict[str, str]:
     """Return the URL of each contestant that is installed."""
-    from tests.support import postgres  # noqa: PLC0415 - the workers do not need it
+    postgres = import_module("tests.support.postgres")  # the workers do not need it
 
     urls = {"sqlite": f"sqlite:///{folder}/benchmark.db"}
     try:
