@@ -5,12 +5,14 @@ A back end sees whole keys, ``"<store>\0<key>"``, and packed values. Operations 
 """
 
 from collections import Counter
+from collections.abc import Mapping
 from typing import Protocol
 
 from clusterkit.store.client.pages import Page, Scope
 from clusterkit.store.client.pending import OnOutcome
 from clusterkit.store.client.status import Holding, StoreStatus
 from clusterkit.store.client.watch import Source
+from clusterkit.store.protocol.entries import StoreEntry
 from clusterkit.store.protocol.fencing import NamedToken
 from clusterkit.store.protocol.operations import KeyOperation, Outcome
 
@@ -35,6 +37,9 @@ class Backend(Protocol):
 
     def submit(self, operation: KeyOperation, timeout: float, callback: OnOutcome) -> None:
         """Start `do` without a task. ``callback`` gets the outcome or the error later, and must not raise."""
+
+    def own_entries(self, part: int) -> Mapping[str, StoreEntry] | None:
+        """Return a partition from this node's memory, if it is there. Stale reads try this before `stale`."""
 
     async def stale(self, part: int, key: str) -> Outcome:
         """Read a key in the quickest way, which may miss the latest writes."""

@@ -7,7 +7,7 @@ replicas.
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Awaitable, Callable, Container, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -222,6 +222,11 @@ class RingBackend:
         else:
             again = self._try_again(pending.operation, pending.deadline, outcome)
             report_to(pending.callback, self._retries.spawn(again, "operation"))
+
+    def own_entries(self, part: int) -> Mapping[str, StoreEntry] | None:
+        """Return the entries of this node's own replica, if it is good for stale reads."""
+        replica = self.service.member.machine.readable(part) if self._is_open else None
+        return None if replica is None else replica.entries
 
     async def stale(self, part: int, key: str) -> Outcome:
         """Read a key from any one replica. If none is known to have the partition, only a quorum can say that it is missing."""

@@ -78,13 +78,16 @@ class Store:
     async def get(self, key: str, default: Any = None, *, stale: bool = False) -> Any:
         """Return the value of a key, or ``default`` for a missing one. Raises `NoQuorum`.
 
-        With ``stale`` any one copy is enough, if possible this node's own, which costs no message. It may miss the last writes, or
+        With ``stale`` any one replica is enough, if possible this node's own, which costs no message. It may miss the last writes, or
         have one that no majority has yet and that may still be lost.
         """
         if stale:
             whole, part = self._place(key)
             if not self._check.has_passed:
                 await self._check.confirm(None, self._timeout)
+            entries = self._backend.own_entries(part)
+            if entries is not None and (entry := entries.get(whole)) is not None and not entry.siblings:
+                return self._unpack(entry.packed, key)
             outcome = await self._backend.stale(part, whole)
             if outcome[1] is None:
                 return default
@@ -149,7 +152,7 @@ class Store:
         return KeyPut(key, self._item_of(update).value, update.version)
 
     async def status(self) -> StoreStatus:
-        """Return whether all keys have their copies, and whether a member may be stopped.
+        """Return whether all keys have their replicas, and whether a member may be stopped.
 
         In a rolling restart, wait for it before you stop the next member::
 
@@ -171,7 +174,7 @@ class Store:
         retry: NoQuorum | None = None,
         fence: Fencing | None = None,
     ) -> str:
-        """Write a value and return its version, when a majority of the key's copies has it.
+        """Write a value and return its version, when a majority of the key's replicas has it.
 
         With the ``version`` of an `Item`, it writes only if the key still has it, and else raises `Conflict`. The value
         expires after ``ttl`` seconds; without one it stays until it is deleted, whatever the former value had.
@@ -181,7 +184,7 @@ class Store:
         raises `LockLost`.
 
         Raises `NoQuorum`. With that error as ``retry`` the same write is done once, whether or not it had happened. Do it soon:
-        the copies remember the last 1,000 writes of each partition, or fewer large ones.
+        the replicas remember the last 1,000 writes of each partition, or fewer large ones.
         """
         request = self._request(retry)
         packed = pack(value, self._backend.max_value)

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from clusterkit.store.protocol.operations import KeyOperation, Outcome
+from clusterkit.store.protocol.quorum import voters_of
 from clusterkit.store.protocol.replica import Replica
 
 EVERYTHING = 1 << 62
@@ -65,6 +66,7 @@ class Leader:
         self.part = part
         self.replica = replica
         self.term = replica.term
+        self.voters = voters_of(replica.sets)
         self.index = 1  # the first index stands for everything from earlier terms
         self.changed_index = 1
         self.config_index = 1

@@ -148,7 +148,8 @@ class Leadership:
 
     def reconfigure(self, leader: Leader, sets: ReplicaSets, clock: VectorClock) -> None:
         """Change the configuration. It takes effect at once, on each replica as soon as that has the change."""
-        leader.guests.update(voters_of(leader.replica.sets))
+        leader.guests.update(leader.voters)
+        leader.voters = voters_of(sets)
         leader.config_index = leader.index + 1
         self._apply_own(leader, Change("", None, leader.term, self.stamp(leader), sets=sets, clock=clock))
         self._unflushed.update(dict.fromkeys(leader.progress))
@@ -187,7 +188,7 @@ class Leadership:
         """Queue the next index. Followers without a vote are not asked about reads."""
         index = leader.index = leader.index + 1
         for progress in leader.replicating:
-            if record is not None or any(progress.follower in voters for voters in leader.replica.sets):
+            if record is not None or progress.follower in leader.voters:
                 progress.queue.append((progress, index, record))
                 self._unflushed[progress.follower] = None
 

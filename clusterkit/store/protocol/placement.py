@@ -118,6 +118,9 @@ class View:
         self._order = order
         self._fence = fence
         self._given_up = given_up
+        self._reachable = {r: None for r, peer in self.peers.items() if peer.is_reachable and not r.endswith(_UNKNOWN)}
+        self._candidates = {r: None for r, peer in self.peers.items() if peer.is_eligible and not self.is_lost(r)}
+        self._is_spread = self.has_legacy or len({peer.zone for peer in peers}) in (1, len(peers))
 
     # -- single replicas
 
@@ -135,7 +138,9 @@ class View:
 
     def is_reachable(self, replica: str) -> bool:
         """Return whether a message to a replica would arrive now."""
-        peer = self.peer(replica)
+        if replica in self._reachable:
+            return True
+        peer = self.peer(replica) if self.has_legacy else None
         return peer is not None and peer.is_reachable and not replica.endswith(_UNKNOWN)
 
     def reaches_member(self, name: str) -> bool:
@@ -145,9 +150,9 @@ class View:
 
     def is_durable(self, replica: str) -> bool:
         """Return whether a replica is on disk. If its id does not tell, it is taken to be like this member's own."""
-        peer, kind = self.peers.get(replica), replica.rpartition("/")[2]
-        if peer is not None and not peer.is_legacy:
+        if (peer := self.peers.get(replica)) is not None and not peer.is_legacy:
             return peer.is_durable
+        kind = replica.rpartition("/")[2]
         return not kind.startswith("m") and (len(kind) == _DISK_ID or self._me.is_durable)
 
     def is_given_up(self, replica: str) -> bool:
@@ -196,13 +201,12 @@ class View:
 
     def is_candidate(self, replica: str) -> bool:
         """Return whether a replica may stay in a replica set."""
-        peer = self.peers.get(replica)
-        return peer is not None and peer.is_eligible and not self.is_lost(replica)
+        return replica in self._candidates
 
     def candidates(self, part: int, sets: ReplicaSets) -> list[Peer]:
         """Return the members that may vote in a partition, in preference order. Once there are disks, only disks may."""
-        peers = [self._by_position[position] for position in self._order(part)]
-        peers = [peer for peer in peers if self.is_candidate(peer.replica)]
+        ordered = map(self._by_position.__getitem__, self._order(part))
+        peers = [peer for peer in ordered if peer.replica in self._candidates]
         if part == CATALOG:
             peers = [peer for peer in peers if not peer.is_legacy]
         elif self.has_legacy:
@@ -221,7 +225,7 @@ class View:
         """
         voters = voters_of(sets)
         peers = [peer for peer in self.candidates(part, sets) if peer.is_reachable or peer.replica in voters]
-        wanted = tuple(peer.replica for peer in (peers if self.has_legacy else _spread(peers))[:copies])
+        wanted = tuple(peer.replica for peer in (peers if self._is_spread else _spread(peers))[:copies])
         return wanted if self.reaches_quorum((wanted,)) else tuple(self.reachable(wanted))
 
     def survives_zone_loss(self, sets: ReplicaSets, current: Collection[str]) -> bool:

@@ -33,7 +33,7 @@ def has_quorum(sets: ReplicaSets, answered: Container[str]) -> bool:
     >>> has_quorum((("a", "b", "c"),), {"a", "c"}), has_quorum((("a", "b"), ("a", "c")), {"a", "b"}), has_quorum((), {"a"})
     (True, False, False)
     """
-    return bool(sets) and all(2 * sum(voter in answered for voter in voters) > len(voters) for voters in sets)
+    return bool(sets) and all(2 * sum(map(answered.__contains__, voters)) > len(voters) for voters in sets)
 
 
 def has_all_survivors(sets: ReplicaSets, answered: Container[str], is_lost: Callable[[str], bool]) -> bool:

@@ -104,6 +104,9 @@ class SqlBackend:
             self.operations[kind, SILENT] += 1
         callback(error or future.result())
 
+    def own_entries(self, part: int) -> None:
+        """Return None: nothing is held in memory."""
+
     async def stale(self, part: int, key: str) -> Outcome:
         """Read a key: a database has no quicker way than the usual one."""
         self._kernel.check_loop()
