@@ -219,8 +219,8 @@ class Config:
     After 3 s other members consider the node down."""
 
     zone: str = ""
-    """What fails together with this node, such as a rack or a data centre. The replicas of a key go to different zones when
-    there are enough. Without it, the zone is the host in the node's address."""
+    """The unit of failure that this node belongs to, such as a rack or a data centre. The replicas of a key go to different
+    zones when there are enough. Without it, the zone is the host in the node's address."""
 
     # The names that the program gave. `dataclasses.replace` passes every field, and with them the value of this
     # argument, which it reads from the attribute of the same name.

@@ -248,8 +248,8 @@ class JoinedRing:
                     return
                 logger.info("node %s was removed automatically, and rejoins its group", self._kernel.id.name)
                 await self._enter(self._kernel.links.me.ring, has_seeds=True)
-                for each in (seeds, former):
-                    self.dialer.add(each, lambda: self.nodes)
+                for source in (seeds, former):
+                    self.dialer.add(source, lambda: self.nodes)
             with suppress(JoinTimeout):  # it keeps dialling
                 await self.dialer.joined(_REJOIN_TIMEOUT, alone=True, wait=False)
 

@@ -1,4 +1,4 @@
-r"""What a `Store` needs from the place where its values are kept.
+r"""The interface between a `Store` and the place where its values are kept.
 
 A back end sees whole keys, ``"<store>\0<key>"``, and packed values. Operations and outcomes are those of
 `clusterkit.store.protocol.operations`.

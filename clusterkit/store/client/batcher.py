@@ -20,7 +20,7 @@ LATE: Outcome = (SILENT, None, "", None, None)
 
 
 class Recipient(Protocol):
-    """What waits for an outcome, such as a future."""
+    """The receiver of an outcome, such as a future."""
 
     def done(self) -> bool:
         """Return whether it no longer waits."""
@@ -37,7 +37,7 @@ Work: TypeAlias = Callable[[Sequence[KeyOperation], float, OnOutcomes], object]
 
 
 class Batcher:
-    """The operations for one member. The first is sent at once, and those that come while it is in flight share the next message.
+    """The operations for one member. The first is sent immediately, and those that come while it is in flight share the next message.
 
     It does not wait long for a reply: a partition without a quorum must not delay the others.
     """
@@ -95,7 +95,7 @@ class Batcher:
             self._is_sending = False
 
     def _answered(self, number: int, outcomes: Sequence[Any] | None) -> None:
-        if self._is_sending:  # a leader that needs nobody else has decided at once
+        if self._is_sending:  # a leader that needs nobody else has decided synchronously
             self._loop.call_soon(self._answered, number, outcomes, context=self._context)
             return
         batch = self._sent.pop(number)

@@ -43,7 +43,7 @@ class StoreStatus:
 
 
 class Holding(NamedTuple):
-    """What one member holds of all stores."""
+    """One member's share of all stores."""
 
     keys: int
     keys_led: int
@@ -56,7 +56,7 @@ class Holding(NamedTuple):
 
 
 class Report(NamedTuple):
-    """What a member says about its replicas, as it sends it."""
+    """A member's report on its replicas, in the form in which it is sent."""
 
     holder: str
     held: Sequence[Any]

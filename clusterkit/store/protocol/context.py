@@ -1,4 +1,4 @@
-"""What all parts of `StoreMachine` share: the replicas, the view, the time, and the ways to send and save. Pure."""
+"""The state that all parts of `StoreMachine` share: the replicas, the view, the time, and the ways to send and save. Pure."""
 
 from collections.abc import Callable
 from math import inf

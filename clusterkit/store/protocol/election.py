@@ -1,4 +1,4 @@
-"""Elections: the first phase of Paxos, for many partitions at once. Pure.
+"""Elections: the first phase of Paxos, batched over many partitions. Pure.
 
 A candidate collects promises, reads the most up-to-date replica among them, and begins its term from that state. It makes its
 own promise last, so a candidate that cannot win leaves no trace that would depose a working leader.

@@ -52,7 +52,7 @@ class ViewChanged(NamedTuple):
 
 
 class Seed(NamedTuple):
-    """What the catalog knows of a partition: its configuration at some time, in the form of a status without data.
+    """The catalog's record of a partition: its configuration at some time, in the form of a status without data.
 
     With ``may_create`` it is the committed first configuration: if a quorum of it knows nothing, the partition begins there.
     """
@@ -123,7 +123,7 @@ class Campaigned(NamedTuple):
 
 
 class Header(NamedTuple):
-    """What is saved of a replica besides its entries.
+    """The saved state of a replica, apart from its entries.
 
     The ``changes`` since the last save are included, because a later leader must know which writes were already applied.
     """

@@ -1,4 +1,4 @@
-"""What a replica does at the request of a leader or a candidate. Pure.
+"""The follower's role: a replica handles the requests of leaders and candidates. Pure.
 
 These functions change replicas and return the reply. The reply must not leave before the changes are on disk: that is what
 makes a promise or an acknowledgement survive a crash.

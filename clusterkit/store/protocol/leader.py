@@ -14,7 +14,7 @@ from clusterkit.store.protocol.quorum import voters_of
 from clusterkit.store.protocol.replica import Replica
 
 EVERYTHING = 1 << 62
-"""What a leader has acknowledged itself while it has no unsaved change."""
+"""The leader's own acknowledged index while it has no unsaved change."""
 
 
 class Round:

@@ -147,7 +147,7 @@ class Leadership:
         self._apply_own(leader, Change(key, entry, leader.term, self.stamp(leader), expired=expired))
 
     def reconfigure(self, leader: Leader, sets: ReplicaSets, clock: VectorClock) -> None:
-        """Change the configuration. It takes effect at once, on each replica as soon as that has the change."""
+        """Change the configuration. Each replica uses the new one as soon as it has the change, before the commit."""
         leader.guests.update(leader.voters)
         leader.voters = voters_of(sets)
         leader.config_index = leader.index + 1

@@ -30,7 +30,7 @@ class Refusal(NamedTuple):
 
 
 class TakeOver(NamedTuple):
-    """The leader asks a voter to start elections at once. Reply: True."""
+    """The leader asks a voter to campaign immediately. Reply: True."""
 
     parts: Sequence[int]
 

@@ -1,9 +1,9 @@
-"""What gossip says about the members, and where it proposes to put replicas. Pure.
+"""The members as gossip reports them, and the replica sets that follow from that. Pure.
 
 A `View` is one member's belief, and may be wrong or out of date. The protocol uses it to choose whom to ask and which replica
 set to propose. It decides nothing about data, with one exception: `View.is_lost`.
 
-A replica id is ``<name>/<kind><number>``. The name is that of the member which first had the replica. The kind is "d" for a
+A replica id is ``<name>/<kind><number>``. It has the name of the member that created the replica. The kind is "d" for a
 state directory, or "m" for memory, followed by the incarnation of its process. Ids of release 0.1 have no kind.
 """
 

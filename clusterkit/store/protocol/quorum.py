@@ -37,7 +37,7 @@ def has_quorum(sets: ReplicaSets, answered: Container[str]) -> bool:
 
 
 def has_all_survivors(sets: ReplicaSets, answered: Container[str], is_lost: Callable[[str], bool]) -> bool:
-    """Return whether each set has a quorum, or has lost its majority for good and all its other replicas have answered.
+    """Return whether each set has a quorum, or has permanently lost its majority and all its other replicas have answered.
 
     >>> has_all_survivors((("a", "b", "c"),), {"a"}, {"b", "c"}.__contains__)
     True

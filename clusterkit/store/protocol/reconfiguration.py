@@ -64,7 +64,7 @@ class Reconfiguration:
         return len(voters) < len(wanted) or not allowed.issuperset(voters)
 
     def _learners(self, leader: Leader) -> list[str]:
-        """Return the replicas that follow without a vote for good: every member follows the catalog."""
+        """Return the replicas that always follow without a vote: every member follows the catalog."""
         if leader.part != CATALOG:
             return []
         return [peer.replica for peer in self._context.view.peers.values() if not peer.is_legacy]

@@ -31,7 +31,7 @@ from clusterkit.store.protocol.entries import (
 from clusterkit.store.protocol.history import History, clock_at
 from clusterkit.store.protocol.log import MAX_LOG, ChangeLog
 
-_MAX_EXPIRED = 100  # values of a partition that expire at once
+_MAX_EXPIRED = 100  # values of a partition that expire in one step
 
 
 class Replica:

@@ -34,7 +34,7 @@ MAX_UNSENT = 128 << 20  # bytes for one follower; above that it must catch up as
 
 
 class StreamHooks(NamedTuple):
-    """What a stream reports to the leaders that use it."""
+    """The callbacks through which a stream reports to its leaders."""
 
     acknowledged: Callable[[Leader], object]
     outvoted: Callable[[Leader, Refusal], object]

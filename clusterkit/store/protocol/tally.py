@@ -14,7 +14,7 @@ from clusterkit.store.protocol.replica import ReplicaStatus
 
 
 class Branch(NamedTuple):
-    """What the replicas that answered know of one branch."""
+    """One branch, as far as the replicas that answered know it."""
 
     latest: ReplicaStatus
     """The status with the highest rank, which may be a tombstone or a record of the catalog."""

@@ -102,7 +102,7 @@ class StoreCalls:
                 reply = await call
             except ClusterError:
                 reply = None
-            except Exception:  # the protocol must learn of every end, or it would wait for good
+            except Exception:  # the protocol must learn of every end, or it would wait forever
                 logger.exception("a request between the stores of two members failed")
                 reply = None
             on_reply(reply)

@@ -45,7 +45,7 @@ from clusterkit.store.replication.presence import StorePresence
 logger = logging.getLogger("clusterkit.store")
 
 Report = CatalogChanged | Committed | Conflicted | Forced | ViewChanged
-"""What the driver passes on to the other parts of the store."""
+"""The effects and events that the driver passes on to the other parts of the store."""
 OnOutcomes = Callable[[list[Outcome]], object]
 
 

@@ -1,4 +1,4 @@
-"""What members publish about the store in their ring entries, and the `View` that this member builds from it.
+"""The store's fields in the ring entries of the members, and the `View` that this member builds from them.
 
 ``clusterkit.store`` is all that release 0.1 reads: the last part of the replica id, an empty string while the member leaves, or
 False if it has no replicas. ``clusterkit.replica`` is a map:
@@ -76,7 +76,7 @@ class _Order:
 
 
 class StorePresence:
-    """This member's entry, and those of the others."""
+    """Publishes this member's entry, and reads the entries of the others."""
 
     def __init__(self, kernel: Kernel, ring: GossipRing) -> None:
         self.replica = ""

@@ -1,4 +1,4 @@
-"""What the leader of the catalog does for the other members: it says which partitions exist, and records new ones.
+"""The service of the catalog's leader: it says which partitions exist, and records new ones.
 
 A catalog is *complete* if every partition has a record. It is not when the data comes from release 0.1, which creates partitions
 without records, or after the catalog was merged or lost its quorum. Until it is, the registrar takes a census before each answer.

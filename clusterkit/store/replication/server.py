@@ -12,7 +12,7 @@ SERVER = "clusterkit.store"
 
 
 class StoreService(Protocol):
-    """What the actor calls. The parts that implement it call other members through this actor in turn."""
+    """The implementation behind the actor. It is an interface because it calls other members through this actor in turn."""
 
     async def answer(self, replica: str, request: PlainRequest) -> Any:
         """Answer a request of the protocol."""

@@ -16,7 +16,7 @@ _ALL = (CATALOG, *range(PARTITIONS, (MAX_COPIES + 1) * PARTITIONS))
 
 
 class Census(NamedTuple):
-    """What the members that answered know."""
+    """The partitions, as far as the members that answered know them."""
 
     tallies: dict[int, Tally]
     """Every partition that any of them knows, or that this member's catalog records."""

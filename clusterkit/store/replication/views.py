@@ -1,4 +1,4 @@
-"""What a member tells about the partitions that it leads: a page of their keys, their changes, and their health.
+"""Read access to the partitions that a member leads: a page of their keys, their changes, and their health.
 
 A page is confirmed by a quorum as a read is, and changes are reported when they are committed. The caller of `changes` waits for
 the next ones, so it gets them without delay, and never more than it can take.
