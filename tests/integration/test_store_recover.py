@@ -44,6 +44,7 @@ async def test_recover_shows_its_plan_and_changes_nothing_without_consent(member
     plan = await members.command("a", "store", "recover")
     assert (plan.code, plan.data["members"], plan.data["recovered"]) == (1, ["b", "c"], False)
     assert plan.data["partitions"]
+    assert (await members.command("a", "store", "recover", "--yes", "--acknowledge")).code == 2
     await members.start("b")
     await members.until(lambda found: found == VALUES, "a", "items", "numbers")
     plan = await members.command("a", "store", "recover", "--yes")

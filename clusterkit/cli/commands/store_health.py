@@ -33,10 +33,15 @@ def show_status(data: Mapping[str, Any]) -> str:
     2 keys in 2 partitions
     any one member may be stopped
     the loss of any one machine would be survived
+    >>> print(show_status({"keys": 0, "partitions": 2, "unavailable": 2}))
+    0 keys available
+    2 partitions without a quorum: their keys can be neither read nor written
     """
-    lines = [f"{counted(data['keys'], 'key')} in {counted(data['partitions'], 'partition')}"]
+    where = "available" if data["unavailable"] else f"in {counted(data['partitions'], 'partition')}"
+    lines = [f"{counted(data['keys'], 'key')} {where}"]
     lines += filter(None, (_losses(data), _replication(data)[1]))
-    if data["partitions"] and (survives := data.get("survives_machine_loss")) is not None:  # release 0.1 does not say
+    survives = data.get("survives_machine_loss")  # release 0.1 does not say
+    if data["partitions"] and not data["unavailable"] and survives is not None:
         lines.append(
             "the loss of any one machine would be survived"
             if survives
@@ -67,7 +72,7 @@ def _replication(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"]
     if unavailable := data["unavailable"]:
         text = f"{counted(unavailable, 'partition')} without a quorum: their keys can be neither read nor written"
         if waiting_for := data.get("waiting_for"):
-            text += f"; start {', '.join(waiting_for)}, or see `clusterkit store recover`"
+            text += f"; start {', '.join(sorted(waiting_for))}, or see `clusterkit store recover`"
         return "fail", text
     if data["can_stop"]:
         return "ok", "any one member may be stopped"
@@ -88,6 +93,8 @@ def recover(settings: Settings, /, yes: bool, acknowledge: bool) -> int:
     """
     from clusterkit.cli.ask.question import ask  # noqa: PLC0415 - so that a command costs only what it needs
 
+    if acknowledge and yes:
+        raise click.UsageError("--yes gives members up, and --acknowledge clears earlier losses: use one of them")
     if acknowledge:
         answer(settings, lambda session: session.call("store", "acknowledge"), lambda _: "acknowledged")
         return ExitCode.OK
@@ -100,9 +107,17 @@ def recover(settings: Settings, /, yes: bool, acknowledge: bool) -> int:
     if agreed:
         ask(target_of(settings), lambda session: session.call("store", "recover", "", plan))
     if is_json or plan["replicas"]:
-        text = "recovered" if agreed else "nothing was changed: --yes gives them up"
-        print_answer(plan | {"recovered": agreed}, lambda _: text, settings.output)
+        print_answer(plan | {"recovered": agreed}, _show_result, settings.output)
     return ExitCode.OK if agreed or not plan["replicas"] else ExitCode.REFUSED
+
+
+def _show_result(result: Mapping[str, Any]) -> str:
+    if not result["recovered"]:
+        return "nothing was changed: --yes gives them up"
+    return (
+        f"recovered: the store continues without {', '.join(result['members'])}\n"
+        "`clusterkit status` fails for a day, or until `clusterkit store recover --acknowledge`"
+    )
 
 
 def show_plan(plan: Mapping[str, Any]) -> str:
