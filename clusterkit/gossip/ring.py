@@ -280,6 +280,11 @@ class GossipRing:
         members = {(node.host, node.port) for node in self.nodes}
         return self.is_group and any((seed.host, seed.port) not in members for seed in self._joined.dialer.answering)
 
+    @property
+    def awaits_seeds(self) -> bool:
+        """Whether a slow seed may still bring further members. Nodes that join together can accept each other first."""
+        return self._joined.dialer.expects_others(self.nodes)
+
     def last_removed(self, name: str) -> int:
         """Return the last incarnation of a name that has left the ring or was removed from it; 0 for none."""
         running = self._joined.membership

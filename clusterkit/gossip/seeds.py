@@ -11,7 +11,7 @@ second because members that start together begin to listen one after the other. 
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from math import inf
 
@@ -43,6 +43,7 @@ _AGAIN = 1.0  # minimum seconds between two rounds until this node has joined
 _REVIEW_AFTER = 1.2  # seconds after which `join` reports seeds that refuse: nodes that start together meet sooner
 _NOBODY_LISTENS = "Start a seed first, or join with wait=True to wait for one, or with alone=True to start the ring."
 _SAME_COOKIE = "All nodes of a ring need the same cookie and, with TLS, certificates that the others trust."
+_EXPECTED_FOR = 3.0  # seconds in which a slow seed may still bring further members
 _LATER = 30.0  # seconds between two rounds once this node has joined
 
 
@@ -82,6 +83,7 @@ class SeedDialer:
         self._incomplete = 0  # sources that have not returned a complete list yet
         self._unanswered = 0  # sources that have not returned anything yet
         self._outcomes: dict[SeedAddress, OSError | ClusterError | None] = {}  # last errors; None: no error yet
+        self._expected: dict[SeedAddress, tuple[str, float]] = {}  # the node that answered, if any, and until when
         self._ended = False
         self._has_reported = False  # `joined` has ended, so no caller learns of later refusals
         self._own_addresses: set[SeedAddress] = set()
@@ -95,6 +97,15 @@ class SeedDialer:
     def answering(self) -> list[SeedAddress]:
         """The seeds whose last dial has succeeded, or has not ended yet."""
         return [address for address, error in self._outcomes.items() if error is None]
+
+    def expects_others(self, members: Collection[NodeId]) -> bool:
+        """Return whether a seed that is none of these members has answered a moment ago, or may be about to."""
+        known = {*(node.name for node in members), *((node.host, node.port) for node in members)}
+        return any(
+            now() < deadline and name not in known and (address.host, address.port) not in known
+            for address in self.answering
+            for name, deadline in [self._expected[address]]
+        )
 
     @property
     def refusal(self) -> JoinError | None:
@@ -217,6 +228,7 @@ class SeedDialer:
         if address not in self._dialling and (self.accepted.is_set() or address not in self._refused):
             self._dialling[address] = None
             self._outcomes.setdefault(address, None)
+            self._expected.setdefault(address, (address.name or "", now() + _EXPECTED_FOR))
             self._tasks.spawn(self._dial_until_accepted(address), f"seed {address.shown}")
 
     async def _dial_until_accepted(self, address: SeedAddress) -> None:
@@ -241,7 +253,7 @@ class SeedDialer:
     async def _dial_once(self, address: SeedAddress, cookie: _CookieDoubt) -> bool:
         """Dial a seed and record the outcome; return whether it may be dialled again."""
         try:
-            await self._kernel.links.dial_seed(address.host, address.port, address.name)
+            link = await self._kernel.links.dial_seed(address.host, address.port, address.name)
         except DialledSelf as error:
             self._own_addresses.add(address)
             del self._outcomes[address]
@@ -259,6 +271,7 @@ class SeedDialer:
             return not is_final
         cookie.accepted()
         self._outcomes[address] = None
+        self._expected[address] = link.peer.name, now() + _EXPECTED_FOR
         return True
 
     async def _failed(self, address: SeedAddress, error: OSError | ClusterError) -> bool:

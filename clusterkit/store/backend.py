@@ -59,6 +59,9 @@ class Backend(Protocol):
     async def watch(self, scope: Scope) -> Source:
         """Begin to watch the keys of a scope."""
 
+    async def wait_for_members(self) -> None:
+        """Wait, for a limited time, while the members that keep the data are starting together with this node."""
+
     async def copies_in_use(self) -> list[int]:
         """Return the values of ``copies`` under which keys may be stored."""
 

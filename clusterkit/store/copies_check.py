@@ -69,6 +69,8 @@ class CopiesCheck:
         Operations that need no quorum have no probe.
         """
         self._kernel.check_loop()
+        if timeout is None and probe is not None:
+            await self._backend.wait_for_members()  # the default timeout is too short for a large ring to form
         timeout = self._kernel.config.call_timeout if timeout is None else timeout
         began, wait = now(), min(_MAX_WAIT, _SHARE * timeout)
         self._first_began = min(self._first_began, began)

@@ -47,6 +47,7 @@ OpenDisk: TypeAlias = Callable[[], Awaitable[Disk | StoreError | None]]
 logger = logging.getLogger("clusterkit.store")
 
 _GATHER = 1.0  # seconds to wait for the other members before a store may be created
+_MAX_GATHER = 10.0  # seconds to wait for them while more keep arriving
 _POLL = 0.01  # seconds
 _PEEK_TIMEOUT = 1.0  # seconds
 OVERHEAD = 4_096  # bytes of a message besides one value
@@ -72,7 +73,7 @@ class RingBackend:
         self._gathering: asyncio.Task[None] | None = None
         self._merges = merges
         self._now = clock()
-        self._has_service = self._has_gathered = self._is_closing = self._is_closed = False
+        self._has_service = self._is_closing = self._is_closed = False
         self._is_open = False  # for operations, without further checks
         self._prefix = b""  # of the write ids of this node, drawn for the first one
         self._numbers = count(1)
@@ -146,9 +147,7 @@ class RingBackend:
                     silent=self.service.locator.waiting_for(CATALOG),
                 )
             await asyncio.sleep(_POLL)
-        if not self._has_gathered:
-            self._gathering = self._gathering or self._tasks.spawn(self._gather(), "members")
-            await asyncio.wait([self._gathering])
+        await self._gathered(_GATHER)
         self._is_open = not (self._is_closed or self._node.ring.exclusion)
 
     async def _take_part(self) -> None:
@@ -158,13 +157,33 @@ class RingBackend:
         if not self._has_service:
             await asyncio.shield(self._begin(self._try_disk).started)
 
+    async def wait_for_members(self) -> None:
+        """Take part, and wait while members keep arriving. Only a node that is starting waits."""
+        await self._take_part()
+        if not self._node.ring.exclusion:
+            await self._gathered(_MAX_GATHER)
+
+    async def _gathered(self, timeout: float) -> None:
+        self._gathering = self._gathering or self._tasks.spawn(self._gather(), "members")
+        if not self._gathering.done():
+            await asyncio.wait([self._gathering], timeout=timeout)
+
     async def _gather(self) -> None:
         """Wait until the other members take part too, so that there is one store, replicated from its first write on."""
-        member, deadline = self.service.member, now() + _GATHER
-        while now() < deadline and (member.presence.unpublished() or self._node.ring.is_discovering):  # noqa: ASYNC110 - once
+        member, ring = self.service.member, self._node.ring
+        best, deadline, limit = 0, now() + _GATHER, now() + _MAX_GATHER
+        while ring.is_discovering or ring.awaits_seeds or member.presence.unpublished() or self._is_linking():
+            if (arrived := len(ring) + len(member.view.reachable(member.view.peers))) > best:
+                best, deadline = arrived, min(limit, now() + _GATHER)
+            if now() >= deadline:
+                break
             await asyncio.sleep(_POLL)
         member.update_view()
-        self._has_gathered = True
+
+    def _is_linking(self) -> bool:
+        """Return whether a member that counts as alive has no link yet."""
+        view = self.service.member.view
+        return any(not view.reaches_member(node.name) for node in self._node.ring.alive)
 
     def _conflicted(self, conflict: Conflicted) -> None:
         """Report that a key has several values, unless its readers merge them."""

@@ -29,6 +29,7 @@ LOSS_SHOWN = 86_400.0  # seconds for which a loss fails the status, unless it is
 _GATHER = 0.1  # seconds in which changes are taken together
 _FIRST_RETRY, _LAST_RETRY = 0.5, 10.0  # seconds
 _TIMEOUT = 2.0  # seconds
+_STARTING = 10.0  # seconds
 _GIVEN_UP_FOR = 30.0  # seconds, at least
 
 
@@ -49,6 +50,7 @@ class Bookkeeper:
         self._is_due = asyncio.Event()
         self._forced: list[Forced] = []
         self._ring_id = ""
+        self._is_starting = False
         self._started: dict[int, ReplicaSets] = {}  # the first records whose partitions are known to have begun
         self._unpublished: dict[str, float] = {}  # since when members have published nothing
         member.on(ViewChanged, self._view_changed)
@@ -56,6 +58,10 @@ class Bookkeeper:
         member.on(Forced, self._note_loss)
         node.ring.presence.removed = self._removed
         tasks.spawn(self._run(), "bookkeeper")
+        self._view_changed(None)  # so that the first entry that this member publishes has the store already
+        if member.presence.hint is None:
+            self._is_starting = True
+            tasks.spawn(self._end_start(), "start")
 
     # -- the store's identity
 
@@ -84,9 +90,23 @@ class Bookkeeper:
             is_same_kind = any(map(member.view.is_durable, hint.voters)) == any(map(member.view.is_durable, old.voters))
             if hint.voters == old.voters or (member.me not in hint.voters and is_same_kind):
                 return
+        if hint is not None and old is None and self._may_publish_later(hint):
+            return
         if hint != old:
             presence.hint = hint
             presence.publish()
+
+    def _may_publish_later(self, hint: StoreHint) -> bool:
+        """Return whether this member's entry is new, and others publish the store. Members that start together are busy."""
+        member = self._member
+        if not self._is_starting or member.me in hint.voters:
+            return False
+        return any(other.store == hint.store for other in member.presence.hints(reachable=True))
+
+    async def _end_start(self) -> None:
+        await asyncio.sleep(_STARTING)
+        self._is_starting = False
+        self._catalog_changed(None)
 
     def _hint(self) -> StoreHint | None:
         replica = self._member.catalog
@@ -131,8 +151,8 @@ class Bookkeeper:
         names = tuple(sorted({self._member.view.member_of(replica) for _, lost in forced for replica in lost}))
         self.losses += len(forced)
         logger.error(
-            "%d partitions of the store continue without a quorum, because the replicas of %s are gone:"
-            " acknowledged writes may be lost",
+            "the store continues without a quorum in %d of its partitions, because the replicas of %s are"
+            " gone: acknowledged writes may be lost",
             len(forced),
             ", ".join(names),
         )

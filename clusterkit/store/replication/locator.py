@@ -92,6 +92,8 @@ class Locator:
         member, ring = self._member, self._ring
         if self.config(CATALOG) or member.presence.hints() or ring.exclusion or ring.has_former_ring:
             return Seed()
+        if ring.awaits_seeds:  # they may have a store
+            return Seed()
         everyone = tuple(peer.replica for peer in member.view.keepers if not peer.is_legacy)
         voters = member.machine.context.wanted(CATALOG, ())
         if not voters and member.presence.is_leaving and not member.presence.is_spare:

@@ -29,7 +29,7 @@ from clusterkit.store.protocol.replica import Replica
 from clusterkit.store.replication.member import StoreMember
 from clusterkit.store.replication.survey import Census, take_census
 
-_TIMEOUT = 1.0  # seconds for a commit
+_TIMEOUT = 2.0  # seconds for a commit
 _READ = KeyOperation("get", CATALOG, STORE)
 
 

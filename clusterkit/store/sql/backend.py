@@ -125,6 +125,9 @@ class SqlBackend:
         page = await read_page(self._database, MARK, MARK + max(after, "\1"), timeout)  # the locks' rows come before
         return [(update.key.removeprefix(MARK), int(update.packed or 0)) for update in page.updates]
 
+    async def wait_for_members(self) -> None:
+        """Return immediately: a database does not depend on the members."""
+
     async def copies_in_use(self) -> list[int]:
         """Return one number: each lists all keys."""
         return [USUAL_COPIES]
