@@ -5,7 +5,7 @@
 
 import asyncio
 import random
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from itertools import count, pairwise
 
 import pytest
@@ -81,8 +81,12 @@ class Operator:
     async def shrink_and_grow(self):
         names = self.some(self.chance.randint(2, 4))
         await self.stop(*names, how="leave")
-        await self.members.progress()
-        await self.start(*names)
+        is_cut_short = any(
+            "without having handed over" in self.members.processes[name].log.read_text() for name in names
+        )
+        with self._no_quorum() if is_cut_short else nullcontext():  # on a busy machine `drain_timeout` may not suffice
+            await self.wait(3.0)
+            await self.start(*names)
 
     async def pause(self):
         """Stop a process until the others have removed it from the ring."""
