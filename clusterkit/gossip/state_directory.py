@@ -43,7 +43,8 @@ class StateDirectory:
         self.machine_names = machine_names
         self.users: list[DirectoryUser] = []
         self.changing = asyncio.Lock()
-        """Held while this worker takes the directory or lets it go. A user holds it to open its file and add itself."""
+        """Held while this worker takes the directory or lets it go, and during writes that must not meet that. A user holds
+        it to open its file and add itself."""
         self.is_leaving = False
         """Whether this worker has told the others that share the directory not to count on it."""
         self._store = store
@@ -72,27 +73,30 @@ class StateDirectory:
 
     async def draw(self, after: int = 0) -> int:
         """Return a new incarnation, above ``after`` and all earlier ones; it is saved before anybody learns of it."""
-        if (store := self._store) is None:
-            return new_incarnation(after)
-        wall_ms, chance = int(wall_time() * 1000), int.from_bytes(entropy(4), "big")
-        return await in_thread(lambda: store.begin(wall_ms, chance, after))
+        async with self.changing:
+            if (store := self._store) is None:
+                return new_incarnation(after)
+            wall_ms, chance = int(wall_time() * 1000), int.from_bytes(entropy(4), "big")
+            return await in_thread(lambda: store.begin(wall_ms, chance, after))
 
     async def save(self, ring_id: str, boot: int, full: Full) -> None:
         """Save the ring's state. A failure is logged, and the next change tries again."""
-        if (store := self._store) is not None:
-            try:
-                state = pack(FullState(full))
-                await in_thread(lambda: store.save(ring_id, boot, state))
-            except ClusterError as error:
-                logger.error("the state of the ring was not saved to %s: %s", store.directory, error)
+        async with self.changing:
+            if (store := self._store) is not None:
+                try:
+                    state = pack(FullState(full))
+                    await in_thread(lambda: store.save(ring_id, boot, state))
+                except ClusterError as error:
+                    logger.error("the state of the ring was not saved to %s: %s", store.directory, error)
 
     async def clear(self) -> None:
         """Delete the ring's state: this node has left."""
-        if (store := self._store) is not None:
-            try:
-                await in_thread(store.clear)
-            except StateError as error:
-                logger.error("the state of the ring was not deleted from %s: %s", store.directory, error)
+        async with self.changing:
+            if (store := self._store) is not None:
+                try:
+                    await in_thread(store.clear)
+                except StateError as error:
+                    logger.error("the state of the ring was not deleted from %s: %s", store.directory, error)
 
     async def aclose(self) -> None:
         """Release the directory for other processes. May be called twice."""

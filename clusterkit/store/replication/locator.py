@@ -121,4 +121,4 @@ class Locator:
             return self.waiting_for(CATALOG)
         replicas = [*member.machine.elections.missing.get(part, ()), *(voters_of(sets) or view.silent(()))]
         names = [view.member_of(replica) for replica in replicas if not view.is_reachable(replica)]
-        return tuple(dict.fromkeys(names + list(self._catalog_silent if part == CATALOG else ())))
+        return tuple(dict.fromkeys(names or (self._catalog_silent if part == CATALOG else ())))
