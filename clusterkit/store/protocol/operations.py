@@ -74,7 +74,7 @@ def decide(
 ) -> tuple[Outcome, Change | None]:
     """Return the outcome of an operation, and the change that it makes, if any.
 
-    A write that was decided before, with the same request, has the same outcome again.
+    A write that was decided before, with the same request, is acknowledged without being applied twice.
     """
     kind, _, key, packed, ttl, version, request, fence = operation
     entry: StoreEntry | None = replica.entries.get(key)
@@ -84,7 +84,7 @@ def decide(
     if kind == "get":
         return outcome_of(entry, now), late
     if request in replica.requests:
-        return (OK, None, "" if kind == "delete" else replica.version_by(request), None, None), None
+        return _repeat(replica, operation, entry, term, stamp)
     if fence is not None and (highest := token_of(replica.entries.get(fence[0]))) > fence[1]:
         return (STALE, None, str(highest), None, None), late
     if kind == "fence":
@@ -99,6 +99,21 @@ def decide(
         expires = entry.expires if entry else None
     change = written(key, packed, term, stamp, expires, _base_of(entry, term), request)
     return (OK, None, version_at(term, stamp), None, None), change
+
+
+def _repeat(
+    replica: Replica, operation: KeyOperation, entry: StoreEntry | None, term: Term, stamp: int
+) -> tuple[Outcome, Change | None]:
+    """Acknowledge a write that was applied before.
+
+    If that was in an earlier branch, it may never have been committed there, and a merge would take it for replaced. So a value
+    that is still current is written again, in the branch that acknowledges it.
+    """
+    is_current = entry is not None and entry.stamp == replica.requests[operation.request] and not entry.siblings
+    if entry is not None and is_current and entry.term.branch != term.branch:
+        change = written(operation.key, entry.packed, term, stamp, entry.expires, _base_of(entry, term), b"")
+        return (OK, None, version_at(term, stamp), None, None), change
+    return (OK, None, "" if operation.kind == "delete" else replica.version_by(operation.request), None, None), None
 
 
 def _base_of(before: StoreEntry | None, term: Term) -> StoreEntry | None:

@@ -159,6 +159,8 @@ class Model(Cluster):
                 require(call.expected <= {packed, *self.facts.replaced}, "3: a read has missed a committed write")
                 require(packed not in call.obsolete, "3: a read has returned a value that was overwritten")
         self.note(obsolete=call.replaces)
+        if kind == "get" and len(self.facts.branches) > 1:
+            return  # a forced branch may serve a write that was never acknowledged, and a merge may drop that
         if (told := packed if kind == "get" else value) is not None:
             self.note(committed={(key, told, call.term)})
 

@@ -161,7 +161,11 @@ def a_candidate_trusts_its_own_configuration(patch):
 
 def a_candidate_does_not_read_the_best_replica(patch):
     read = Elections._read
-    patch.setattr(Elections, "_read", lambda self, candidate, tally, *_: read(self, candidate, tally, [], True))
+
+    def _read(self, candidate, tally, sources, has_succeeded):  # pickle finds a bound method by its name
+        read(self, candidate, tally, [] if self._context.replica(PART).status.has_data else sources, has_succeeded)
+
+    patch.setattr(Elections, "_read", _read)
     patch.setattr(Elections, "_has_read", lambda *_: True)
 
 

@@ -139,6 +139,24 @@ def test_a_tombstone_that_continues_without_data_does_not_take_the_lost_keys_for
     assert cluster.get("ada") == b"1"
 
 
+def test_a_write_that_only_a_forced_branch_has_acknowledged_survives_the_merge(cluster):
+    cluster.hold(method="append")
+    cluster.submit(A, KeyOperation("put", PART, "bob", b"1", request=b"repeated"))
+    cluster.settle()
+    cluster.pending.clear()
+    cluster.resume()
+    cluster.stop(A)
+    cluster.run()
+    cluster.put("eve")  # the first branch moves on without that write
+    give_up(cluster, B, C)
+    cluster.start(A)
+    cluster.run()
+    cluster.put("bob", request=b"repeated")
+    cluster.start(B, C)
+    cluster.run(30.0)
+    assert cluster.values(cluster.leader()) == {"ada": b"1", "bob": b"1", "eve": b"1"}
+
+
 def test_a_quorum_of_one_branch_does_not_begin_a_term_of_another(cluster):
     leader = cluster.replica(A).status
     record = leader._replace(last=leader.last._replace(stamp=leader.last.stamp + 1)).tombstone()  # never committed
