@@ -73,6 +73,7 @@ def a_joining_node_answers_alone(monkeypatch):
     """Without rule 3."""
     monkeypatch.setattr(GossipRing, "exclusion", "")
     monkeypatch.setattr(GossipRing, "is_discovering", False)
+    monkeypatch.setattr(GossipRing, "awaits_seeds", False)
     return "disk", [Operator.run_script, Operator.grow]
 
 
