@@ -65,7 +65,7 @@ class Tally:
 
     def is_blocked(self, view: View) -> bool:
         """Return whether the partition has no quorum among these replicas, or only one that lacks its data."""
-        return not (self.quorate if self.branches else has_quorum(self.sets, set(view.reachable(self.missing()))))
+        return not (self.quorate if self.branches else has_quorum(self.sets, set(view.reachable(voters_of(self.sets)))))
 
     def missing(self) -> list[str]:
         """Return the voters that have not promised."""

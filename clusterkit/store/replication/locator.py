@@ -80,7 +80,7 @@ class Locator:
                 return seeds  # a partition that exists does not depend on the catalog
             for part, packed in zip(unknown, answers, strict=True):
                 records = [*map(unpack_record, packed)]
-                seeds[part] = Seed(records, may_create=len(records) == 1 and not records[0].knows)
+                seeds[part] = Seed(records, may_create=bool(records) and not any(record.knows for record in records))
         return seeds
 
     def _catalog_seed(self) -> Seed:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from clusterkit.store.protocol.catalog import recorded_parts, records_of
 from clusterkit.store.protocol.messages import Survey
 from clusterkit.store.protocol.placement import CATALOG, MAX_COPIES, PARTITIONS
-from clusterkit.store.protocol.replica import ReplicaStatus
+from clusterkit.store.protocol.replica import Replica, ReplicaStatus
 from clusterkit.store.protocol.tally import Tally
 from clusterkit.store.replication.member import StoreMember
 
@@ -41,7 +41,8 @@ async def take_census(member: StoreMember, *, only_unrecorded: bool = False) -> 
             found[part][replica] = status
     view, catalog = member.view, member.catalog
     parts = dict.fromkeys(part for part in (*found, *recorded_parts(catalog)) if part not in skipped)
-    tallies = {part: Tally(found[part], records_of(catalog, part)) for part in parts}
+    empty = dict.fromkeys(answers, Replica().status)  # a voter that knows nothing yet still counts towards a quorum
+    tallies = {part: Tally(empty | found[part], records_of(catalog, part)) for part in parts}
     if CATALOG not in (*tallies, *skipped) and catalog is not None and catalog.sets:
         tallies[CATALOG] = Tally({}, [catalog.status])
     absent = [voter for tally in tallies.values() for voter in tally.missing() if not view.is_reachable(voter)]
