@@ -325,7 +325,7 @@ class StoreMachine:
             return at
         self._orphans[part] = context.now + delay + self._turn(part), min(2 * delay, _LAST_RETRY)
         records = records_of(context.replicas.get(CATALOG), part)
-        if not has_leader and (is_voter or replica.term.leader == context.me):
+        if not has_leader and (is_voter or replica.term.leader == context.me) and self._may_win(replica):
             self.elections.start(part, Seed(records))
         if delay > _FIRST_RETRY or not is_voter:
             sets = (*replica.sets, *(voters for record in records for voters in record.sets), context.wanted(part, ()))
@@ -333,6 +333,11 @@ class StoreMachine:
                 if to != context.me and (peer := context.view.peer(to)) is not None and not peer.is_legacy:
                     self._offers[to].append(part)
         return self._orphans[part][0]
+
+    def _may_win(self, replica: Replica) -> bool:
+        """Return whether an election is worth its cost. A member that starts alone has hundreds of partitions to wait for."""
+        view = self.context.view
+        return view.reaches_quorum(replica.sets) or any(map(view.is_lost, voters_of(replica.sets)))
 
     def _turn(self, part: int) -> float:
         """Return how long a replica waits before it acts: the first reachable voter least, and a non-voter longest."""

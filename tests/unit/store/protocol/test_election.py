@@ -249,3 +249,14 @@ def test_a_candidate_is_left_alone_for_as_long_as_it_reads():
         assert not cluster.machine(leader).elections.candidates
     cluster.run(1.5)
     assert PART in cluster.machine(leader).elections.candidates
+
+
+def test_a_voter_that_cannot_reach_a_quorum_does_not_campaign():
+    cluster = Cluster(A, B, C).create(A, B, C)
+    cluster.stop(B, C)
+    cluster.restart(A)
+    cluster.run()
+    assert not cluster.machine(A).elections.missing
+    cluster.start(B)
+    cluster.run()
+    assert len(cluster.leaders()) == 1
