@@ -74,7 +74,6 @@ def a_joining_node_answers_alone(monkeypatch):
     monkeypatch.setattr(GossipRing, "exclusion", "")
     monkeypatch.setattr(GossipRing, "is_discovering", False)
     monkeypatch.setattr(GossipRing, "awaits_seeds", False)
-    monkeypatch.setattr(GossipRing, "awaits_seeds", False)
     return "disk", [Operator.run_script, Operator.grow]
 
 
