@@ -18,7 +18,7 @@ from clusterkit.store.protocol.replica import ReplicaStatus
 from clusterkit.store.protocol.stream import MAX_UNSENT, Stream, StreamHooks
 from clusterkit.wire.messages import pack
 
-_ROUND_TIMEOUT = 0.5  # seconds: a partition without a quorum must not hold up the other operations of a round for long
+_HOLD_UP = 0.5  # seconds for which a partition without a quorum may delay the finished operations of its round
 _EXPIRY_INTERVAL = 0.5  # seconds
 _NOT_LED: Outcome = (MOVED, None, "", None, None)
 
@@ -114,11 +114,12 @@ class Leadership:
         """Decide operations in order, and replicate their changes."""
         context, leaders = self._context, self.leaders
         now, earliest = context.now, self._clock.tick(self._wall())
-        round_ = Round(event.operations, now + min(event.timeout, _ROUND_TIMEOUT), event.token)
+        round_ = Round(event.operations, now + event.timeout, event.token)
         outcomes, uncommitted = round_.outcomes, round_.uncommitted
         for operation in event.operations:
             if (leader := leaders.get(operation.part)) is None:
                 outcomes.append(_NOT_LED)
+                round_.deadline = min(round_.deadline, now + _HOLD_UP)
                 continue
             replica = leader.replica
             stamp = earliest if earliest > replica.last.stamp else replica.last.stamp + 1
@@ -214,6 +215,9 @@ class Leadership:
         if not round_.uncommitted:
             del self._rounds[round_]
             self._context.effects.append(Decided(round_.token, round_.outcomes))
+        elif round_.deadline > self._context.now + _HOLD_UP:
+            round_.deadline = self._context.now + _HOLD_UP
+            self._context.wake_at(round_.deadline)
 
     def _give_up(self, round_: Round, leader: Leader) -> None:
         """Replace the outcomes of a partition by the names of the members that have not acknowledged them."""

@@ -148,3 +148,11 @@ def test_a_follower_without_a_vote_is_not_asked_about_reads():
     cluster.sent.clear()
     assert cluster.get("ada", part=0) == cluster.values(D, part=0)["ada"]
     assert {request.to for request in cluster.sent} == {B, C}
+
+
+def test_a_slow_quorum_is_awaited_for_as_long_as_the_client_waits(cluster):
+    cluster.hold()
+    outcomes = cluster.submit(cluster.leader(), put("ada"))
+    cluster.run(0.9)
+    cluster.resume()
+    assert codes(outcomes) == [OK]
