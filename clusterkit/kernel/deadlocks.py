@@ -144,7 +144,10 @@ class DeadlockDetector:
         finally:
             stall.pause = min(2 * stall.pause, _LONGEST_PAUSE)
             stall.search_at = now() + stall.pause
-        if inbox.holder is not None and inbox.holder.turn == blocked:
+        has_cycle = any(wait.turn == blocked for waits in graph.values() for wait in waits)
+        if has_cycle and inbox.holder is not None and inbox.holder.turn == blocked:
+            # On busy keys the next cycle forms as soon as this one is broken.
+            stall.pause, stall.search_at = _INTERVAL, now()
             self._break(inbox, blocked, graph)
 
     async def _waiters_anywhere(self, turns: list[str]) -> dict[str, list[Wait]]:
@@ -168,8 +171,6 @@ class DeadlockDetector:
 
     def _break(self, inbox: Inbox, blocked: str, graph: Mapping[str, list[Wait]]) -> None:
         """Refuse the queued calls that close a cycle. One for a concurrent handler is let in instead."""
-        if not any(wait.turn == blocked for waits in graph.values() for wait in waits):
-            return
         for request in list(inbox.calls_of_handlers(now())):
             assert request.chain
             if (cycle := find_cycle(graph, blocked, request.chain[-1])) is None:
