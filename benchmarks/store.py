@@ -28,6 +28,7 @@ from benchmarks.side_by_side import machine
 from clusterkit import Node
 from clusterkit.runtime import memory
 from clusterkit.store.protocol.placement import USUAL_COPIES, parts_of
+from clusterkit.store.ring import RingBackend
 
 COOKIE = "the cookie of a benchmark"
 VALUE = bytes(100)
@@ -242,9 +243,9 @@ async def grow(keys: int) -> None:
 
 def holders(node: Node) -> dict[int, frozenset[str]]:
     """Return the members that should hold each partition."""
+    assert isinstance(node.store.backend, RingBackend)
     member = node.store.backend.service.member
-    assert member is not None
-    return {part: frozenset(member.placement.wanted(part)) for part in parts_of(USUAL_COPIES)}
+    return {part: frozenset(member.machine.context.wanted(part, ())) for part in parts_of(USUAL_COPIES)}
 
 
 async def memories(members: list[asyncio.subprocess.Process]) -> list[int]:

@@ -64,6 +64,7 @@ QUESTIONS = {
     "store list": "carts",
     "store watch": "carts --count 1",
     "store status": "",
+    "store recover": "",
     "locks": "",
     "monitor": "--count 1",
     "top": "--once",
@@ -87,6 +88,9 @@ LOCAL = {
 LASTING = {"start", "demo", "shell", "cache serve", "portal", "agent"}
 """Programs that go on until they are told to end; each has tests of its own."""
 
+WITH_FILES = {"store export", "store import"}
+"""Commands that write or read an archive: see test_backup_command.py."""
+
 BOTH = pytest.mark.parametrize("terminal", [False, True], ids=["pipe", "terminal"])
 
 
@@ -100,7 +104,7 @@ def commands() -> set[str]:
 
 
 def test_no_command_is_forgotten() -> None:
-    assert set(QUESTIONS) | set(LOCAL) | LASTING == commands()
+    assert set(QUESTIONS) | set(LOCAL) | LASTING | WITH_FILES == commands()
 
 
 @dataclass(frozen=True)

@@ -121,7 +121,7 @@ def expressions() -> dict[str, tuple[str, str]]:
         found[variable["name"]] = variable["definition"], ""
     page = (ROOT / "docs" / "telemetry.md").read_text(encoding="utf-8")
     alerts = re.findall(r"- alert: (\w+)\n +expr: (.+)\n(?: +for: .+\n) +annotations:\n +summary: (.+)\n", page)
-    assert len(alerts) == 3
+    assert len(alerts) == 4
     return found | {name: (query, summary.replace("$labels.", "")) for name, query, summary in alerts}
 
 

@@ -4,6 +4,7 @@ import asyncio
 import json
 import random
 import sqlite3
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -36,7 +37,9 @@ class OneFile:
 
     def _boot(self, db: sqlite3.Connection) -> None:
         db.execute(f"PRAGMA synchronous = {FULL}")
-        file = OneMachine(Path("simulated"), db, Threads(1, "simulated"))
+        writers = SimpleNamespace(held=nullcontext, close=lambda: None)  # there is one connection, and no real file
+        with patch("clusterkit.locks.one_machine.WriterLock", lambda _: writers):
+            file = OneMachine(Path("simulated"), db, Threads(1, "simulated"))
         file._boot = b"start %d" % len(self._files)
         file._skip_lost_versions()
         self._files.append(file)

@@ -13,7 +13,9 @@ from docs.make_site import ROOT, build, files, menu, page, reference
 def test_the_readme_lists_every_page() -> None:
     listed = set(re.findall(r'= "([\w/-]+\.md)"', menu()))
     pages = {page for page in listed if not page.startswith("api/")} - {"index.md"}
-    assert pages == {path.name for path in (ROOT / "docs").glob("*.md")} | {"examples/index.md"}
+    assert pages == {path.relative_to(ROOT / "docs").as_posix() for path in (ROOT / "docs").rglob("*.md")} | {
+        "examples/index.md"
+    }
 
 
 def test_the_reference_has_everything_that_is_exported() -> None:

@@ -10,7 +10,7 @@ from clusterkit.errors import ConfigError
 from clusterkit.wire.channel import Health
 from clusterkit.wire.session import Outbox
 
-NAMES = [field.name for field in fields(Config) if field.name not in ("timers", "tracebacks", "voters", "etcd")]
+NAMES = [field.name for field in fields(Config) if field.name not in ("timers", "tracebacks", "voters", "etcd", "zone")]
 NAMES = [name for name in NAMES if not name.startswith("etcd_")]
 MAY_BE_NONE = {"auto_remove_after", "watchdog", "value_limit"}
 
@@ -43,6 +43,7 @@ def test_what_is_no_yes_or_no_is_refused_by_name(value: Any) -> None:
         ({"voters": ["a", 2, "c"]}, "it must be a list of names"),
         ({"voters": ["a", "b"]}, "it must have 3, 5 or 7 different names"),
         ({"voters": ["a", "b", "b"]}, "it must have 3, 5 or 7 different names"),
+        ({"zone": 5}, "zone is 5: it must be printable text"),
         ({"etcd": "10.0.0.9:2379"}, "etcd is '10.0.0.9:2379': it must be an address"),
         ({"etcd": None}, "etcd is None: it must be an address"),
         ({"voters": ["a", "b", "c"], "etcd": "http://127.0.0.1:2379"}, "voters and etcd exclude each other"),

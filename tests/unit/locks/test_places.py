@@ -9,6 +9,7 @@ from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError
 from clusterkit.gossip.members import Member
+from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.locks.places import META_KEY, LockPlace
 
 
@@ -20,7 +21,9 @@ def place(*addresses: str, ring: str = "shop", **files: str) -> LockPlace:
     }
     host: Any = SimpleNamespace(
         kernel=SimpleNamespace(id=nodes[0], config=Config()),
-        ring=SimpleNamespace(id=ring, members=list(members.values()), member=members.get),
+        ring=SimpleNamespace(
+            id=ring, members=list(members.values()), member=members.get, state_directory=StateDirectory(None)
+        ),
     )
     found = LockPlace(host)
     found._id = files.get("a")

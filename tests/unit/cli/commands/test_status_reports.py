@@ -101,12 +101,12 @@ def test_versions_are_listed_when_they_differ() -> None:
     ("copies", "line", "is_well"),
     [
         ({"can_stop": True}, "ok    stores    any one member may be stopped", True),
-        ({"under_replicated": 3}, "warn  stores    stop no member yet: 3 without all copies, of 9 partitions", True),
+        ({"under_replicated": 3}, "warn  stores    stop no member yet: 3 under-replicated, of 9 partitions", True),
         ({"moving": 1}, "warn  stores    stop no member yet: 1 still moving, of 9 partitions", True),
-        ({}, "warn  stores    with fewer than 3 copies, keys are unavailable while a member is stopped", True),
+        ({}, "warn  stores    with fewer than 3 replicas, keys are unavailable while a member is stopped", True),
         (
             {"unavailable": 1},
-            "fail  stores    1 partition without a majority of copies: their keys can be neither read nor written",
+            "fail  stores    1 partition without a quorum: their keys can be neither read nor written",
             False,
         ),
         ({"silent": "boom"}, "part  stores    unknown: boom", False),
