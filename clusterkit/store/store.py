@@ -81,19 +81,22 @@ class Store:
         With ``stale`` any one replica is enough, if possible this node's own, which costs no message. It may miss the last writes, or
         have one that no majority has yet and that may still be lost.
         """
+        whole, part = self._place(key)
         if stale:
-            whole, part = self._place(key)
             if not self._check.has_passed:
                 await self._check.confirm(None, self._timeout)
             entries = self._backend.own_entries(part)
             if entries is not None and (entry := entries.get(whole)) is not None and not entry.siblings:
                 return self._unpack(entry.packed, key)
-            outcome = await self._backend.stale(part, whole)
-            if outcome[1] is None:
-                return default
-            return self._unpack(outcome[1], key) if not outcome[4] else self._item(key, outcome).value
-        item = await self.item(key)
-        return item.value if item.exists else default
+            return self._value(key, await self._backend.stale(part, whole), default)
+        operation = from_fields(KeyOperation, ("get", part, whole, None, None, None, b"", None))
+        timeout = self._timeout if self._check.has_passed else await self._confirm(key)
+        return self._value(key, await self._backend.do(operation, timeout), default)
+
+    def _value(self, key: str, outcome: Outcome, default: Any) -> Any:
+        if outcome[1] is None:
+            return default
+        return self._item(key, outcome).value if outcome[4] else self._unpack(outcome[1], key)
 
     async def item(self, key: str) -> Item:
         """Return the value of a key with its version, ttl and siblings. For a missing key ``exists`` is False."""

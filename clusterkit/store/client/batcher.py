@@ -37,7 +37,7 @@ Work: TypeAlias = Callable[[Sequence[KeyOperation], float, OnOutcomes], object]
 
 
 class Batcher:
-    """The operations for one member. The first is sent immediately, and those that come while it is in flight share the next message.
+    """The operations for one member. Those that come while a message is in flight share the next one.
 
     It does not wait long for a reply: a partition without a quorum must not delay the others.
     """
@@ -52,6 +52,7 @@ class Batcher:
         self._sent: dict[int, list[_Waiting]] = {}  # by the number of the message
         self._number = 0
         self._is_busy = self._is_sending = False
+        self._has_company = False  # whether the last message had several operations
         self._impatience: asyncio.TimerHandle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._sweep_at = inf
@@ -62,7 +63,11 @@ class Batcher:
         if deadline < self._sweep_at:
             self._sweep_later(deadline)
         if not self._is_busy:
-            self._send()
+            self._is_busy = True
+            if self._has_company:  # other callers probably continue in this turn of the loop too
+                self._loop.call_soon(self._send, context=self._context)
+            else:
+                self._send()
         elif self._impatience is None and self._number in self._sent:
             self._impatience = self._loop.call_later(_MAX_DELAY, self._send, context=self._context)
 
@@ -83,6 +88,7 @@ class Batcher:
         self._is_busy = bool(batch)
         if not batch:
             return
+        self._has_company = len(batch) > 1
         self._number += 1
         self._sent[self._number] = batch
         if self._waiting:

@@ -3,7 +3,6 @@
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from itertools import starmap
 from typing import Any
 
 from clusterkit.actors.host import Host
@@ -11,6 +10,7 @@ from clusterkit.errors import StoreError
 from clusterkit.runtime import Tasks
 from clusterkit.store.client.batcher import OnOutcomes
 from clusterkit.store.client.router import StoreRouter
+from clusterkit.store.protocol.entries import from_fields
 from clusterkit.store.protocol.fencing import count_keys
 from clusterkit.store.protocol.messages import Append
 from clusterkit.store.protocol.operations import KeyOperation, Outcome, limited
@@ -75,7 +75,7 @@ class RingService:
     # -- for other members
 
     def _work_fast(self, reply: Callable[[bytes], object], timeout: float, packed: bytes) -> None:
-        self.member.submit([*starmap(KeyOperation, unpack_rows(packed))], timeout, partial(self._reply, reply))
+        self.member.submit(_unpack_operations(packed), timeout, partial(self._reply, reply))
 
     def _reply(self, reply: Callable[[bytes], object], outcomes: list[Outcome]) -> None:
         reply(pack_rows(*limited(outcomes, self._limit)))
@@ -90,7 +90,7 @@ class RingService:
 
     async def work(self, timeout: float, packed: bytes) -> bytes:
         """Decide operations, and return their outcomes."""
-        outcomes = await self.member.decide([*starmap(KeyOperation, unpack_rows(packed))], timeout)
+        outcomes = await self.member.decide(_unpack_operations(packed), timeout)
         return pack_rows(*limited(outcomes, self._limit))
 
     async def claim(self, parts: Sequence[int], *, insist: bool) -> list[str]:
@@ -138,6 +138,10 @@ class RingService:
                 "key is" if keys == 1 else "keys are",
                 self._node.ring.id,
             )
+
+
+def _unpack_operations(packed: bytes) -> list[KeyOperation]:
+    return [from_fields(KeyOperation, row) for row in unpack_rows(packed)]
 
 
 def _unpack_outcomes(done: OnOutcomes, packed: bytes | None) -> None:
