@@ -215,8 +215,8 @@ class Leadership:
         if not round_.uncommitted:
             del self._rounds[round_]
             self._context.effects.append(Decided(round_.token, round_.outcomes))
-        elif round_.deadline > self._context.now + _HOLD_UP:
-            round_.deadline = self._context.now + _HOLD_UP
+        else:
+            round_.deadline = min(round_.deadline, self._context.now + _HOLD_UP)
             self._context.wake_at(round_.deadline)
 
     def _give_up(self, round_: Round, leader: Leader) -> None:
