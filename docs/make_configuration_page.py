@@ -229,7 +229,7 @@ def rows() -> Iterator[str]:
     yield from ("", HEAD, "|---|---|---|---|", "| **The node and its ring**; options of `clusterkit start` | | | |")
     options = {str(each.name): each for each in load("start").params if not getattr(each, "hidden", False)}
     _check(options, ["auto_remove_after", *(name for each in NODE for name in each.options)])
-    _check(signature_of(Node).parameters, re.findall(r"Node\((\w+)", " ".join(each.code for each in NODE)))
+    _check(signature_of(Node).parameters, re.findall(r"Node\((\w+)", " ".join(setting.code for setting in NODE)))
     for each in NODE:
         own = [options[name] for name in each.options]
         variables = each.variables or tuple(variable for option in own for variable in _variable(option))

@@ -23,7 +23,7 @@ def signature_of(function: Callable[..., Any], **options: Any) -> inspect.Signat
 
 def positional(function: Callable[..., Any]) -> int:
     """Count the parameters that can be passed by position: with ``self``, without ``*args``."""
-    kinds = [each.kind for each in signature_of(function).parameters.values()]
+    kinds = [parameter.kind for parameter in signature_of(function).parameters.values()]
     return sum(kind in (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD) for kind in kinds)
 
 

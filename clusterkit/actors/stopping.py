@@ -23,8 +23,8 @@ _PATIENCE = 1.0  # seconds to end after a cancellation
 async def stop_all(processes: Iterable[Process], deadline: float, *, drain: bool) -> None:
     """Stop actors, each after what waits in its mailbox, in the reverse of the order in which they started.
 
-    One that takes its time has half of what is left; then the next is asked, and it may go on beside. The node's own
-    actors stop after the program's actors, which may need them, even if they were started on first use.
+    A slow actor gets half of the remaining time. After that it keeps running while the next one is stopped. The node's
+    own actors stop after the program's actors, which may need them, even if they were started on first use.
     """
     top = [process for process in reversed(list(processes)) if process.parent is None]
     top.sort(key=lambda process: (process.mailbox.name or "").startswith(_OWN))

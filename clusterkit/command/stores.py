@@ -68,7 +68,7 @@ class StoreCommands:
             raise ConfigError(f"options is {show(options)}: it must be a map")
         if unknown := options.keys() - {*known, "copies"}:
             raise ConfigError(f"unknown option {show(min(unknown))} of {command}")
-        given = {each: options.get(each) for each in known}
+        given = {option: options.get(option) for option in known}
         if command in ("status", "plan", "recover", "acknowledge"):
             return await self._operate(command, given, timeout)
         if command in backups.OPTIONS:

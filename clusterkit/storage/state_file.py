@@ -296,7 +296,7 @@ def _digest(row: Any) -> bytes:
 
 
 def is_in_use(error: StateError) -> bool:
-    """Return whether `StateFile.open` has failed only because somebody else holds the directory."""
+    """Return whether `StateFile.open` has failed only because another node holds the directory."""
     return isinstance(error.__cause__, sqlite3.Error) and find_fault(error.__cause__) == "in use"
 
 

@@ -264,11 +264,11 @@ def item_of(outcome: Outcome, unpack: Callable[[bytes], Any], merge: Merge | Non
         return Item(None, "", exists=False)
     if not siblings:
         return Item(unpack(packed), version, left)
-    entries = [unpack_entry(each, 0.0) for each in siblings]
-    values = [unpack(each.packed) for each in entries]
+    entries = [unpack_entry(sibling, 0.0) for sibling in siblings]
+    values = [unpack(entry.packed) for entry in entries]
     if merge is None:
         return Item(values[0], version, left, siblings=tuple(values[1:]))
-    bases = [each.base for each in entries if each.base is not None]
+    bases = [entry.base for entry in entries if entry.base is not None]
     base = min(bases, key=lambda each: each.stamp, default=None)
     value = merged(merge, values[::-1], unpack(base.packed) if base else None)
     return Item(value, version, left)

@@ -138,7 +138,7 @@ def show_stores(data: Mapping[str, Any]) -> str:
     <BLANKLINE>
     1 store
     """
-    rows = [(each["name"], str(each["copies"])) for each in data["stores"]]
+    rows = [(found["name"], str(found["copies"])) for found in data["stores"]]
     shown = [table(("STORE", "COPIES"), rows)] if rows else []
     return "\n\n".join([*shown, counted(len(rows), "store")])
 

@@ -55,7 +55,7 @@ def _join(
 def _values(entry: StoreEntry | None) -> dict[tuple[Term, int], StoreEntry]:
     """Return the values of a key, each by the write that made it."""
     values = () if entry is None else (entry._replace(siblings=()), *entry.siblings)
-    return {(each.term, each.stamp): each for each in values}
+    return {(value.term, value.stamp): value for value in values}
 
 
 def _covers(history: History, entry: StoreEntry) -> bool:

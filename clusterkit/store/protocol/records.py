@@ -145,7 +145,7 @@ def records_after(part: int, before: int, changes: Iterable[Change], term: Term,
 
 def pack_status(status: ReplicaStatus) -> list[Any]:
     """Return the status of a replica as a plain list."""
-    sets = [list(each) for each in status.sets]
+    sets = [list(voters) for voters in status.sets]
     return [*status.term, *status.last.term, status.last.stamp, sets, _counts(status.clock)]
 
 
@@ -158,7 +158,7 @@ def unpack_status(fields: Sequence[Any]) -> ReplicaStatus:
     """
     *terms, stamp, sets, clock = fields
     last = LogPosition(Term(*terms[3:]), stamp)
-    return ReplicaStatus(Term(*terms[:3]), last, tuple(tuple(each) for each in sets), VectorClock(clock))
+    return ReplicaStatus(Term(*terms[:3]), last, tuple(tuple(voters) for voters in sets), VectorClock(clock))
 
 
 def _counts(clock: VectorClock) -> dict[str, int]:
