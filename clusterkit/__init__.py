@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from clusterkit.actors.signals import TimerFired as TimerFired
     from clusterkit.actors.threads import on_loop as on_loop
     from clusterkit.actors.timers import Timer as Timer
+    from clusterkit.admin.client import Client as Client
     from clusterkit.cache.group import CacheGroup as CacheGroup
     from clusterkit.cache.peers import PeerPicker as PeerPicker
     from clusterkit.cache.results import CacheStats as CacheStats
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
     from clusterkit.clocks.hybrid import HybridClock as HybridClock
     from clusterkit.clocks.vector import Causality as Causality
     from clusterkit.clocks.vector import VectorClock as VectorClock
-    from clusterkit.command.client import Client as Client
     from clusterkit.config import Config as Config
     from clusterkit.config import Timers as Timers
     from clusterkit.core.identity import NodeId as NodeId
@@ -438,7 +438,7 @@ _HOMES = {
     "clusterkit.locks.lock": ("Lock",),
     "clusterkit.node": ("Node",),
     "clusterkit.gossip.ring": ("GossipRing",),
-    "clusterkit.command.client": ("Client",),
+    "clusterkit.admin.client": ("Client",),
     "clusterkit.registry.offers": (
         "Offer",
         "ServiceChanged",

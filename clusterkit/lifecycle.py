@@ -20,6 +20,7 @@ from clusterkit.actors.table import ActorTable
 from clusterkit.config import Config
 from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId
+from clusterkit.disk.state_file import StateFile
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.gossip.group import Group
 from clusterkit.gossip.ring import GossipRing
@@ -29,7 +30,6 @@ from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.watchdog import Watchdog
 from clusterkit.locks.places import is_on_this_machine
 from clusterkit.runtime import Tasks, Uninterrupted, in_thread, now, uninterrupted
-from clusterkit.storage.state_file import StateFile
 from clusterkit.store.sql.database import Database
 from clusterkit.store.sql.opening import check_state_directory, note_database, open_database
 from clusterkit.store.sql.url import DatabaseUrl, SqliteUrl

@@ -17,7 +17,7 @@ from clusterkit.actors.ref import Ref
 from clusterkit.actors.signals import Down
 from clusterkit.actors.stopping import signal_of_main
 from clusterkit.actors.table import ActorTable
-from clusterkit.command.server import Commands
+from clusterkit.admin.server import Commands
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId, check_dialable, parse_host_port
 from clusterkit.errors import ConfigError, ServerDown, UsageError

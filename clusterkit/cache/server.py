@@ -63,7 +63,7 @@ class CacheServer(GenServer):
     mailbox = Mailbox(65_536)
 
     def __init__(self, group: object, parts: Parts) -> None:
-        self.group = group  # the `CacheGroup`, for `clusterkit.command`
+        self.group = group  # the `CacheGroup`, for `clusterkit.admin`
         self.served = 0
         self._parts = parts
         self._store = parts.store

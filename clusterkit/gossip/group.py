@@ -1,7 +1,7 @@
 """Nodes that know only the name of their group: ``Node("chat")``.
 
 Such a node takes a free port and a free name (chat-1, chat-2, ...), and finds the others by itself: on this machine by the
-files of `clusterkit.storage.local_group`, on other machines by seeds. With seeds its name contains that of the machine, and
+files of `clusterkit.disk.local_group`, on other machines by seeds. With seeds its name contains that of the machine, and
 the first node of each machine listens on port 7022, so a seed needs no port.
 """
 
@@ -13,11 +13,11 @@ from ipaddress import ip_address
 from typing import Protocol, Self
 
 from clusterkit.core.identity import NodeId, check_name, format_host_port
+from clusterkit.disk.local_group import LocalGroup
+from clusterkit.disk.shared_directory import SharedDirectory
 from clusterkit.errors import ConfigError, JoinTimeout, ListenError
 from clusterkit.gossip.discovery import Seeds, check_seeds, find_addresses
 from clusterkit.runtime import entropy, in_thread, resolve, uninterrupted
-from clusterkit.storage.local_group import LocalGroup
-from clusterkit.storage.shared_directory import SharedDirectory
 from clusterkit.transport.own_address import address_towards, host_name
 
 FIRST_PORT = 7022

@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Protocol
 
+from clusterkit.disk.shared_directory import SharedDirectory
+from clusterkit.disk.state_file import StateFile
 from clusterkit.errors import ClusterError, ProtocolError, StateError, WrongRing
 from clusterkit.gossip.messages import FullState, pack, unpack
 from clusterkit.gossip.replication.frames import Full
 from clusterkit.kernel.kernel import new_incarnation
 from clusterkit.runtime import entropy, in_thread, uninterrupted, wall_time
-from clusterkit.storage.shared_directory import SharedDirectory
-from clusterkit.storage.state_file import StateFile
 
 logger = logging.getLogger("clusterkit.ring")
 

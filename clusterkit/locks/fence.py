@@ -11,12 +11,12 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from pathlib import Path
 
+from clusterkit.disk.sqlite import never_close, transaction
+from clusterkit.disk.writers import WriterLock
 from clusterkit.errors import StaleToken, UsageError
 from clusterkit.forks import give_up_in_children
 from clusterkit.locks.files import SharedFileKind, explained, open_file, write_lock
 from clusterkit.locks.lock import Lock
-from clusterkit.storage.sqlite import never_close, transaction
-from clusterkit.storage.writers import WriterLock
 
 KIND = SharedFileKind(
     "a Fence",

@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 
 from clusterkit.core.dataclass import dataclass
+from clusterkit.disk.sqlite import connect, create_file, find_fault
+from clusterkit.disk.writers import WriterLock
 from clusterkit.errors import StateError
 from clusterkit.forks import no_fork
-from clusterkit.storage.sqlite import connect, create_file, find_fault
-from clusterkit.storage.writers import WriterLock
 
 _PATIENCE = 4_000  # milliseconds to wait for other processes that write
 

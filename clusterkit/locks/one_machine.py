@@ -13,7 +13,7 @@ Rules:
 - Versions never go back. A free register keeps its row until there are many; then the highest version of those that are removed
   becomes the ``lowest`` for all that are missing.
 - Each session has a file in ``sessions/``: see `clusterkit.locks.session_files`.
-- Writers take turns under the lock of `clusterkit.storage.writers`.
+- Writers take turns under the lock of `clusterkit.disk.writers`.
 
 A process that is stopped within a write, which takes less than a millisecond, blocks all others until it continues.
 """
@@ -26,15 +26,15 @@ from functools import partial
 from pathlib import Path
 from typing import Self, TypeVar
 
+from clusterkit.disk.local_group import own_folder
+from clusterkit.disk.sqlite import never_close, transaction
+from clusterkit.disk.writers import WriterLock
 from clusterkit.errors import StateError
 from clusterkit.forks import give_up_in_children, no_fork
 from clusterkit.locks.files import SharedFileKind, explained, open_file, write_lock
 from clusterkit.locks.registers import Versioned
 from clusterkit.locks.session_files import SessionFiles
 from clusterkit.runtime import Threads, entropy
-from clusterkit.storage.local_group import own_folder
-from clusterkit.storage.sqlite import never_close, transaction
-from clusterkit.storage.writers import WriterLock
 
 T = TypeVar("T")
 _WITHOUT_HOME = Path("/var/tmp")  # noqa: S108 - it survives a reboot; the owner and mode of the folder are checked

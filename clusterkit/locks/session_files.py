@@ -6,8 +6,8 @@ are free immediately. A stopped process keeps it: there the lease counts. The me
 
 from pathlib import Path
 
+from clusterkit.disk.local_group import LockedFile
 from clusterkit.forks import keep_from_children
-from clusterkit.storage.local_group import LockedFile
 
 _NEW = ".new"
 

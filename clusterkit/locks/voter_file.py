@@ -16,12 +16,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
 
+from clusterkit.disk.sqlite import never_close, transaction
 from clusterkit.errors import StateError
 from clusterkit.forks import give_up_in_children
 from clusterkit.locks.files import SharedFileKind, explained, open_file
 from clusterkit.locks.registers import Versioned
 from clusterkit.locks.voting import Ballot, Slot, accept, promise
-from clusterkit.storage.sqlite import never_close, transaction
 
 FILE = "locks-voter.sqlite"
 KIND = SharedFileKind(

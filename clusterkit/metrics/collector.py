@@ -10,9 +10,9 @@ from concurrent.futures import CancelledError
 from itertools import accumulate
 from typing import Any
 
-from clusterkit.command.metrics import Sample
-from clusterkit.command.metrics_table import BUCKETS, METRICS, Metric
-from clusterkit.command.server import metrics_of
+from clusterkit.admin.metrics import Sample
+from clusterkit.admin.metrics_table import BUCKETS, METRICS, Metric
+from clusterkit.admin.server import metrics_of
 from clusterkit.errors import UsageError
 from clusterkit.node import Node
 
@@ -24,7 +24,7 @@ except ModuleNotFoundError as error:
     ) from None
 
 Reading = Mapping[str, list[Sample]]
-"""What `clusterkit.command.metrics.Metrics.read` returns."""
+"""What `clusterkit.admin.metrics.Metrics.read` returns."""
 
 SILENT: Reading = {"clusterkit_node_up": [[0]]}
 """The reading of a node that does not answer."""

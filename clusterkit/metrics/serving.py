@@ -16,7 +16,7 @@ from prometheus_client import CollectorRegistry, make_asgi_app, make_wsgi_app
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.multicall import to_many
-from clusterkit.command.server import metrics_of
+from clusterkit.admin.server import metrics_of
 from clusterkit.core.identity import format_host_port
 from clusterkit.errors import ConfigError, ListenError, NoSuchMethod, UsageError
 from clusterkit.forks import keep_from_children

@@ -6,7 +6,7 @@ Rules:
 - A file that is damaged, of a later format or of another kind is refused, and no value in it is changed.
 - A write-ahead log that has lost commits counts as damage; see `clusterkit.store.wal`.
 
-`clusterkit.storage.exclusive` keeps other connections out of the file.
+`clusterkit.disk.exclusive` keeps other connections out of the file.
 
 All functions block. Any thread may call them, one at a time.
 """
@@ -20,10 +20,10 @@ from typing import Any, Self, TypeVar
 from zlib import crc32
 
 from clusterkit.core.dataclass import dataclass
+from clusterkit.disk.exclusive import ExclusiveFile
+from clusterkit.disk.sqlite import create_file, find_fault, never_close, transaction
 from clusterkit.errors import StoreError, UsageError
 from clusterkit.forks import give_up_in_children, no_fork
-from clusterkit.storage.exclusive import ExclusiveFile
-from clusterkit.storage.sqlite import create_file, find_fault, never_close, transaction
 from clusterkit.store.wal import Witness, has_lost_commits, witnessed_commits
 from clusterkit.wire.messages import pack
 

@@ -18,7 +18,7 @@ from multiprocessing.process import BaseProcess
 import pytest
 
 from clusterkit import CallTimeout, Config, GenServer, Node, Timers, UsageError, call
-from clusterkit.storage.state_file import StateFile
+from clusterkit.disk.state_file import StateFile
 from tests.integration.viewer import Viewer
 from tests.support.nodes import COOKIE, eventually
 

@@ -7,8 +7,8 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+from clusterkit.disk.state_file import Saved, StateFile
 from clusterkit.errors import StateError
-from clusterkit.storage.state_file import Saved, StateFile
 
 WALL = 1_767_225_600_000  # ms; the clock stands still, so that boots differ by the file alone
 SIZE = 400_000

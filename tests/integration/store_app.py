@@ -9,7 +9,7 @@ from itertools import count
 
 import clusterkit
 from clusterkit import ClusterError, Config, Conflict, GenServer, KeyDeleted, KeyPut, Node, Resynced, StaleToken, call
-from clusterkit.command.metrics import Metrics
+from clusterkit.admin.metrics import Metrics
 from clusterkit.runtime import Tasks, now
 from clusterkit.testing.child import report
 

@@ -6,7 +6,7 @@ from typing import Generic, TypeVar
 import pytest
 
 from clusterkit import ConfigError, GenServer, UsageError, call
-from clusterkit.command.client import Client
+from clusterkit.admin.client import Client
 from clusterkit.kernel.exceptions import RemoteTraceback
 from tests.conftest import COOKIE, NodeFactory, eventually
 

@@ -10,11 +10,11 @@ import psutil
 import pytest
 
 from clusterkit import ActorStopped, Config, GenServer, LocalStore, Node, cast
-from clusterkit.command.client import Client
+from clusterkit.admin.client import Client
+from clusterkit.disk.local_group import running_nodes
+from clusterkit.disk.state_file import StateFile
 from clusterkit.portal import Portal, PortalClient
 from clusterkit.runtime import uninterrupted
-from clusterkit.storage.local_group import running_nodes
-from clusterkit.storage.state_file import StateFile
 from clusterkit.testing import LocalCluster
 from clusterkit.web import until_one_ends
 

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from clusterkit import Client, ConfigError, Node, RingChanged
-from clusterkit.command.event_log import MOST_KEPT, MOST_POLLS_EACH, UNKNOWN
-from clusterkit.command.server import CommandServer
+from clusterkit.admin.event_log import MOST_KEPT, MOST_POLLS_EACH, UNKNOWN
+from clusterkit.admin.server import CommandServer
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.runtime import now, wall_time
 from clusterkit.testing import ProcessCluster, SimCluster, simulate

@@ -21,7 +21,7 @@ from clusterkit import (
     UsageError,
 )
 from clusterkit.actors.background import BackgroundTasks
-from clusterkit.command.server import CommandServer
+from clusterkit.admin.server import CommandServer
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 from tests.integration.cores import fair_time
 from tests.integration.dead_port import DEAD

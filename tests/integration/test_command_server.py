@@ -25,7 +25,7 @@ from clusterkit import (
     call,
     cast,
 )
-from clusterkit.command.views import package_version
+from clusterkit.admin.views import package_version
 from clusterkit.hashring.ring import HashRing
 from clusterkit.runtime import wall_time
 from tests.conftest import NodeFactory, eventually

@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 
 from clusterkit import Client, ConfigError, Conflict, MailboxFull, Node, NoQuorum, message
-from clusterkit.command import stores as commands
+from clusterkit.admin import stores as commands
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 
 SOON = 60.0

@@ -1,8 +1,8 @@
 """The command ``topics`` of the command server."""
 
 from clusterkit import Node
+from clusterkit.admin.topics import MOST_SUBSCRIBERS, MOST_TOPICS, describe_topics
 from clusterkit.cli.commands.topics import show_topics
-from clusterkit.command.topics import MOST_SUBSCRIBERS, MOST_TOPICS, describe_topics
 from clusterkit.wire.payload import encode
 from tests.conftest import eventually
 

@@ -236,7 +236,7 @@ def test_a_child_that_cannot_start_is_told_with_its_log(demo: Starter, tmp_path:
 LIAR = """
 import sys
 if 'start' in sys.orig_argv:
-    from clusterkit.command import server as command
+    from clusterkit.admin import server as command
     tell = command.describe_member
     command.describe_member = lambda member: tell(member) | {'state': 'alive'}
 """

@@ -24,10 +24,10 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import clusterkit.metrics
 from clusterkit import ConfigError, Conflict, GenServer, ListenError, Node, NoSuchMethod, UsageError, call
+from clusterkit.admin import metrics as reading
+from clusterkit.admin.metrics_table import METRICS
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.run.metrics import read_metrics
-from clusterkit.command import metrics as reading
-from clusterkit.command.metrics_table import METRICS
 from clusterkit.runtime import in_thread
 from clusterkit.testing import Processes
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually

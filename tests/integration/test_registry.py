@@ -17,7 +17,7 @@ from clusterkit import (
     UsageError,
     call,
 )
-from clusterkit.command.client import Client
+from clusterkit.admin.client import Client
 from clusterkit.errors import NoOffer, OfferTimeout
 from clusterkit.gossip.members import Lagged
 from clusterkit.registry.offers import (

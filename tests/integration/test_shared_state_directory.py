@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from clusterkit import Config, ConfigError, GenServer, Node, NoQuorum, StateError
-from clusterkit.storage import shared_directory
+from clusterkit.disk import shared_directory
 from clusterkit.store.protocol.context import Context
 from clusterkit.store.protocol.events import CatalogChanged
 from tests.integration.group_workers import SOON, Workers, contents, holds, settled, writing

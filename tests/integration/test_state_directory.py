@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from clusterkit.core.identity import draw_incarnation
+from clusterkit.disk.state_file import Saved, StateFile
 from clusterkit.errors import StateError
-from clusterkit.storage.state_file import Saved, StateFile
 from tests.integration import saving_app
 from tests.integration.saving_app import SIZE, WALL, content
 from tests.support import forked

@@ -10,14 +10,14 @@ import click
 import pytest
 
 from clusterkit import Client, GenServer, Node, NoSuchMethod, cast
+from clusterkit.admin import status
+from clusterkit.admin import views as command_views
+from clusterkit.admin.server import CommandServer
+from clusterkit.admin.status import Problem
+from clusterkit.admin.status_rows import MOST_KINDS
 from clusterkit.cli.ask.question import NodeSession, Target
 from clusterkit.cli.commands.status import show_status
 from clusterkit.cli.commands.status_reports import ask_status
-from clusterkit.command import status
-from clusterkit.command import views as command_views
-from clusterkit.command.server import CommandServer
-from clusterkit.command.status import Problem
-from clusterkit.command.status_rows import MOST_KINDS
 from clusterkit.runtime import now
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 
@@ -202,7 +202,7 @@ class Older(CommandServer):
 
 @pytest.fixture(name="older")
 def _older(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
-    return lambda: monkeypatch.setattr("clusterkit.command.server.CommandServer", Older)
+    return lambda: monkeypatch.setattr("clusterkit.admin.server.CommandServer", Older)
 
 
 async def test_members_of_an_older_release_tell_what_they_can(

@@ -23,8 +23,8 @@ from clusterkit import (
     UsageError,
     call,
 )
+from clusterkit.admin.keyed import describe_class
 from clusterkit.cli.commands.keyed import show_class
-from clusterkit.command.keyed import describe_class
 from clusterkit.runtime import entropy
 from clusterkit.testing import SimCluster
 from tests.support.carts import Cart, key_on, ring_of, running, writes

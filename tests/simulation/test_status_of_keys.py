@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from clusterkit import GenServer, call, cast
+from clusterkit.admin.keyed import describe_class
+from clusterkit.admin.status_rows import MOST_KINDS, Crashes, DeadLetters
 from clusterkit.cli.commands.keyed import show_class
-from clusterkit.command.keyed import describe_class
-from clusterkit.command.status_rows import MOST_KINDS, Crashes, DeadLetters
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import get_args
 
 from clusterkit.actors.inspection import ActorInfo
-from clusterkit.command.metrics_table import METRICS
+from clusterkit.admin.metrics_table import METRICS
 from clusterkit.kernel import watchdog
 from clusterkit.kernel.events import ActorStopped
 from clusterkit.kernel.kernel import _DEAD

@@ -19,8 +19,8 @@ import msgpack
 import pytest
 
 from clusterkit.actors import signals
-from clusterkit.command.client import Client
-from clusterkit.command.views import package_version
+from clusterkit.admin.client import Client
+from clusterkit.admin.views import package_version
 from clusterkit.config import Config
 from clusterkit.gossip.messages import pack
 from clusterkit.gossip.replication.history import hash64

@@ -62,7 +62,7 @@ def find_cookie(files: Sequence[str], environ: Mapping[str, str]) -> bytes:
 
 
 def _groups(environ: Mapping[str, str]) -> list[str]:
-    from clusterkit.storage.local_group import running_groups  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.disk.local_group import running_groups  # noqa: PLC0415 - so that a command costs only what it needs
 
     return running_groups(environ)
 

@@ -9,10 +9,10 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack
 from typing import Any, TypeVar
 
+from clusterkit.admin.client import Client
 from clusterkit.cli.ask.failure import ExitCode, Failure, no_answer, not_found, of_answer, of_question
 from clusterkit.cli.ask.interrupts import run_work
 from clusterkit.cli.ask.question import config_beyond
-from clusterkit.command.client import Client
 from clusterkit.core.identity import NodeId, format_host_port
 from clusterkit.errors import ClusterError, RemoteError, UnknownNode
 from clusterkit.runtime import now, wall_time

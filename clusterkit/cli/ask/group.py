@@ -9,12 +9,12 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
+from clusterkit.admin.client import Client
 from clusterkit.cli.ask.failure import ExitCode, Failure, of_question, usage
-from clusterkit.command.client import Client
 from clusterkit.core.identity import NodeId, format_host_port
+from clusterkit.disk.local_group import running_groups, running_nodes
 from clusterkit.errors import ClusterError, ConfigError, StateError
 from clusterkit.runtime import now
-from clusterkit.storage.local_group import running_groups, running_nodes
 
 _MOST_NAMED = 12
 

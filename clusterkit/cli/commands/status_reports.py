@@ -1,6 +1,6 @@
 """Gather the reports of all members for ``clusterkit status``, and merge them row by row.
 
-All members are asked concurrently, through the addressed node, for their rows (`clusterkit.command.status`); members that do not
+All members are asked concurrently, through the addressed node, for their rows (`clusterkit.admin.status`); members that do not
 answer in time are named. Rows that only a later release knows are printed as they are.
 """
 

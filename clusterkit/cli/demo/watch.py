@@ -8,9 +8,9 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from clusterkit.admin.client import Client
 from clusterkit.cli.demo.app import GREETER
 from clusterkit.cli.demo.process import Broken, NodeProcess
-from clusterkit.command.client import Client
 from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ClusterError
 from clusterkit.runtime import Tasks, now

@@ -17,8 +17,8 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any, TypeVar
 
+from clusterkit.admin.client import Client
 from clusterkit.cli.ask.failure import ExitCode, Failure, of_question, of_start, usage
-from clusterkit.command.client import Client
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId, format_host_port
 from clusterkit.errors import ClusterError, ListenError

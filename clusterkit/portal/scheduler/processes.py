@@ -35,6 +35,7 @@ from typing import Any
 import psutil
 
 from clusterkit.core.dataclass import dataclass
+from clusterkit.disk.local_group import LockedFile
 from clusterkit.errors import StateError
 from clusterkit.forks import keep_from_children
 from clusterkit.portal.scheduler import guard, keeper
@@ -43,7 +44,6 @@ from clusterkit.portal.scheduler.logs import rotate_logs
 from clusterkit.portal.scheduler.records import fault_of_id
 from clusterkit.portal.scheduler.tasks import Task
 from clusterkit.runtime import machine_time
-from clusterkit.storage.local_group import LockedFile
 
 LOG_SIZE = 10 << 20  # bytes of a log, and as many of the part before it
 MOST_LOGS = 200  # files that are kept of workers that no longer run

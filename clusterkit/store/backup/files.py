@@ -11,8 +11,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, TypeAlias, cast
 
+from clusterkit.disk.sqlite import sync_directory
 from clusterkit.errors import ArchiveError, ConfigError
-from clusterkit.storage.sqlite import sync_directory
 
 File: TypeAlias = str | os.PathLike[str] | IO[bytes]
 

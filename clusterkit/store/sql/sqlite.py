@@ -1,6 +1,6 @@
 """The SQLite dialect: one WAL database that all workers of a machine open.
 
-One thread writes, under the lock of `clusterkit.storage.writers`, and syncs before it answers. Two more read. A thread
+One thread writes, under the lock of `clusterkit.disk.writers`, and syncs before it answers. Two more read. A thread
 has to get the interpreter's lock back after every step of a statement, which takes milliseconds while the event loop
 computes. So a commit is a single INSERT into the change log, and a trigger updates the other tables.
 
@@ -20,12 +20,12 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
+from clusterkit.disk.sqlite import find_fault, never_close, sync_directory, transaction
+from clusterkit.disk.wal_pin import WalPin
+from clusterkit.disk.writers import WriterLock
 from clusterkit.errors import StoreError
 from clusterkit.forks import give_up_in_children, no_fork
 from clusterkit.runtime import Threads, entropy, environment, machine_time, now, until
-from clusterkit.storage.sqlite import find_fault, never_close, sync_directory, transaction
-from clusterkit.storage.wal_pin import WalPin
-from clusterkit.storage.writers import WriterLock
 from clusterkit.store.sql.dialect import LOAD, SCHEMA_VERSION, Attempt, Unavailable, check_schema
 from clusterkit.store.sql.lane import MAX_BATCH
 from clusterkit.store.sql.plan import ANY_VERSION, Plan

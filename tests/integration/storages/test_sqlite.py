@@ -22,7 +22,7 @@ from tests.support.nodes import QUICK
 SAMPLE = Path(__file__).parent / "samples" / "database_1.sqlite"
 HOLDER = """
 import pathlib, sys
-from clusterkit.storage.writers import WriterLock
+from clusterkit.disk.writers import WriterLock
 with WriterLock(pathlib.Path(sys.argv[1])).held():
     print(flush=True)
     sys.stdin.read()

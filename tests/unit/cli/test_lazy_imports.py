@@ -100,6 +100,6 @@ def test_a_question_loads_a_client_and_no_node(tmp_path: Path) -> None:
         check=True,
     )
     found = set(json.loads(done.stdout))
-    assert "clusterkit.command.client" in found
+    assert "clusterkit.admin.client" in found
     assert not found & (HEAVY - {"asyncio", "ssl", "msgpack"})
     assert not {module for module in found if module.startswith(("clusterkit.actors", "clusterkit.gossip"))}

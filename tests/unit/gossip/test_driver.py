@@ -11,6 +11,7 @@ import pytest
 
 from clusterkit import Node
 from clusterkit.core.identity import NodeId
+from clusterkit.disk.state_file import StateFile
 from clusterkit.errors import AuthFailed, NotInRing, OldIncarnation, PeerLeaving, UsageError, WrongRing
 from clusterkit.gossip.driver import Driver
 from clusterkit.gossip.events import Effect, Insert, Notify, Remove, Send, SetReady, SetWeight, Started, Stopped
@@ -22,7 +23,6 @@ from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.events import DeadLetter
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import wall_time
-from clusterkit.storage.state_file import StateFile
 from clusterkit.wire.channel import Reason
 from tests.conftest import eventually
 from tests.unit.gossip.kernels import PORT, Floors

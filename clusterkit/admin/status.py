@@ -16,9 +16,9 @@ from clusterkit.runtime import now
 logger = logging.getLogger("clusterkit.services")
 
 ROWS = (
-    "clusterkit.command.status_rows:Crashes",
-    "clusterkit.command.status_rows:DeadLetters",
-    "clusterkit.command.status_rows:BlockedLoops",
+    "clusterkit.admin.status_rows:Crashes",
+    "clusterkit.admin.status_rows:DeadLetters",
+    "clusterkit.admin.status_rows:BlockedLoops",
 )
 """The rows, as ``module:class``, in the order in which they are printed."""
 

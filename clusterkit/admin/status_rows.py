@@ -6,8 +6,8 @@ from typing import Any, NamedTuple
 
 from clusterkit.actors.host import Host
 from clusterkit.actors.inspection import ActorInfo
-from clusterkit.command.client import CLIENT_PREFIX
-from clusterkit.command.status import Problem
+from clusterkit.admin.client import CLIENT_PREFIX
+from clusterkit.admin.status import Problem
 from clusterkit.core.tally import Counted, Tally
 from clusterkit.kernel.events import ActorStopped, DeadLetter
 from clusterkit.kernel.telemetry import LOOP_LAG

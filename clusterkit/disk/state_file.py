@@ -12,7 +12,7 @@ Rules:
 - Any file that is not a valid state file of this node raises a `StateError` that says why, and is not changed. A node
   starts without state only if there was no file.
 
-The file is locked from `StateFile.open` to `StateFile.close` (`clusterkit.storage.exclusive`). In a forked child it
+The file is locked from `StateFile.open` to `StateFile.close` (`clusterkit.disk.exclusive`). In a forked child it
 counts as closed. ``clusterkit.pid`` names the process that holds it, for people.
 
 All functions block, for a millisecond or as long as the disk takes to sync. Any thread may call them, one at a time.
@@ -32,10 +32,10 @@ import msgpack
 
 from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import check_name, draw_incarnation
+from clusterkit.disk.exclusive import ExclusiveFile
+from clusterkit.disk.sqlite import find_fault, never_close, sync_directory
 from clusterkit.errors import StateError, UsageError
 from clusterkit.forks import give_up_in_children, no_fork
-from clusterkit.storage.exclusive import ExclusiveFile
-from clusterkit.storage.sqlite import find_fault, never_close, sync_directory
 
 FORMAT = 1
 _APPLICATION = 0x636B6974  # "ckit", which the file's header names as its application

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from clusterkit.actors.host import Host
-from clusterkit.command.event_log import Asker, EventLog, Page
+from clusterkit.admin.event_log import Asker, EventLog, Page
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import NameConflict
 from clusterkit.gossip.members import (

@@ -22,9 +22,9 @@ from clusterkit.actors.handlers import call
 from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
 from clusterkit.actors.signals import TimerFired
-from clusterkit.command import caches as command_caches
-from clusterkit.command import ring as command_ring
-from clusterkit.command.arguments import (
+from clusterkit.admin import caches as command_caches
+from clusterkit.admin import ring as command_ring
+from clusterkit.admin.arguments import (
     MOST_NAMES,
     checked_count,
     checked_flag,
@@ -33,17 +33,17 @@ from clusterkit.command.arguments import (
     checked_wait,
     show,
 )
-from clusterkit.command.event_log import Asker, Page
-from clusterkit.command.events import READ_FOR, EventReporter
-from clusterkit.command.keyed import describe_class
-from clusterkit.command.locks import describe_locks
-from clusterkit.command.metrics import Metrics, Sample
-from clusterkit.command.questions import Others
-from clusterkit.command.sending import call_actor, cast_to_actor, checked_arguments
-from clusterkit.command.status import StatusRows
-from clusterkit.command.stores import StoreCommands
-from clusterkit.command.topics import describe_topics
-from clusterkit.command.views import (
+from clusterkit.admin.event_log import Asker, Page
+from clusterkit.admin.events import READ_FOR, EventReporter
+from clusterkit.admin.keyed import describe_class
+from clusterkit.admin.locks import describe_locks
+from clusterkit.admin.metrics import Metrics, Sample
+from clusterkit.admin.requests import Others
+from clusterkit.admin.sending import call_actor, cast_to_actor, checked_arguments
+from clusterkit.admin.status import StatusRows
+from clusterkit.admin.stores import StoreCommands
+from clusterkit.admin.topics import describe_topics
+from clusterkit.admin.views import (
     describe_actors,
     describe_links,
     describe_member,

@@ -9,8 +9,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from clusterkit.command.ring import member_named
-from clusterkit.command.views import describe_node, describe_view
+from clusterkit.admin.ring import member_named
+from clusterkit.admin.views import describe_node, describe_view
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import CallTimeout, ClusterError, NodeDown, UsageError
 from clusterkit.gossip.members import State

@@ -1,6 +1,6 @@
 """A state directory that the workers of one group on one machine share. One of them at a time holds it.
 
-The lock of `clusterkit.storage.state_file` decides who that is. The system releases it when its process ends, and never
+The lock of `clusterkit.disk.state_file` decides who that is. The system releases it when its process ends, and never
 while the process is only paused. Two more files tell the workers about each other:
 
 ======================  ===================================================================================
@@ -21,11 +21,11 @@ import threading
 from contextlib import suppress
 from typing import NamedTuple
 
+from clusterkit.disk.local_group import LockedFile
+from clusterkit.disk.state_file import StateFile, is_in_use, locate
 from clusterkit.errors import StateError
 from clusterkit.forks import keep_from_children, no_fork
 from clusterkit.runtime import machine_time
-from clusterkit.storage.local_group import LockedFile
-from clusterkit.storage.state_file import StateFile, is_in_use, locate
 
 logger = logging.getLogger("clusterkit.ring")
 

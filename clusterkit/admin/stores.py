@@ -12,8 +12,8 @@ from contextlib import AsyncExitStack
 from dataclasses import asdict
 from typing import Any, Final, cast
 
-from clusterkit.command import backups
-from clusterkit.command.arguments import checked_text, checked_wait, show
+from clusterkit.admin import backups
+from clusterkit.admin.arguments import checked_text, checked_wait, show
 from clusterkit.errors import ConfigError, MailboxFull, NodeDown, UsageError
 from clusterkit.runtime import Tasks, entropy, now
 from clusterkit.store.changes import Resynced, StoreEvent, Synced

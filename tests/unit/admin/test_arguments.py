@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from clusterkit import ConfigError
-from clusterkit.command.arguments import (
+from clusterkit.admin.arguments import (
     MOST_NAMES,
     checked_count,
     checked_flag,

@@ -29,7 +29,7 @@ _FAULTS: dict[int, Fault] = {  # by primary error code; all others are about the
 def connect(file: Path, *, locks: bool = True) -> sqlite3.Connection:
     """Open a file for any thread, one at a time, with transactions that begin only where the caller begins them.
 
-    Without ``locks``, the caller must keep all others out of the file: see `clusterkit.storage.exclusive`.
+    Without ``locks``, the caller must keep all others out of the file: see `clusterkit.disk.exclusive`.
     """
     name = file if locks else f"{file.absolute().as_uri()}?vfs=unix-none"
     return sqlite3.connect(name, timeout=_LOCK_TIMEOUT, isolation_level=None, check_same_thread=False, uri=not locks)

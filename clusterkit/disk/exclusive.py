@@ -22,9 +22,9 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
+from clusterkit.disk.sqlite import connect, lock_deadline
 from clusterkit.forks import keep_from_children
 from clusterkit.runtime import machine_time
-from clusterkit.storage.sqlite import connect, lock_deadline
 
 _PAUSE = threading.Event()  # never set: a thread waits for it between two attempts
 

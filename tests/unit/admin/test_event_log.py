@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from clusterkit.command.event_log import MOST_EVENTS, MOST_KEPT, MOST_POLLS, MOST_POLLS_EACH, UNKNOWN, Asker, EventLog
+from clusterkit.admin.event_log import MOST_EVENTS, MOST_KEPT, MOST_POLLS, MOST_POLLS_EACH, UNKNOWN, Asker, EventLog
 
 FIRST = 1_795_000_000_000_000
 PATIENCE = 30.0

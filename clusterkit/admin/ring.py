@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from clusterkit.command.arguments import MOST_NAMES
-from clusterkit.command.views import describe_member, describe_node, digests
+from clusterkit.admin.arguments import MOST_NAMES
+from clusterkit.admin.views import describe_member, describe_node, digests
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import EmptyRing, UnknownNode, UsageError
 from clusterkit.gossip.members import State

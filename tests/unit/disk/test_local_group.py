@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
+from clusterkit.disk import local_group
+from clusterkit.disk.local_group import LocalGroup, default_folder, running_groups, running_nodes
 from clusterkit.errors import ConfigError, StateError
-from clusterkit.storage import local_group
-from clusterkit.storage.local_group import LocalGroup, default_folder, running_groups, running_nodes
 
 COOKIE = "the first cookie"
 HOLD = """
 import sys, time
-from clusterkit.storage.local_group import LocalGroup
+from clusterkit.disk.local_group import LocalGroup
 place = LocalGroup.open("chat", "second")
 place.announce("chat@127.0.0.1:1")
 print(place.number, flush=True)

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from clusterkit.core.identity import draw_incarnation
+from clusterkit.disk.state_file import Saved, StateFile
 from clusterkit.errors import StateError
-from clusterkit.storage.state_file import Saved, StateFile
 
 FILE = "clusterkit.sqlite"
 NOW = 1_767_225_600_000

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from clusterkit.core.identity import draw_incarnation
+from clusterkit.disk import sqlite
+from clusterkit.disk.state_file import FORMAT, Saved, StateFile
 from clusterkit.errors import ConfigError, StateError, UsageError
-from clusterkit.storage import sqlite
-from clusterkit.storage.state_file import FORMAT, Saved, StateFile
 from tests.support.races import opened_when_missed
 
 NOW = 1_767_225_600_000  # ms

@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol
 
 from clusterkit.actors.host import Host
 from clusterkit.actors.inspection import ClassInfo
-from clusterkit.command.metrics_table import BUCKETS, METRICS
+from clusterkit.admin.metrics_table import BUCKETS, METRICS
 from clusterkit.gossip.members import State
 from clusterkit.kernel.telemetry import LOOP_LAG
 from clusterkit.locks.locks import Locks

@@ -8,7 +8,7 @@ from typing import Any
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.host import Host
 from clusterkit.actors.ref import plain_result
-from clusterkit.command.arguments import show
+from clusterkit.admin.arguments import show
 from clusterkit.errors import CallError, ClusterError, ConfigError, MailboxFull, NoSuchServer, ServerDown
 from clusterkit.kernel.events import Refused
 from clusterkit.kernel.inbound import COMMAND_SERVER
