@@ -4,11 +4,10 @@ All durations are in seconds (float), all sizes in bytes. Most programs keep the
 """
 
 from collections.abc import Sequence
-from dataclasses import InitVar, field, fields, replace
+from dataclasses import InitVar, dataclass, field, fields, replace
 from math import inf
 from typing import Any, Self
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.etcd_urls import parse_etcd_urls
 from clusterkit.errors import ConfigError
 

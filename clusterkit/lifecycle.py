@@ -11,6 +11,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -18,7 +19,6 @@ from typing import NamedTuple
 from clusterkit.actors.capability import Capability
 from clusterkit.actors.table import ActorTable
 from clusterkit.config import Config
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId
 from clusterkit.disk.state_file import StateFile
 from clusterkit.errors import ConfigError, UsageError

@@ -91,6 +91,7 @@ MOVED = {
     "core.bounded_load": "hashring.bounded_load",
     "core.cache_store": "cache.store",
     "core.channel": "wire.channel",
+    "core.dataclass": "core.identity",  # any module that imports the standard `dataclass`
     "core.detection": "gossip.detection",
     "core.dissemination": "gossip.fanout",
     "core.dotted_versions": "clocks.dotted",

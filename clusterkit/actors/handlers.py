@@ -6,12 +6,11 @@ could not work raises `TypeError` there.
 
 import inspect
 from collections.abc import Callable, Coroutine
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload
 
 from clusterkit.actors.parameters import positional
 from clusterkit.actors.threads import threaded
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 from clusterkit.wire.signatures import UNTYPED, Signature, method_signature, signature_of
 

@@ -5,10 +5,10 @@ It is read without the help of the actors, so it shows a hung actor like any oth
 
 import asyncio
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import Any
 
 from clusterkit.actors.process import Process
-from clusterkit.core.dataclass import dataclass
 from clusterkit.kernel.mailbox import Inbox
 
 

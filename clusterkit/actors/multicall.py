@@ -2,12 +2,11 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
 from clusterkit.actors.handlers import mark_of
 from clusterkit.actors.ref import Ref
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import UsageError
 

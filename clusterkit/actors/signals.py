@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.foreign_errors import name_of, text_of
 
 if TYPE_CHECKING:

@@ -4,11 +4,10 @@ A child is identified by its key: its name, or a number if it has none. Each sta
 of its own, and events of earlier runs are ignored.
 """
 
-from dataclasses import field
+from dataclasses import dataclass, field
 from math import isfinite
 from typing import Any, Literal, get_args
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 
 Key = str | int

@@ -6,11 +6,11 @@ line prints all rows, also those that it does not know.
 
 import logging
 from collections.abc import Iterable
+from dataclasses import dataclass
 from importlib import import_module
 from typing import Any, Protocol
 
 from clusterkit.actors.host import Host
-from clusterkit.core.dataclass import dataclass
 from clusterkit.runtime import now
 
 logger = logging.getLogger("clusterkit.services")

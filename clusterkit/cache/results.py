@@ -1,8 +1,8 @@
 """The results of the methods of `CacheGroup`."""
 
+from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId
 
 Source = Literal["hit", "peer", "load"]

@@ -22,6 +22,7 @@ key that its sender knows, and they are applied first.
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
@@ -31,7 +32,6 @@ from clusterkit.cache.invalidations import Invalidation, pack_invalidations, unp
 from clusterkit.cache.loads import LoadFailure, Loads, Outcome
 from clusterkit.cache.replies import ABSENT, FAILED, HIT, LOADED, LOADING, MAX_BATCH, MAX_OFFERED, UNFIT, Reply
 from clusterkit.cache.store import CacheStore
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ClusterError, UnsupportedPayload
 from clusterkit.kernel.mailbox import From, Mailbox

@@ -10,12 +10,12 @@
 Durations are in seconds, times are monotonic, sizes are in bytes.
 """
 
+from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any
 
 from clusterkit.cache.invalidations import ALL, KEY, Invalidation, InvalidationLog
 from clusterkit.cache.lru import Lru
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 from clusterkit.wire.payload import decode, encode
 

@@ -5,9 +5,9 @@ events are missing. `LatestEvents` drops the oldest event; `clusterkit.registry.
 """
 
 from collections import deque
+from dataclasses import dataclass
 from typing import Generic, Protocol, TypeVar
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 
 E = TypeVar("E")

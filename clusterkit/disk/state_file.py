@@ -25,12 +25,12 @@ import sqlite3
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
 import msgpack
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import check_name, draw_incarnation
 from clusterkit.disk.exclusive import ExclusiveFile
 from clusterkit.disk.sqlite import find_fault, never_close, sync_directory

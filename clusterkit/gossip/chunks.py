@@ -10,8 +10,7 @@ would count as removed.
 """
 
 from collections import deque
-
-from clusterkit.core.dataclass import dataclass
+from dataclasses import dataclass
 
 _SIZE = 32 << 10
 _AHEAD = 4

@@ -17,11 +17,10 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
 from clusterkit import runtime
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId, check_name, format_host_port, parse_host_port
 from clusterkit.errors import AddressError, ConfigError
 

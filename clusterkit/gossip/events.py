@@ -1,8 +1,8 @@
 """The events and effects of `Membership`."""
 
 from collections.abc import Container
+from dataclasses import dataclass
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.liveness.events import LinkLost as LinkLost  # noqa: PLC0414 - the failure detector's too
 from clusterkit.gossip.liveness.events import LinkOpened as LinkOpened  # noqa: PLC0414 - the failure detector's too

@@ -7,12 +7,11 @@ one of `MemberDown`, `MemberLeft` and `MemberRemoved` before the `MemberUp` of t
 """
 
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from enum import StrEnum
 from types import MappingProxyType
 from typing import Any
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.event_queue import Lagged as Lagged  # noqa: PLC0414 - all events of members are imported from here
 from clusterkit.core.identity import NodeId
 

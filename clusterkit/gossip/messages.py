@@ -26,10 +26,9 @@ members. docs/wire.md, "Ring messages".
 """
 
 from collections.abc import Callable
-from dataclasses import fields
+from dataclasses import dataclass, fields
 from typing import Any
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId, check_name, parse_host_port
 from clusterkit.errors import ConfigError, ProtocolError
 from clusterkit.gossip.chunks import GotPiece, Piece

@@ -23,11 +23,11 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from itertools import accumulate, chain, islice
 from operator import add
 from typing import Generic
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 from clusterkit.hashring.nodes import RingNode, node_id, zone_of
 

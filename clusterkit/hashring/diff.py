@@ -5,9 +5,9 @@ one after; if they differ, the range moves. Costs one pass over both rings.
 """
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Generic
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.hashring.circle import TokenCircle
 from clusterkit.hashring.nodes import RingNode, node_id
 

@@ -18,12 +18,11 @@ split into four tokens, as libketama splits its MD5 digests, so a node costs 32 
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
 from struct import Struct
 from typing import Self
-
-from clusterkit.core.dataclass import dataclass
 
 Key = str | bytes
 

@@ -1,8 +1,8 @@
 """Events of a node, for ``node.on``: undeliverable messages, stopped actors, links, conflicts and losses in a store."""
 
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import Executed
 

@@ -8,9 +8,9 @@ place among them, do not count, and are never dropped.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
+from dataclasses import dataclass
 from typing import Any, Literal, get_args
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.kernel.request import CALL, SIGNAL, From, Holder, LargeRequest, Request
 from clusterkit.kernel.waiter import USES_FUTURES, Waiter

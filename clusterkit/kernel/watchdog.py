@@ -20,11 +20,11 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
 from typing import Any, Literal
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.kernel.debuggers import has_debugger, is_in_debugger
 from clusterkit.kernel.telemetry import LOOP_LAG, Telemetry
 from clusterkit.logs import MULTILINE

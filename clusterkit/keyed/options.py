@@ -1,10 +1,10 @@
 """The options of ``node.actors``. An invalid one is an error at that call."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from math import isfinite
 from typing import Any, Literal, get_args
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 
 Save = Literal["before", "after", "never"]

@@ -3,10 +3,10 @@
 import sqlite3
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.disk.sqlite import connect, create_file, find_fault
 from clusterkit.disk.writers import WriterLock
 from clusterkit.errors import StateError

@@ -13,13 +13,12 @@ one, so earlier releases, which would issue tokens that are too low, refuse only
 """
 
 from collections.abc import Collection
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any, NamedTuple, Self
 
 import msgpack
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError, LockTimeout, StateError
 
 MOST_ENTRIES = 1_000

@@ -1,9 +1,9 @@
 """Keys with their values, which are text, and how they are made from those of a store. Pure."""
 
 import json
+from dataclasses import dataclass
 from typing import Any
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError, Conflict
 from clusterkit.store.table import Item as StoreItem
 

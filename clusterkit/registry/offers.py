@@ -14,13 +14,12 @@ Rules:
 
 from collections import OrderedDict, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any
 
 from sortedcontainers import SortedDict
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.event_queue import Lagged, check_bound
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError, UnsupportedPayload

@@ -8,9 +8,9 @@ the reader knows, with the value that the table has too: a key that came and wen
 """
 
 from collections import deque
+from dataclasses import dataclass
 from typing import Any, TypeAlias
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.store.limits import unpack
 from clusterkit.store.table import Record, Table, TableChange, version_of
 

@@ -15,11 +15,11 @@ import os
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self, TypeVar
 from zlib import crc32
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.disk.exclusive import ExclusiveFile
 from clusterkit.disk.sqlite import create_file, find_fault, never_close, transaction
 from clusterkit.errors import StoreError, UsageError

@@ -11,12 +11,12 @@ Rules:
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from itertools import islice, takewhile
 from typing import Any, NamedTuple
 
 from sortedcontainers import SortedDict, SortedSet
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import Conflict
 from clusterkit.store.limits import pack, unpack
 from clusterkit.store.protocol.fencing import stale_token

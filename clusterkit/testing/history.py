@@ -6,10 +6,10 @@ error may have had one. So a checker that finds a lost or doubled effect has fou
 
 import itertools
 from collections.abc import Awaitable, Iterator
+from dataclasses import dataclass
 from typing import Any, Literal, TypeVar
 
 from clusterkit import runtime
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import CallError, NoQuorum
 
 T = TypeVar("T")

@@ -16,9 +16,9 @@ References: Wing and Gong (1993); Lowe, "Testing for linearizability" (2017).
 """
 
 from collections.abc import Hashable, Iterable
+from dataclasses import dataclass
 from typing import Protocol
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.testing.history import Operation
 
 IMPOSSIBLE = object()

@@ -28,10 +28,10 @@ import itertools
 import random
 from collections import Counter
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import Generic, Protocol, TypeVar
 
 from clusterkit.core.backoff import Backoff
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import UsageError
 
 M = TypeVar("M")

@@ -6,8 +6,8 @@ cut path delivers nothing until it is healed, then everything. Paths know nothin
 
 import random
 from collections.abc import Callable
+from dataclasses import dataclass
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.testing.loop import SimulationLoop
 
 

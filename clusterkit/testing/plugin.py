@@ -24,12 +24,12 @@ import inspect
 import re
 import shlex
 from collections.abc import Callable, Generator, Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 import pytest
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.testing.leaks import check_leaks
 from clusterkit.testing.loop import HOUR, SimulationLoop
 

@@ -14,11 +14,11 @@ import random
 import socket
 import struct
 from collections.abc import Iterator
+from dataclasses import dataclass
 from types import TracebackType
 from typing import Self
 
 from clusterkit import runtime
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import UsageError
 from clusterkit.runtime import uninterrupted
 

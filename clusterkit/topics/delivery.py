@@ -1,8 +1,8 @@
 """Which nodes a published message has reached."""
 
 import asyncio
+from dataclasses import dataclass
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.topics.timeouts import Timeouts
 
 

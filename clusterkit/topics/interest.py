@@ -5,8 +5,8 @@ A subscriber has a number on its node, and may have a name. It subscribes to a t
 
 from collections import defaultdict
 from collections.abc import Iterator
+from dataclasses import dataclass
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.topics.names import is_pattern, matches
 
 _MAX_ROUTES = 65_536  # topics whose nodes are remembered, when there are patterns

@@ -7,9 +7,8 @@ outlives a partition. When it is full, the oldest messages are dropped, and the 
 
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Protocol
-
-from clusterkit.core.dataclass import dataclass
 
 Change = tuple[str, int, str | None, bool]
 """Topic or pattern, number of the subscriber, its name, whether it subscribes."""

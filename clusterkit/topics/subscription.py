@@ -2,10 +2,10 @@
 
 from asyncio import AbstractEventLoop
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Any, Self
 
 from clusterkit.clocks.hybrid import time_of
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.event_queue import Lagged
 from clusterkit.errors import SubscriberTooSlow, UsageError
 from clusterkit.kernel.listeners import EventStream

@@ -14,9 +14,9 @@ Waiting a fixed time for more messages would only delay a lone call.
 import asyncio
 import logging
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import CrossedDials, InvalidChecksum, ProtocolError
 from clusterkit.runtime import Tasks, clock, now
 from clusterkit.transport.base import PouringStream, Stream

@@ -11,10 +11,10 @@ Rules:
 The caller carries out the effects, and steps the machine with `RedialTick` at ``next_deadline``.
 """
 
+from dataclasses import dataclass
 from enum import Enum
 
 from clusterkit.core.backoff import Backoff
-from clusterkit.core.dataclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,8 @@ The rules are checked in the order of `Status`; the first that applies is the an
 `refusal` makes of it. See docs/wire.md, "Handshake".
 """
 
-from clusterkit.core.dataclass import dataclass
+from dataclasses import dataclass
+
 from clusterkit.errors import (
     CrossedDials,
     DialledSelf,

@@ -14,13 +14,13 @@ Rules (docs/wire.md, "Sessions" and "State machines"):
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from enum import IntEnum
 from struct import Struct
 from typing import Any
 
 import msgpack
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ProtocolError
 from clusterkit.wire.messages import Op
 from clusterkit.wire.proof import RecordKeys

@@ -13,10 +13,9 @@ See docs/wire.md, "Handshake" and "State machines".
 
 import hmac
 from collections.abc import Callable, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import ClassVar
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import (
     AuthFailed,
     ClusterError,

@@ -16,9 +16,9 @@ import hashlib
 import hmac
 import re
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from enum import IntEnum
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NAME
 from clusterkit.errors import ConfigError, ProtocolError
 from clusterkit.wire.cookies import MIN_COOKIE, Keys, forms

@@ -15,9 +15,9 @@ out, and such a check would hide a wrong count.
 
 from collections import deque
 from collections.abc import Iterable
+from dataclasses import dataclass
 from enum import IntEnum
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ProtocolError
 
 _RESUME_SIZE = 28

@@ -21,6 +21,10 @@ def test_the_paths_that_docs_printed_are_among_them() -> None:
     assert set(PRINTED) <= set(MOVED)
 
 
+def test_the_former_dataclass_decorator_is_the_standard_one() -> None:
+    assert import_module("clusterkit.core.dataclass").dataclass is import_module("dataclasses").dataclass
+
+
 FOLDERS = {"cli.commands", "cli.demo", "cli.prompt", "cli.top"}  # were modules
 
 

@@ -20,14 +20,13 @@ import os
 import stat
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import field, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
 from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.toml_text import parse_toml
-from clusterkit.core.dataclass import dataclass
 
 _HEADER = "# Written by `clusterkit context`; comments are not kept.\n"
 _MOST = 1 << 20  # bytes of a file that is read

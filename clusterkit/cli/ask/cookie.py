@@ -9,10 +9,10 @@ the others are accepted too; a client only dials.
 import base64
 import os
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 from clusterkit.cli.ask.failure import ExitCode, Failure, usage
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 from clusterkit.runtime import entropy
 from clusterkit.transport.secret_files import cookie_files, has_cookies, read_cookie

@@ -3,13 +3,13 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 from clusterkit.admin.client import Client
 from clusterkit.cli.ask.failure import Failure, no_answer, not_found, not_in_ring, of_answer, of_question
 from clusterkit.cli.ask.interrupts import run_work
 from clusterkit.config import Config
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import format_host_port
 from clusterkit.errors import ClusterError, RemoteError, UnknownNode, UsageError
 from clusterkit.runtime import Tasks, now, until

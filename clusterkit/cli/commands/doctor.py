@@ -14,7 +14,7 @@ import stat
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -25,7 +25,6 @@ from clusterkit.cli.ask.cookie import Cookies, find_cookies
 from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.run.configuration import package_version
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import format_host_port, parse_host_port
 from clusterkit.core.text import one_line
 from clusterkit.errors import ClusterError

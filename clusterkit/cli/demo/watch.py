@@ -6,12 +6,12 @@ not answer has no view.
 
 import asyncio
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from clusterkit.admin.client import Client
 from clusterkit.cli.demo.app import GREETER
 from clusterkit.cli.demo.process import Broken, NodeProcess
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ClusterError
 from clusterkit.runtime import Tasks, now
 

@@ -5,11 +5,11 @@ Pure functions of the text and the tree of commands.
 
 import shlex
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 
 import click
 
 from clusterkit.cli.ask.failure import usage
-from clusterkit.core.dataclass import dataclass
 
 BUILT_IN: Mapping[str, str] = {
     "start_cluster": "Start a node in this prompt: start_cluster [NAME@HOST:PORT].",

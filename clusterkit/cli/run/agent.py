@@ -4,7 +4,7 @@ import asyncio
 import logging
 import os
 import shutil
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -13,7 +13,6 @@ from clusterkit.cli.ask.failure import ExitCode, Failure, of_start, usage
 from clusterkit.cli.ask.toml_text import parse_toml
 from clusterkit.cli.run.node import say
 from clusterkit.cli.run.packages import check_packages
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.text import one_line
 from clusterkit.errors import ClusterError, NameConflict, StateError
 from clusterkit.runtime import Tasks

@@ -8,7 +8,7 @@ get an error.
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import field
+from dataclasses import dataclass, field
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -18,7 +18,6 @@ from clusterkit.cli.ask.failure import of_start, usage
 from clusterkit.cli.run.node import App, find_function, say
 from clusterkit.cli.run.packages import check_packages
 from clusterkit.config import Config
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import check_name, format_host_port, parse_host_port
 from clusterkit.errors import ClusterError
 from clusterkit.node import Node

@@ -14,7 +14,7 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import field
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +22,6 @@ from clusterkit.cli.ask.cookie import Cookies
 from clusterkit.cli.ask.failure import ExitCode, Failure, of_start, usage
 from clusterkit.cli.run.metrics import serve_metrics
 from clusterkit.config import Config
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import NodeId, format_host_port, is_wildcard
 from clusterkit.core.text import one_line, without_controls
 from clusterkit.errors import ClusterError, JoinTimeout

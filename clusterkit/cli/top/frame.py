@@ -5,13 +5,12 @@ count or it was higher (before a restart); a table that does not fit shows how m
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Any
 
 from clusterkit.cli.ask.event_lines import as_json
 from clusterkit.cli.ask.follow import Event
 from clusterkit.cli.ask.tables import span
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import format_host_port
 
 SORTS = ("rate", "depth", "busy", "name")

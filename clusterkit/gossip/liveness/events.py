@@ -4,7 +4,8 @@ Events are in the past tense, effects are imperatives. The boot of a member is i
 that can outlive a boot (a refused dial, an accusation) name the boot that they are about.
 """
 
-from clusterkit.core.dataclass import dataclass
+from dataclasses import dataclass
+
 from clusterkit.gossip.replication.entry import Claim
 
 # -- events: members and links

@@ -19,9 +19,9 @@ More Accurate Failure Detection" (2018).
 """
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from clusterkit.config import Timers
-from clusterkit.core.dataclass import dataclass
 from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
 
 _WORST = 8

@@ -1,6 +1,6 @@
 """The rules of the failure detector that tests can switch off, to see that they notice the mistake."""
 
-from clusterkit.core.dataclass import dataclass
+from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)

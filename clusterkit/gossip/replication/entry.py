@@ -12,11 +12,9 @@ competed, a new address could lose to a new weight, or the other way round.
 """
 
 from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import NamedTuple
-
-from clusterkit.core.dataclass import dataclass
 
 
 class Actor(NamedTuple):

@@ -9,10 +9,10 @@ its base. A `Full` is a whole state, which is also saved to the state file.
 """
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry
 
 

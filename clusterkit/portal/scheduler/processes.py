@@ -29,12 +29,12 @@ import subprocess
 import sys
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import psutil
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.disk.local_group import LockedFile
 from clusterkit.errors import StateError
 from clusterkit.forks import keep_from_children

@@ -13,10 +13,8 @@ Anybody who reaches the Portal can write to it, so a value that cannot be read c
 
 import json
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Any
-
-from clusterkit.core.dataclass import dataclass
 
 WORKERS, HOSTS, REQUESTS = "workers/", "hosts/", "requests/"
 MAX_ID = 249  # bytes: the file ID.log.1 must fit into the 255 bytes of a file name

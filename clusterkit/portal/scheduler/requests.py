@@ -12,11 +12,11 @@ The ids follow from the request alone. So whoever finishes a request that anothe
 
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass
 from enum import Enum, auto
 from hashlib import sha256
 from typing import Any
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import check_name
 from clusterkit.errors import ConfigError
 from clusterkit.portal.scheduler.records import read_object, to_json

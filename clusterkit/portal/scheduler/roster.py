@@ -11,10 +11,9 @@ of the agent has accepted it and nothing shows that it never began, it counts as
 
 import signal
 from collections.abc import Mapping
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.portal.scheduler.lifecycle import Action, Lifecycle, describe_exit
 from clusterkit.portal.scheduler.records import Worker, fault_of_id
 from clusterkit.portal.scheduler.tasks import Task

@@ -7,12 +7,11 @@ no argument and no variable.
 import re
 import shlex
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from difflib import get_close_matches
 from math import isfinite
 from typing import Any, Literal, TypeAlias, cast, get_args
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.identity import check_name
 from clusterkit.errors import ConfigError
 

@@ -9,9 +9,9 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, Self
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.core.text import one_line
 from clusterkit.errors import ClusterError, ConfigError, Conflict, NoOffer, NoQuorum, UsageError
 from clusterkit.portal.keys import PortalKeys

@@ -7,10 +7,10 @@ import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import IO, NamedTuple, Protocol, TypeAlias
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 from clusterkit.runtime import in_thread
 from clusterkit.store.backup.archive import ArchiveWriter, Block, Header, read_blocks, split

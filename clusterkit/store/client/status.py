@@ -1,10 +1,9 @@
 """Whether all partitions have their replicas, from what each member reports about its own. Pure."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.store.protocol.catalog import Loss
 from clusterkit.store.protocol.entries import ReplicaSets
 from clusterkit.store.protocol.placement import View

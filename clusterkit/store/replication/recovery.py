@@ -2,8 +2,8 @@
 
 import asyncio
 from contextlib import suppress
+from dataclasses import dataclass
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ClusterError, NoQuorum
 from clusterkit.runtime import now, until
 from clusterkit.store.client.router import StoreRouter

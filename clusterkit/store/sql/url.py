@@ -6,12 +6,11 @@ No message of this module quotes a URL: one that cannot be parsed may have its p
 import os
 import re
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeAlias
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 
 VARIABLE = "CLUSTERKIT_DATABASE"

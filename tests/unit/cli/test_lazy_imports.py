@@ -29,7 +29,7 @@ OF_THE_ROOT = {
     *("cli", "cli.main", "cli.options", "cli.suggestions", "cli.table", "core", "core.text", "errors", "moved"),
     *("cli.ask", "cli.ask.duration", "cli.ask.failure", "cli.ask.output", "cli.ask.settings"),
 }
-LOCAL = {"core.dataclass", "cli.commands", "cli.commands.local", "cli.ask.context", "cli.ask.toml_text"}
+LOCAL = {"cli.commands", "cli.commands.local", "cli.ask.context", "cli.ask.toml_text"}
 SECRETS = {"core.foreign_errors", "core.identity", "wire", "wire.cookies", "wire.proof"}
 
 
