@@ -1,0 +1,238 @@
+"""The background event loop of this process, and the two ways to run a coroutine on it.
+
+Rules:
+
+- The thread starts on first use. A forked child starts its own, and never touches the loop of its parent.
+- A caller that is interrupted or cancelled cancels its coroutine.
+- When the process exits, everything that was registered with `close_at_exit` is closed, and then all tasks are cancelled.
+"""
+
+import asyncio
+import atexit
+import contextvars
+import logging
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Generic, TypeVar
+
+from clusterkit.errors import UsageError
+from clusterkit.forks import run_in_children
+
+T = TypeVar("T")
+Closer = Callable[[], Awaitable[object]]
+logger = logging.getLogger("clusterkit.sync")
+
+_CANCEL_TIMEOUT = 1.0  # seconds for the tasks that are left at exit
+
+
+class _Background:
+    """The thread and its loop."""
+
+    def __init__(self) -> None:
+        self.loop = asyncio.new_event_loop()
+        self.tasks: set[asyncio.Task[Any]] = set()
+        self.closers: dict[Closer, None] = {}
+        self.is_stopped = False
+        self.thread = threading.Thread(target=self._serve, name="clusterkit/sync", daemon=True)
+        self.thread.start()
+
+    def _serve(self) -> None:
+        while True:
+            # asyncio lets these two out of the loop when a task raises them. Other threads still need the loop.
+            with suppress(SystemExit, KeyboardInterrupt):
+                self.loop.run_forever()
+
+    async def aclose(self) -> None:
+        while self.closers:
+            close, _ = self.closers.popitem()
+            try:
+                await close()
+            except Exception:
+                logger.exception("could not close a node or client at exit")
+        self.is_stopped = True
+        if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks, timeout=_CANCEL_TIMEOUT)
+
+
+class _Process:
+    """What a forked child must not share with its parent."""
+
+    def __init__(self) -> None:
+        self.background: _Background | None = None
+        self._starting = threading.Lock()
+        self._inherited: list[_Background] = []
+
+    def start(self) -> _Background:
+        with self._starting:
+            if self.background is None:
+                _check_threads()
+                self.background = _Background()
+                # A child of `multiprocessing` runs these finalizers, but no `atexit` functions.
+                if (util := sys.modules.get("multiprocessing.util")) is not None:
+                    util.Finalize(None, self.stop, exitpriority=0)
+            return self.background
+
+    def stop(self) -> None:
+        if self.background is not None and not self.background.is_stopped:
+            with suppress(KeyboardInterrupt):  # a second Ctrl-C ends the process without waiting
+                run(self.background.aclose(), may_block_loop=True)
+
+    def forget(self) -> None:
+        if self.background is not None:
+            # Collecting its tasks would run their `finally` blocks, on a selector that the parent still uses.
+            self._inherited.append(self.background)
+        self.background = None
+        self._starting = threading.Lock()
+
+
+def _check_threads() -> None:
+    monkey = sys.modules.get("gevent.monkey")
+    patcher = sys.modules.get("eventlet.patcher")
+    if (monkey and monkey.is_module_patched("threading")) or (patcher and patcher.is_monkey_patched("thread")):
+        raise UsageError(
+            "clusterkit.sync needs a real thread, but gevent or eventlet has patched the threading module."
+            " Use a worker class with threads or processes"
+        )
+
+
+_process = _Process()
+run_in_children(_process.forget)
+atexit.register(_process.stop)
+
+
+class _Call(Generic[T]):
+    """One coroutine on the background loop. ``notify`` is called there when it has ended."""
+
+    __slots__ = ("_background", "_notify", "_task", "_work")
+
+    def __init__(self, work: Coroutine[Any, Any, T], notify: Callable[[], object]) -> None:
+        self._work = work
+        self._notify = notify
+        self._task: asyncio.Task[T] | None = None
+        try:
+            self._background = _process.background or _process.start()
+            if self._background.is_stopped:
+                raise _exiting()
+        except BaseException:
+            work.close()
+            raise
+
+    def start(self) -> None:
+        self._background.loop.call_soon_threadsafe(self._begin)
+
+    def cancel(self) -> None:
+        self._background.loop.call_soon_threadsafe(lambda: self._task and self._task.cancel())
+
+    def _begin(self) -> None:
+        task = self._task = self._background.loop.create_task(self._work)
+        self._background.tasks.add(task)
+        task.add_done_callback(self._end)
+
+    def _end(self, task: asyncio.Task[T]) -> None:
+        self._background.tasks.discard(task)
+        if not task.cancelled():
+            task.exception()  # a caller that has left does not want it logged
+        self._notify()
+
+    def result(self) -> T:
+        assert self._task is not None
+        if self._task.cancelled() and self._background.is_stopped:
+            raise _exiting()
+        return self._task.result()
+
+
+def _exiting() -> UsageError:
+    return UsageError("the process is exiting, and clusterkit has closed its nodes and clients")
+
+
+def is_current() -> bool:
+    """Return whether this thread is the one that runs the background loop."""
+    background = _process.background
+    return background is not None and background.thread.ident == threading.get_ident()
+
+
+def check_may_block(*, may_block_loop: bool = False) -> None:
+    """Raise `UsageError` if an event loop runs in this thread; with ``may_block_loop`` only for the background loop."""
+    if asyncio._get_running_loop() is None:  # noqa: SLF001 - it is in `asyncio.__all__`, and raises nothing
+        return
+    if is_current():
+        raise UsageError(
+            "a blocking call was made on the event loop of clusterkit.sync, where it would wait for itself."
+            " In an actor, await the methods of self.node; the function given to update() must not use the cluster"
+        )
+    if not may_block_loop:
+        raise UsageError(
+            "a blocking call of clusterkit.sync was made from a running event loop, which it would stall."
+            " In async code use clusterkit.Node or clusterkit.connect, or move the call into asyncio.to_thread()"
+        )
+
+
+def run(work: Coroutine[Any, Any, T], *, may_block_loop: bool = False) -> T:
+    """Run a coroutine on the background loop, in a copy of the caller's context, and block until it has ended.
+
+    Ctrl-C, or any other exception from a signal handler, cancels it. Raises `UsageError` as `check_may_block` does.
+    """
+    try:
+        check_may_block(may_block_loop=may_block_loop)
+    except UsageError:
+        work.close()
+        raise
+    done = threading.Lock()
+    done.acquire()
+    call = _Call(work, done.release)
+    try:
+        call.start()
+        done.acquire()
+    except BaseException:
+        call.cancel()
+        raise
+    return call.result()
+
+
+async def arun(work: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine on the background loop, and wait for it on the caller's loop. Cancelling the caller cancels it.
+
+    A result is dropped if the cancellation arrives after the coroutine has ended.
+    """
+    if is_current():
+        return await work
+    caller = asyncio.get_running_loop()
+    done = asyncio.Event()
+
+    def notify() -> None:
+        with suppress(RuntimeError):  # the caller's loop is closed
+            caller.call_soon_threadsafe(done.set)
+
+    call = _Call(work, notify)
+    try:
+        call.start()
+        await done.wait()
+    except BaseException:
+        call.cancel()
+        raise
+    return call.result()
+
+
+def spawn(work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
+    """Start a task that outlives the current call, without the caller's context variables. On the background loop only."""
+    background = _process.background
+    assert background is not None
+    task = background.loop.create_task(work, name=f"sync/{name}", context=contextvars.Context())
+    background.tasks.add(task)
+    task.add_done_callback(background.tasks.discard)
+    return task
+
+
+def close_at_exit(close: Closer) -> Callable[[], None]:
+    """Await ``close()`` when the process exits, the latest first. Returns a function that undoes this.
+
+    On the background loop only. A forked child does not inherit the registration.
+    """
+    background = _process.background
+    assert background is not None
+    background.closers[close] = None
+    return lambda: background.closers.pop(close, None)

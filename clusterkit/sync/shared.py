@@ -1,0 +1,187 @@
+"""The one node that a process has in each group, shared by `clusterkit.sync.Node` and all back ends."""
+
+import asyncio
+import os
+import threading
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Generic, Protocol, TypedDict, TypeVar, Unpack
+from weakref import WeakSet
+
+from clusterkit.config import Config
+from clusterkit.errors import ConfigError, UsageError
+from clusterkit.forks import run_in_children
+from clusterkit.gossip.discovery import Seeds
+from clusterkit.node import Node
+from clusterkit.sync import loop
+from clusterkit.transport.tls import TLS
+
+T = TypeVar("T")
+
+
+class Settings(TypedDict, total=False):
+    """The keyword arguments of `Node`."""
+
+    listen: str | None
+    cookie: str | bytes | Sequence[str | bytes] | None
+    tls: TLS | None
+    config: Config | None
+    state_dir: str | os.PathLike[str] | None
+    seeds: Seeds
+    database: str | None
+
+
+class _Closable(Protocol):
+    async def aclose(self) -> None: ...
+
+
+C = TypeVar("C", bound=_Closable)
+
+
+class Lazy(Generic[C]):
+    """Something that is opened on first use in each process, and closed at exit. Use it on the background loop only.
+
+    Concurrent users share one attempt to open it. If that fails they all get the error, and the next user tries again.
+    """
+
+    def __init__(self, open_: Callable[[], Awaitable[C]]) -> None:
+        self._open = open_
+        self._opening: asyncio.Task[C] | None = None
+        self._unregister: Callable[[], None] = lambda: None
+        self._pid = 0
+
+    @property
+    def is_used(self) -> bool:
+        """Whether it is open or opening in this process."""
+        return self._opening is not None and self._pid == os.getpid()
+
+    async def get(self) -> C:
+        """Return it, opening it first if necessary. A cancelled caller does not interrupt the opening."""
+        if self._opening is None or not self.is_used:
+            self._opening, self._pid = loop.spawn(self._attempt(), "open"), os.getpid()
+            self._opening.add_done_callback(lambda task: task.cancelled() or task.exception())
+            self._unregister = loop.close_at_exit(self.aclose)
+        return self._opening.result() if self._opening.done() else await asyncio.shield(self._opening)
+
+    async def _attempt(self) -> C:
+        try:
+            return await self._open()
+        except BaseException:
+            self._opening = None
+            self._unregister()
+            raise
+
+    async def aclose(self) -> None:
+        """Close it if it is open, or stop opening it."""
+        if (opening := self._opening) is None or not self.is_used:
+            return
+        opening.cancel()
+        await asyncio.wait({opening})
+        if not opening.cancelled() and opening.exception() is None:
+            await opening.result().aclose()
+        self._unregister()
+
+
+class _Group:
+    """The node of one group, and those who use it."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.settings: dict[str, Any] = {}
+        self.users: WeakSet[SharedNode] = WeakSet()
+        self.node = Lazy(lambda: Node(name, **self.settings).open())
+
+    def add(self, user: "SharedNode", settings: dict[str, Any]) -> None:
+        if not self.users and not self.node.is_used:
+            self.settings = {}
+        for key, value in settings.items():
+            if key in self.settings and self.settings[key] != value:
+                problem = f"was given two different values of {key}="
+            elif key not in self.settings and self.node.is_used:
+                problem = f"is already open without {key}="
+            else:
+                continue
+            raise ConfigError(  # without the values, which may be secrets
+                f"the node of {self.name!r} {problem}. A process has one node per group: give the same settings to"
+                " clusterkit.sync.Node and to every back end"
+            )
+        if not settings.keys() <= self.settings.keys() or not self.users:
+            Node(self.name, **(self.settings | settings))  # reports invalid settings now, and opens nothing
+        self.settings |= settings
+        self.users.add(user)
+
+
+class _Groups:
+    """All groups of this process. A forked child keeps their settings."""
+
+    def __init__(self) -> None:
+        self.by_name: dict[str, _Group] = {}
+        self.renew_lock()
+
+    def renew_lock(self) -> None:
+        self.lock = threading.Lock()
+
+
+_groups = _Groups()
+run_in_children(_groups.renew_lock)
+
+
+def _normalized(settings: Settings) -> dict[str, Any]:
+    """Return the settings that were given, in a form in which equal ones compare equal."""
+    if unknown := sorted(settings.keys() - Settings.__annotations__.keys()):
+        raise ConfigError(f"unknown setting {unknown[0]!r}: a node takes {', '.join(Settings.__annotations__)}")
+    given: dict[str, Any] = {}
+    for key, value in settings.items():
+        if isinstance(value, list | tuple):
+            given[key] = list(value)
+        else:
+            given[key] = os.fspath(value) if isinstance(value, os.PathLike) else value
+    return {key: value for key, value in given.items() if value is not None and (key, value) != ("seeds", [])}
+
+
+class SharedNode:
+    """One user's access to the node that this process has in a group. It may be used from any thread.
+
+    The node has the settings of all its users together. Raises `ConfigError` for an invalid setting, for one that another
+    user gave a different value, and for a new one when the node is already open.
+    """
+
+    def __init__(self, group: str, **settings: Unpack[Settings]) -> None:
+        if not isinstance(group, str):
+            raise ConfigError(f"the group is {group!r:.80}: it must be a name such as 'shop'")
+        self.group = group
+        self._is_closed = False
+        with _groups.lock:
+            self._group = _groups.by_name.get(group) or _Group(group)
+            self._group.add(self, _normalized(settings))
+            _groups.by_name[group] = self._group
+
+    async def node(self) -> Node:
+        """Return the open node. On the background loop only. Raises what `Node.open` raises."""
+        if self._is_closed:
+            raise UsageError(f"the node of {self.group!r} was closed: create a new one")
+        return await self._group.node.get()
+
+    async def _apply(self, work: Callable[[Node], Awaitable[T]]) -> T:
+        return await work(await self.node())
+
+    def run(self, work: Callable[[Node], Awaitable[T]], *, may_block_loop: bool = False) -> T:
+        """Await ``work(node)`` on the background loop, and block as `loop.run` does."""
+        return loop.run(self._apply(work), may_block_loop=may_block_loop)
+
+    async def arun(self, work: Callable[[Node], Awaitable[T]]) -> T:
+        """Await ``work(node)`` on the background loop, from any event loop."""
+        return await loop.arun(self._apply(work))
+
+    async def aclose(self) -> None:
+        """Stop using the node, from any event loop. The last user closes it, and its settings are forgotten."""
+        with _groups.lock:
+            self._is_closed = True
+            self._group.users.discard(self)
+            if self._group.users or _groups.by_name.get(self.group) is not self._group:
+                return
+            del _groups.by_name[self.group]
+        await loop.arun(self._group.node.aclose())
+
+    def close(self) -> None:
+        """Block until `aclose` has ended."""
+        loop.run(self.aclose())
