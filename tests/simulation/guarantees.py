@@ -1,12 +1,10 @@
-"""docs/guarantees.md, as its tests read and play it: tables, two nodes, and what goes on beside a send.
+"""Two nodes and an actor for the tests of the promises in docs/guarantees.md.
 
 ``a`` sends, ``b`` is the other node.
 """
 
 import asyncio
-import re
 from collections.abc import Awaitable, Callable, Coroutine
-from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
@@ -16,7 +14,6 @@ from clusterkit.errors import ClusterError
 from clusterkit.kernel.address import Address
 from clusterkit.testing import SimCluster
 
-PAGE = (Path(__file__).parents[2] / "docs" / "guarantees.md").read_text(encoding="utf-8")
 LONG = 100.0  # seconds that a handler holds the turn: longer than any scenario
 LARGE = 2 << 20
 
@@ -133,10 +130,3 @@ class Scene:
 
 
 Scenario = Callable[[Scene], Awaitable[object]]
-
-
-def table(head: str) -> dict[str, list[str]]:
-    """A table of the page: its first cells, to the others."""
-    [found] = re.findall(rf"^\| {re.escape(head)}.*\n\|[-| ]+\n((?:\|.*\n)+)", PAGE, re.MULTILINE)
-    lines = [[cell.strip() for cell in line.strip().strip("|").split(" | ")] for line in found.splitlines()]
-    return {first: rest for first, *rest in lines}

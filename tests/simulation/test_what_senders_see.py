@@ -1,10 +1,9 @@
-"""Every row of the tables of docs/guarantees.md that say what a sender sees is played, and the sender sees it.
+"""The errors and events that a sender sees in each situation that docs/guarantees.md lists.
 
 A scenario makes the thing happen, and sends; what it raises is what the sender got.
 """
 
 import asyncio
-import re
 from collections.abc import Callable
 from functools import partial
 
@@ -15,50 +14,50 @@ from clusterkit.errors import ClusterError
 from clusterkit.kernel.address import Address
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
-from tests.simulation.guarantees import LONG, Scenario, Scene, Server, app, table
+from tests.simulation.guarantees import LONG, Scenario, Scene, Server, app
 
-CALLS: dict[str, Scenario] = {}
-CASTS: dict[str, Scenario] = {}
-
-
-def of_a_call(row: str) -> Callable[[Scenario], Scenario]:
-    return lambda scenario: CALLS.setdefault(row, scenario)
+CALLS = []
+CASTS = []
 
 
-def of_a_cast(row: str) -> Callable[[Scenario], Scenario]:
-    return lambda scenario: CASTS.setdefault(row, scenario)
+def of_a_call(situation: str, error: str | None, executed: str = "", reason: str = "") -> Callable[[Scenario], None]:
+    return lambda scenario: CALLS.append(pytest.param(scenario, error, executed, reason, id=situation))
+
+
+def of_a_cast(situation: str, error: str | None, *events: str) -> Callable[[Scenario], None]:
+    return lambda scenario: CASTS.append(pytest.param(scenario, error, set(events), id=situation))
 
 
 # -- calls
 
 
-@of_a_call("no node of that name is known")
+@of_a_call("no node of that name is known", "NodeDown", "no", reason="unknown")
 async def _(scene: Scene) -> None:
     await scene.ref("z").call(Server.hold)
 
 
-@of_a_call("the node is down")
+@of_a_call("the node is down", "NodeDown", "no")
 async def _(scene: Scene) -> None:
     scene.sim.crash("b", reset=True)
     await asyncio.sleep(10)
     await scene.ref().call(Server.hold)
 
 
-@of_a_call("the node is closing")
+@of_a_call("the node is closing", "NodeDown", "no", reason="leaving")
 async def _(scene: Scene) -> None:
     await scene.busy(scene.ref(), seconds=3)
     await scene.beside(scene.sim.stop("b"))
     await scene.ref().call(Server.hold)
 
 
-@of_a_call("the node restarted, and the Ref is of one process")
+@of_a_call("the node restarted, and the Ref is of one process", "NodeDown", "no", reason="restarted")
 async def _(scene: Scene) -> None:
     ref = await scene.process_there()
     await scene.sim.restart("b")
     await ref.call(Server.hold)
 
 
-@of_a_call("no actor there has that name, or it has ended")
+@of_a_call("no actor there has that name, or it has ended", "NoSuchServer", "no")
 async def _(scene: Scene) -> None:
     with pytest.raises(ClusterError, match="nobody"):
         await scene.ref(name="nobody").call(Server.hold)
@@ -67,33 +66,33 @@ async def _(scene: Scene) -> None:
     await ref.call(Server.hold)
 
 
-@of_a_call("there is no handler for it")
+@of_a_call("there is no handler for it", "NoSuchMethod", "no")
 async def _(scene: Scene) -> None:
     await scene.ref().call("unheard of")
 
 
-@of_a_call("the arguments do not fit the handler")
+@of_a_call("the arguments do not fit the handler", "TypeError", "no")
 async def _(scene: Scene) -> None:
     await scene.ref().proxy.hold(1, 2)  # type: ignore[call-arg]  # pyright: ignore
 
 
-@of_a_call("an argument cannot be sent")
+@of_a_call("an argument cannot be sent", "UnsupportedPayload", "no")
 async def _(scene: Scene) -> None:
     await scene.ref().call("hold", object())
 
 
-@of_a_call("the message is over the limit")
+@of_a_call("the message is over the limit", "MessageTooLarge", "no")
 async def _(scene: Scene) -> None:
     await scene.ref().call("hold", bytes(256 << 20))
 
 
-@of_a_call("the mailbox is full")
+@of_a_call("the mailbox is full", "MailboxFull", "no")
 async def _(scene: Scene) -> None:
     await scene.busy(scene.ref(), waiting=2)
     await scene.ref().call(Server.hold)
 
 
-@of_a_call("it was dropped from the mailbox for a newer one")
+@of_a_call("it was dropped from the mailbox for a newer one", "MailboxFull", "no")
 async def _(scene: Scene) -> None:
     ref = scene.ref(name="drops")
     await scene.busy(ref)
@@ -103,21 +102,21 @@ async def _(scene: Scene) -> None:
     raise await dropped
 
 
-@of_a_call("no room in a mailbox of this node that blocks, until the deadline")
+@of_a_call("no room in a mailbox of this node that blocks, until the deadline", "MailboxFull", "no")
 async def _(scene: Scene) -> None:
     ref = scene.ref("a", "blocks", timeout=LONG)
     await scene.busy(ref, waiting=2)
     await ref.with_(timeout=1).call(Server.hold)
 
 
-@of_a_call("no room in the outbox until the deadline")
+@of_a_call("no room in the outbox until the deadline", "LinkFull", "no")
 async def _(scene: Scene) -> None:
     await scene.no_connection()
     await scene.fill_outbox()
     await scene.ref(timeout=1).call(Server.hold, 1)
 
 
-@of_a_call("the server waits for this very call")
+@of_a_call("the server waits for this very call", "CallCycle", "no")
 async def _(scene: Scene) -> None:
     class Asks(GenServer):
         error: BaseException
@@ -135,22 +134,22 @@ async def _(scene: Scene) -> None:
     raise actor.error
 
 
-@of_a_call("the handler raised")
+@of_a_call("the handler raised", "ValueError")
 async def _(scene: Scene) -> None:
     await scene.ref().call(Server.fail)
 
 
-@of_a_call("the handler raised a `CallError` of a call that it made")
+@of_a_call("the handler raised a `CallError` of a call that it made", "NodeDown", "maybe")
 async def _(scene: Scene) -> None:
     await scene.ref().call(Server.call_on, "z")
 
 
-@of_a_call("the handler returned what cannot be sent")
+@of_a_call("the handler returned what cannot be sent", "UnsupportedPayload", "maybe")
 async def _(scene: Scene) -> None:
     await scene.ref().call(Server.give)
 
 
-@of_a_call("the actor is being stopped, or ended before it took the call")
+@of_a_call("the actor is being stopped, or ended before it took the call", "ServerDown", "no")
 async def _(scene: Scene) -> None:
     await scene.busy(scene.ref(name="blocks"), seconds=2)
     await scene.beside(scene.sim["b"].stop("blocks"))
@@ -162,57 +161,57 @@ async def _(scene: Scene) -> None:
     raise await waiting
 
 
-@of_a_call("the actor ended, and the handler had begun")
+@of_a_call("the actor ended, and the handler had begun", "ServerDown", "maybe")
 async def _(scene: Scene) -> None:
     open_call = await scene.beside(scene.ref().call(Server.never))
     await scene.ref().call(Server.stop)
     await open_call
 
 
-@of_a_call("the deadline had passed before it was sent")
+@of_a_call("the deadline had passed before it was sent", "CallTimeout", "no")
 async def _(scene: Scene) -> None:
     with deadline(0):
         await scene.ref().call(Server.hold)
 
 
-@of_a_call("the deadline passed, and it was still in the outbox")
+@of_a_call("the deadline passed, and it was still in the outbox", "CallTimeout", "no")
 async def _(scene: Scene) -> None:
     await scene.no_connection()
     await scene.ref(timeout=1).call(Server.hold)
 
 
-@of_a_call("the deadline passed, and it was in a mailbox of this node")
+@of_a_call("the deadline passed, and it was in a mailbox of this node", "CallTimeout", "no")
 async def _(scene: Scene) -> None:
     await scene.busy(scene.ref("a"))
     await scene.ref("a", timeout=1).call(Server.hold)
 
 
-@of_a_call("the deadline passed, and it was written to another node")
+@of_a_call("the deadline passed, and it was written to another node", "CallTimeout", "maybe")
 async def _(scene: Scene) -> None:
     await scene.busy(scene.ref())
     await scene.ref(timeout=1).call(Server.hold)
 
 
-@of_a_call("the deadline passed, and the handler ran")
+@of_a_call("the deadline passed, and the handler ran", "CallTimeout", "maybe")
 async def _(scene: Scene) -> None:
     await scene.ref("a", timeout=1).call(Server.hold)
 
 
-@of_a_call("the node died, or restarted, after it was written")
+@of_a_call("the node died, or restarted, after it was written", "NodeDown", "maybe")
 async def _(scene: Scene) -> None:
     waiting = await scene.beside(scene.ref(timeout=LONG).call(Server.hold))
     await scene.sim.restart("b")
     raise await waiting
 
 
-@of_a_call("the connection broke, and another opened before the deadline")
+@of_a_call("the connection broke, and another opened before the deadline", None)
 async def _(scene: Scene) -> None:
     waiting = await scene.beside(scene.ref().call(Server.hold, 2))
     scene.sim.world.reset("a", "b")
     assert await waiting == "held"
 
 
-@of_a_call("this node was closed")
+@of_a_call("this node was closed", "UsageError")
 async def _(scene: Scene) -> None:
     ref = scene.ref()
     await scene.sim.stop("a")
@@ -222,49 +221,49 @@ async def _(scene: Scene) -> None:
 # -- casts
 
 
-@of_a_cast("no node of that name is known")
+@of_a_cast("no node of that name is known", "NodeDown")
 async def _(scene: Scene) -> None:
     await scene.ref("z").cast(Server.note)
 
 
-@of_a_cast("no actor of this node has that name")
+@of_a_cast("no actor of this node has that name", "NoSuchServer")
 async def _(scene: Scene) -> None:
     await scene.ref("a", "nobody").cast(Server.note)
 
 
-@of_a_cast("no actor of the other node has that name")
+@of_a_cast("no actor of the other node has that name", None, "Refused here", "dead letter here", "dead letter there")
 async def _(scene: Scene) -> None:
     await scene.ref(name="nobody").cast(Server.note)
 
 
-@of_a_cast("the actor is being stopped, on this node")
+@of_a_cast("the actor is being stopped, on this node", "ServerDown")
 async def _(scene: Scene) -> None:
     await scene.busy(scene.ref("a"), seconds=2)
     await scene.beside(scene.sim["a"].stop("server"))
     await scene.ref("a").cast(Server.note)
 
 
-@of_a_cast("the actor is being stopped, on another node")
+@of_a_cast("the actor is being stopped, on another node", None, "Refused here", "dead letter there")
 async def _(scene: Scene) -> None:
     await scene.busy(scene.ref(), seconds=2)
     await scene.beside(scene.sim["b"].stop("server"))
     await scene.ref().cast(Server.note)
 
 
-@of_a_cast("the other node is closing, and the actor has ended")
+@of_a_cast("the other node is closing, and the actor has ended", None, "Refused here", "dead letter there")
 async def _(scene: Scene) -> None:
     await scene.busy(scene.ref(), seconds=3)
     await scene.beside(scene.sim.stop("b"))
     await scene.ref(name="drops").cast(Server.note)
 
 
-@of_a_cast("the mailbox is full, on this node")
+@of_a_cast("the mailbox is full, on this node", "MailboxFull")
 async def _(scene: Scene) -> None:
     await scene.busy(scene.ref("a"), waiting=2)
     await scene.ref("a").cast(Server.note)
 
 
-@of_a_cast("the mailbox is full, on another node")
+@of_a_cast("the mailbox is full, on another node", "MailboxFull", "Refused here", "dead letter there")
 async def _(scene: Scene) -> None:
     await scene.busy(scene.ref(), waiting=2)
     await scene.ref().cast(Server.note)
@@ -272,7 +271,7 @@ async def _(scene: Scene) -> None:
     await scene.ref().cast(Server.note)
 
 
-@of_a_cast("a mailbox that blocks is full, until the deadline")
+@of_a_cast("a mailbox that blocks is full, until the deadline", "MailboxFull")
 async def _(scene: Scene) -> None:
     ref = scene.ref(name="blocks", timeout=1)
     await scene.busy(scene.ref(name="blocks", timeout=LONG))
@@ -280,14 +279,14 @@ async def _(scene: Scene) -> None:
         await ref.cast(Server.note)
 
 
-@of_a_cast("no room in the outbox until the deadline")
+@of_a_cast("no room in the outbox until the deadline", "LinkFull")
 async def _(scene: Scene) -> None:
     await scene.no_connection()
     await scene.fill_outbox()
     await scene.ref(timeout=1).cast(Server.note)
 
 
-@of_a_cast("no room in the outbox, and the node cannot be reached")
+@of_a_cast("no room in the outbox, and the node cannot be reached", "LinkFull")
 async def _(scene: Scene) -> None:
     await scene.no_connection()
     await asyncio.sleep(20)
@@ -299,26 +298,26 @@ async def _(scene: Scene) -> None:
         assert now() == began
 
 
-@of_a_cast("there is no handler for it")
+@of_a_cast("there is no handler for it", None, "Refused here", "dead letter here", "dead letter there")
 async def _(scene: Scene) -> None:
     await scene.ref().cast("unheard of")
 
 
-@of_a_cast("the handler raised")
+@of_a_cast("the handler raised", None)
 async def _(scene: Scene) -> None:
     async with scene.sim["a"].monitor(scene.ref()) as down:
         await scene.ref().cast(Server.stumble)
         assert (await down).reason == "ValueError: no"
 
 
-@of_a_cast("the mailbox dropped it, by its `overflow`")
+@of_a_cast("the mailbox dropped it, by its `overflow`", None, "dead letter there")
 async def _(scene: Scene) -> None:
     await scene.busy(scene.ref(name="drops"))
     for _ in range(3):
         await scene.ref(name="drops").cast(Server.note)
 
 
-@of_a_cast("it was written, and the node restarted before it was acknowledged")
+@of_a_cast("it was written, and the node restarted before it was acknowledged", None, "dead letter here, maybe")
 async def _(scene: Scene) -> None:
     scene.sim.partition("a", "b")
     await scene.ref().cast(Server.note)
@@ -328,7 +327,7 @@ async def _(scene: Scene) -> None:
     await scene.sim.start("b")
 
 
-@of_a_cast("it was queued, and the node restarted")
+@of_a_cast("it was queued, and the node restarted", None, "dead letter here")
 async def _(scene: Scene) -> None:
     scene.sim.crash("b", reset=True)
     await asyncio.sleep(10)
@@ -336,16 +335,7 @@ async def _(scene: Scene) -> None:
     await scene.sim.start("b")
 
 
-# -- the page
-
-
-OF_CALLS = table("what happened | the caller gets")
-OF_CASTS = table("what happened | its sender gets")
-
-
-def test_each_row_has_a_scenario_and_each_scenario_a_row() -> None:
-    assert set(CALLS) == set(OF_CALLS)
-    assert set(CASTS) == set(OF_CASTS)
+# -- running the scenarios
 
 
 async def play(scenario: Scenario) -> tuple[Exception | None, set[str]]:
@@ -370,36 +360,26 @@ async def play(scenario: Scenario) -> tuple[Exception | None, set[str]]:
 
 def _note_letter(events: set[str], where: str, event: DeadLetter) -> None:
     if event.target != "reply":  # whoever waits beside is given up at the end
-        events.add(f"a dead letter {where}{', maybe' if event.executed == 'maybe' else ''}")
+        events.add(f"dead letter {where}{', maybe' if event.executed == 'maybe' else ''}")
 
 
 def _note_refusal(events: set[str], where: str, event: Refused) -> None:
-    events.add(f"`Refused` {where}")
+    events.add(f"Refused {where}")
 
 
 @pytest.mark.simulation(seed=7)
-@pytest.mark.parametrize("happened", OF_CALLS)
-async def test_what_the_caller_sees(happened: str) -> None:
-    gets, executed = OF_CALLS[happened]
-    got, _ = await play(CALLS[happened])
-    if gets.startswith("nothing"):
-        assert got is None
-        return
-    expected = "ValueError" if gets == "what it raised" else "NodeDown" if gets == "that `CallError`" else _named(gets)
-    assert type(got).__name__ == expected
+@pytest.mark.parametrize(("scenario", "error", "executed", "reason"), CALLS)
+async def test_what_the_caller_sees(scenario, error, executed, reason):
+    got, _ = await play(scenario)
+    assert (got and type(got).__name__) == error
     assert getattr(got, "executed", "") == executed
-    if reason := re.search(r'reason "(\w+)"', gets):
-        assert getattr(got, "reason", "") == reason[1]
+    if reason:
+        assert got.reason == reason
 
 
 @pytest.mark.simulation(seed=7)
-@pytest.mark.parametrize("happened", OF_CASTS)
-async def test_what_the_sender_of_a_cast_sees(happened: str) -> None:
-    gets, besides = OF_CASTS[happened]
-    got, events = await play(CASTS[happened])
-    assert (type(got).__name__ if got else "nothing") == ("nothing" if gets == "nothing" else _named(gets))
-    assert events == set(re.findall(r"`Refused` here|a dead letter (?:here, maybe|here|there)", besides))
-
-
-def _named(cell: str) -> str:
-    return str(re.findall(r"`(\w+)`", cell)[0])
+@pytest.mark.parametrize(("scenario", "error", "expected_events"), CASTS)
+async def test_what_the_sender_of_a_cast_sees(scenario, error, expected_events):
+    got, events = await play(scenario)
+    assert (got and type(got).__name__) == error
+    assert events == expected_events

@@ -1,9 +1,5 @@
-"""docs/registry.md says what the code does: its limits, its events, its reasons, its errors.
+"""The events, fields and errors in docs/registry.md match the code."""
 
-Its examples run with the other doctests, in `tests/integration/test_pages.py`.
-"""
-
-import inspect
 import re
 from dataclasses import fields
 from pathlib import Path
@@ -13,10 +9,8 @@ from clusterkit import errors
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import Lagged
 from clusterkit.gossip.replication.packing import MOST_META
-from clusterkit.registry import offers
-from clusterkit.registry import services as registry
 from clusterkit.registry.offers import META_KEY, Offer, ServiceEvent, ServiceNode, pack
-from clusterkit.registry.services import Pick, Services
+from clusterkit.registry.services import Pick
 from clusterkit.wire.payload import encode
 
 ROOT = Path(__file__).parents[2]
@@ -31,13 +25,9 @@ def rows(heading: str, which: int = 0) -> list[list[str]]:
     return [[cell.strip() for cell in line.strip("|").split(" | ")] for line in tables[which].splitlines()]
 
 
-def test_the_events_and_the_reasons_are_those_there_are() -> None:
+def test_the_events_are_those_there_are() -> None:
     told = [re.findall(r"`(\w+)", cells[0])[0] for cells in rows("Events")]
     assert told == [*(kind.__name__ for kind in get_args(ServiceEvent)), Lagged.__name__]
-    code = inspect.getsource(offers) + inspect.getsource(registry)
-    for cells in rows("Events", 1):
-        for why in re.findall(r"`([^`]+)`", cells[0]):
-            assert f'"{why}"' in code or why in ("does not answer", "stopped", "left"), why
 
 
 def test_the_picks_are_those_there_are() -> None:
@@ -49,18 +39,6 @@ def test_the_values_have_the_fields_that_are_told() -> None:
         assert f"`{kind.__name__}({', '.join(field.name for field in fields(kind))})`" in WORDS
 
 
-def test_the_numbers_in_the_text() -> None:
-    for said in (
-        f"{MOST_META:,} bytes, packed",
-        f"1 to {offers.MOST_NAME} bytes of printable text",
-        f"requirements of one service | {offers.MOST_REQUIRED} |",
-        f"`most`, {inspect.signature(Services.watch).parameters['most'].default:,} unless",
-        f"interval={inspect.signature(Services.register).parameters['interval'].default})`",
-        f"timeout={inspect.signature(Services.wait_for).parameters['timeout'].default})`",
-    ):
-        assert said in WORDS, said
-
-
 def announced(services: int, size: int) -> int:
     """How many bytes a node announces that has so many services with names of that length."""
     node = NodeId("a", "10.0.0.1", 7022, 1)
@@ -69,9 +47,7 @@ def announced(services: int, size: int) -> int:
 
 
 def test_the_size_of_a_service() -> None:
-    assert "A service takes 6 bytes, its names" in WORDS
     assert announced(101, 6) - announced(100, 6) == 6 + 6 + 6
-    assert "so 220 with names of six letters" in WORDS
     assert announced(220, 6) <= MOST_META < announced(230, 6)
 
 

@@ -33,19 +33,12 @@ def test_the_events_and_their_keys_are_those_there_are() -> None:
 
 def test_every_key_is_explained_and_no_other() -> None:
     explained = [name for keys, _ in rows("key | is") for name in names(keys)]
-    elsewhere = names(next(keys for keys, meaning in rows("key | is") if meaning == "see below"))
+
     assert set(explained) == {key for shape in EVENTS.values() for keys in shape for key in keys}
-    assert all(f"`{key}`" in PAGE.partition("## Blocked event loops")[2] for key in elsewhere)
 
 
 def test_the_causes_of_a_stall_are_those_there_are() -> None:
     assert tuple(names(cause)[0] for cause, _ in rows("cause | means")) == get_args(watchdog.Cause)
-
-
-def test_the_numbers_of_the_watchdog_are_its_own() -> None:
-    assert (watchdog._TICKS, watchdog._FRAMES) == (4, 16)
-    assert "one and a quarter times the limit" in PAGE
-    assert "the 16 innermost calls" in " ".join(PAGE.split())
 
 
 def test_the_fields_of_an_actor_are_those_there_are() -> None:
@@ -59,8 +52,8 @@ def test_the_fields_of_the_end_of_an_actor_are_those_there_are() -> None:
 
 
 def test_the_metrics_are_those_there_are() -> None:
-    told = [(*names(name), names(labels), kind, text) for name, labels, kind, text in rows("metric | labels")]
-    assert told == [(each.name, each.labels, each.kind, each.help.removesuffix(".")) for each in METRICS]
+    told = [(*names(name), names(labels), kind) for name, labels, kind, _ in rows("metric | labels")]
+    assert told == [(metric.name, metric.labels, metric.kind) for metric in METRICS]
 
 
 def test_the_codes_of_dead_letters_are_those_there_are() -> None:

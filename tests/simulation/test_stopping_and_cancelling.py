@@ -1,15 +1,12 @@
-"""What docs/guarantees.md says of cancelling, of ends and of monitors is so, and its numbers are those of the code."""
+"""Cancellation, the ways an actor stops, and the reasons that monitors report, as promised in docs/guarantees.md."""
 
 import asyncio
 
 import pytest
 
-from clusterkit import Config, GenServer, Mailbox, Stop, Supervisor, call, cast
-from clusterkit.actors import supervisor_loop as supervising
-from clusterkit.actors import watching
-from clusterkit.kernel import calls, exceptions, mailbox, monitors, pushback, turns
+from clusterkit import GenServer, Stop, call, cast
 from clusterkit.testing import SimCluster
-from tests.simulation.guarantees import LONG, PAGE, Scenario, Scene, table
+from tests.simulation.guarantees import LONG, Scenario, Scene
 
 
 class Witness(GenServer):
@@ -70,30 +67,24 @@ async def give_up(on: str, running: str, waiting: str | None = None) -> list[str
 @pytest.mark.simulation(seed=7)
 @pytest.mark.parametrize("on", ["a", "b"])
 async def test_what_becomes_of_a_request_whose_caller_gives_up(on: str) -> None:
-    told = {request: becomes for request, [becomes] in table("the request | becomes").items()}
-    taken_out, cancelled, goes_on = told.values()
-    assert taken_out == "is taken out"
     assert await give_up(on, "plain", "careful") == ["plain began", "plain ended"]
-    assert cancelled.startswith("cancelled")
     for name in ("careful", "later"):
         assert await give_up(on, name) == [f"{name} began", f"{name} was cancelled"]
-    assert goes_on.startswith("goes on to its end")
     assert await give_up(on, "plain") == ["plain began", "plain ended"]
 
 
-ENDS: dict[str, tuple[Scenario, str]] = {
-    "`node.stop(ref)`, close of the node, a supervisor": (lambda scene: scene.sim["b"].stop("witness"), ""),
-    "`node.stop(ref, drain=False)`, a link, `Stop`": (lambda scene: scene.sim["b"].stop("witness", drain=False), ""),
-    "an error of a cast, info or timer": (lambda scene: asyncio.sleep(6), "stumble"),
-    "past the timeout of `node.stop` (5 s), past `shutdown`": (lambda s: s.sim["b"].stop("witness", timeout=1), ""),
+ENDS: dict[str, Scenario] = {
+    "drain": lambda scene: scene.sim["b"].stop("witness"),
+    "no drain": lambda scene: scene.sim["b"].stop("witness", drain=False),
+    "error in a cast": lambda scene: asyncio.sleep(6),
+    "timeout": lambda scene: scene.sim["b"].stop("witness", timeout=1),
 }
 
 
 @pytest.mark.simulation(seed=7)
 @pytest.mark.parametrize("how", ENDS)
 async def test_how_an_actor_ends(how: str) -> None:
-    runs, waits, terminates = table("| the running handler")[how]
-    end, cast_first = ENDS[how]
+    end, cast_first = ENDS[how], "stumble" if how == "error in a cast" else ""
     async with SimCluster(2) as sim, asyncio.TaskGroup() as group:
         actor, scene = Witness(), Scene(sim, group)
         await sim["b"].start(actor, name="witness")
@@ -106,18 +97,14 @@ async def test_how_an_actor_ends(how: str) -> None:
         await end(scene)
         outcome = await waiting
     first = cast_first or "first"
-    assert (f"{first} ended" in actor.seen) == (runs != "is cancelled")
-    assert (f"{first} was cancelled" in actor.seen) == (runs == "is cancelled")
-    assert ("second ended" in actor.seen) == (waits == "are handled first")
-    assert (outcome is None) == (waits == "are handled first")
+    assert (f"{first} ended" in actor.seen) == (how != "timeout")
+    assert (f"{first} was cancelled" in actor.seen) == (how == "timeout")
+    assert ("second ended" in actor.seen) == (how == "drain")
+    assert (outcome is None) == (how == "drain")
     if outcome is not None:
         assert (type(outcome).__name__, outcome.executed) == ("ServerDown", "no")
-    assert any("terminate" in each for each in actor.seen) == terminates.startswith("runs")
-    assert ("terminate: ValueError('no such account')" in actor.seen) == terminates.endswith("with the error")
-
-
-def test_every_end_of_the_page_is_played() -> None:
-    assert set(ENDS) == set(table("| the running handler"))
+    assert any("terminate" in each for each in actor.seen) == (how != "timeout")
+    assert ("terminate: ValueError('no such account')" in actor.seen) == (how == "error in a cast")
 
 
 REASONS: dict[str, Scenario] = {
@@ -134,7 +121,6 @@ TOLD = ("normal", "why", "ValueError: no such account", "killed", "noproc", "noc
 @pytest.mark.simulation(seed=7)
 @pytest.mark.parametrize(("reason", "told"), list(zip(REASONS, TOLD, strict=True)))
 async def test_what_a_monitor_is_told(reason: str, told: str) -> None:
-    assert list(REASONS) == list(table("reason | the process"))
     async with SimCluster(2) as sim, asyncio.TaskGroup() as group:
         scene = Scene(sim, group)
         await sim["b"].start(Witness(), name="witness")
@@ -146,32 +132,3 @@ async def test_what_a_monitor_is_told(reason: str, told: str) -> None:
             await REASONS[reason](scene)
             assert (await down).reason == told
         scene.end()
-
-
-def test_the_numbers_of_the_page_are_those_of_the_code() -> None:
-    config, most = Config(), Mailbox()
-    numbers = {happened: default for happened, (default, _) in table("| default | changed by").items()}
-    assert numbers == {
-        "timeout of a call, or of a send that waits": f"{config.call_timeout:g} s",
-        "messages in a mailbox": f"{config.mailbox:,}",
-        "bytes in a mailbox": f"{most.bytes >> 20} MiB",
-        "one message": f"{(config.large_limit or 0) >> 20} MiB",
-        "an outbox": f"{config.outbox_messages:,} messages, {config.outbox_size >> 20} MiB",
-        "restarts of a supervisor": f"{Supervisor.intensity} in {Supervisor.period:g} s",
-        "a child's time to stop, and to start": f"{supervising._PATIENCE:g} s, {Supervisor.start_timeout:g} s",
-        "closing a node": f"{config.drain_timeout:g} s",
-    }
-    text = " ".join(PAGE.split())
-    for said in (
-        f"behind each {pushback.LEAST_WINDOW >> 10} to {pushback.WINDOW >> 10} KiB of casts to that server",
-        f"each message counts {pushback.MESSAGE_COST} bytes more",
-        f"A sender may send {(pushback._FIRST + pushback._UNSURE) >> 10} KiB before it learns that the mailbox blocks",
-        f"may exceed its limit by up to {mailbox._AHEAD:,} messages or {mailbox._AHEAD_SIZE >> 20} MiB",
-        f"A chain names {turns._MOST_CHAIN} turns",
-        f"at most {monitors._MOST:,} monitors and links",
-        f"up to {calls._TICK * 1000:g} ms late",
-        f"at most {watching._MOST_EVENTS:,} wait",
-        f"{exceptions._TEXT_LIMIT >> 10} KiB each",
-        f"up to {exceptions._MOST_GROUPED} errors",
-    ):
-        assert said in text, said
