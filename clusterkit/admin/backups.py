@@ -24,7 +24,7 @@ OPTIONS: Final[Mapping[str, tuple[str, ...]]] = {
 """The commands, each with its options."""
 
 _MAX_EXPORTS = 16
-_IDLE = 60.0  # seconds without a request, after which an export gives way to a new one
+_IDLE = 60.0  # seconds without a request after which a new export may replace this one
 
 
 class _Export(NamedTuple):
@@ -37,10 +37,10 @@ class BackupCommands:
 
     def __init__(self, stores: Stores) -> None:
         self._stores = stores
-        self._exports: dict[int, _Export] = {}  # those that wait for their next request
+        self._exports: dict[int, _Export] = {}  # exports that are waiting for their next request
 
     async def export(self, export: Any) -> Answer:
-        """Return the next block of an export, which has a number. Without a number, begin one."""
+        """Return the next block of the export with this number. For None, start a new export."""
         if export is None:
             await self._end_exports(now() - _IDLE)
             if len(self._exports) >= _MAX_EXPORTS:
@@ -49,7 +49,7 @@ class BackupCommands:
         elif isinstance(export, int) and export in self._exports:
             blocks = self._exports.pop(export).blocks
         else:
-            raise UsageError("this export has ended, or the node was restarted: start it again")
+            raise UsageError("this export has expired, or the node was restarted: start it again")
         block = await anext(blocks)
         if block.kind == "end":
             await blocks.aclose()
@@ -58,9 +58,9 @@ class BackupCommands:
         return {"export": export, "block": pack_block(block)}
 
     async def import_check(self, stores: Any, largest: Any, needs_locks: Any) -> Answer:
-        """Refuse an archive that this cluster cannot take."""
+        """Reject an archive that this cluster cannot import."""
         if not (isinstance(stores, list) and all(isinstance(pair, list) and len(pair) == 2 for pair in stores)):
-            raise ConfigError(f"stores is {show(stores)}: it must be a list of names with their numbers of copies")
+            raise ConfigError(f"stores is {show(stores)}: it must be a list of [name, replica count] pairs")
         if not isinstance(largest, int):
             raise ConfigError(f"largest is {show(largest)}: it must be a number of bytes")
         pairs = [(name, copies) for name, copies in stores]
@@ -78,7 +78,7 @@ class BackupCommands:
         return (await target.write(rows, created, keep_existing=bool(keep_existing), locks=bool(locks)))._asdict()
 
     async def import_finish(self, stores: Any) -> Answer:
-        """End an import."""
+        """Finish an import."""
         if not (isinstance(stores, list) and all(isinstance(name, str) for name in stores)):
             raise ConfigError(f"stores is {show(stores)}: it must be a list of names")
         await self._stores.backup_target.finish(stores)
@@ -90,5 +90,5 @@ class BackupCommands:
             await export.blocks.aclose()
 
     async def aclose(self) -> None:
-        """End all exports."""
+        """Close all exports."""
         await self._end_exports(now())

@@ -1,6 +1,6 @@
-"""Commands about the cache groups of this node: found by their actors, which have reserved names.
+"""Commands about this node's cache groups, which are found through the reserved names of their actors.
 
-A node without a cache loads none of it: its modules are imported when there is a group.
+The cache modules are imported only when there is a group, so a node without a cache does not load them.
 """
 
 from dataclasses import asdict
@@ -19,7 +19,7 @@ _PREFIX = "clusterkit.cache."
 
 def find_groups(node: Host) -> dict[str, "CacheGroup"]:
     """The groups that this node takes part in, by name."""
-    names = [each.name for each in node.inspect() if each.name is not None and each.name.startswith(_PREFIX)]
+    names = [actor.name for actor in node.inspect() if actor.name is not None and actor.name.startswith(_PREFIX)]
     found = [group for name in names if (group := _group(node.kernel, name)) is not None]
     return {group.name: group for group in sorted(found, key=lambda group: group.name)}
 
@@ -36,17 +36,17 @@ def _group(kernel: Kernel, name: str) -> "CacheGroup | None":
 
 
 def pick_group(node: Host, name: str) -> "CacheGroup":
-    """The group of a name; raises `NoSuchServer`."""
+    """Return the group with this name; raises `NoSuchServer`."""
     groups = find_groups(node)
     if name not in groups:
         there = ", ".join(groups) or "none"
-        text = f"node {node.kernel.id.name} has no part in a cache {name!r} (its caches: {there})"
+        text = f"node {node.kernel.id.name} has no cache {name!r} (its caches: {there})"
         raise NoSuchServer(text, node=node.kernel.id, target=f"{_PREFIX}{name}")
     return groups[name]
 
 
-def tell_caches(node: Host) -> list[dict[str, Any]]:
-    """What each group has counted and holds."""
+def describe_caches(node: Host) -> list[dict[str, Any]]:
+    """Return the counters and the size of each group."""
     return [{"group": name} | asdict(group.stats) for name, group in find_groups(node).items()]
 
 

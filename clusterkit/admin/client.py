@@ -1,7 +1,7 @@
-"""A client of the command server of one node.
+"""A client for the command server of one node.
 
-It proves the cookie as a node does, but joins no ring. The command line uses it, and programs
-outside a cluster can too.
+It authenticates with the cookie as a node does, but does not join the ring. The command line uses it, and so can
+programs outside the cluster.
 """
 
 from typing import Any, Self
@@ -21,15 +21,15 @@ from clusterkit.wire.channel import Reason
 from clusterkit.wire.proof import Party, Role, prepare_cookies
 
 CLIENT_PREFIX = "cli-"
-"""The prefix of the names of clients."""
+"""Every client's name starts with this prefix."""
 
 
 class Client:
-    """One connection to one node, as an async context manager.
+    """A connection to one node. Use it as an async context manager.
 
-    Entering raises `OSError` if the connection is refused (`ssl.SSLError`: TLS failed), or a
-    `JoinError` if the node refuses this client (`AuthFailed`: another cookie). With ``tls``
-    the client shows a certificate too, for any name or none.
+    Entering raises `OSError` if the connection is refused (`ssl.SSLError` if TLS failed), or a `JoinError` if the
+    node rejects this client (`AuthFailed` if the cookies differ). With ``tls`` the client presents a certificate
+    too, which may be issued for any name or for none.
     """
 
     def __init__(
@@ -44,7 +44,7 @@ class Client:
         expect: str | None = None,
     ) -> None:
         if tls is not None and network is not None:
-            raise ConfigError("tls and network exclude each other: give the TLS settings to the network")
+            raise ConfigError("tls and network cannot be used together: pass the TLS settings to the network instead")
         self._where = (host, port)
         self._keys = prepare_cookies(cookie)
         self._config = config or Config()
@@ -55,10 +55,12 @@ class Client:
 
     async def __aenter__(self) -> Self:
         if self._kernel is not None:
-            raise UsageError("a Client can be entered once; create a new one")
-        boot = new_incarnation()
-        me = NodeId(f"{CLIENT_PREFIX}{entropy(6).hex()}", "client", 0, boot)
-        self._kernel = Kernel(me, Party(me.name, boot, role=Role.CLIENT), self._keys, self._network, self._config)
+            raise UsageError("a Client can be entered only once; create a new one")
+        incarnation = new_incarnation()
+        me = NodeId(f"{CLIENT_PREFIX}{entropy(6).hex()}", "client", 0, incarnation)
+        self._kernel = Kernel(
+            me, Party(me.name, incarnation, role=Role.CLIENT), self._keys, self._network, self._config
+        )
         self._kernel.events.on(LinkUp, self._keep)
         try:
             link = await self._kernel.links.dial_seed(*self._where, self._expect)
@@ -69,7 +71,7 @@ class Client:
         return self
 
     def _keep(self, up: LinkUp) -> None:
-        """Reconnect from now on when the connection breaks, so that no answer is lost."""
+        """From now on, reconnect when the connection breaks, so that no reply is lost."""
         assert self._kernel is not None
         self._kernel.links.link_to(up.peer)
 
@@ -78,19 +80,19 @@ class Client:
 
     @uninterrupted
     async def aclose(self, timeout: float = 1.0) -> None:
-        """Close the connection, in at most ``timeout`` seconds. May be called twice."""
+        """Close the connection within ``timeout`` seconds. It is safe to call this twice."""
         if self._kernel is not None and not self._kernel.closed:
             await self._kernel.aclose(Reason.STOP, now() + timeout)
 
     @property
     def peer(self) -> NodeId:
-        """The node that answers."""
+        """The node that this client is connected to."""
         if self._peer is None:
-            raise UsageError("a Client is used inside `async with`")
+            raise UsageError("a Client must be used inside `async with`")
         return self._peer
 
     async def call(self, command: str, *args: Any, timeout: float = 5.0) -> Any:
-        """Ask the node's command server; raises as ``Ref.call`` does."""
+        """Send a command to the node and return its reply. Raises the same errors as ``Ref.call``."""
         if self._kernel is None:
-            raise UsageError("a Client is used inside `async with`")
+            raise UsageError("a Client must be used inside `async with`")
         return await self._kernel.call(Address(self.peer, COMMAND_SERVER), command, args, {}, timeout)

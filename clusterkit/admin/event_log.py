@@ -1,11 +1,11 @@
-"""`EventLog`: the latest events of a node, for readers that poll.
+"""`EventLog` keeps a node's latest events for readers that poll.
 
-Each event has a number. A reader polls with the number of the last event that it knows, its cursor, and
-gets the events after it, at once or when the next one happens, so it misses none between two polls. Events
-that were dropped before it asked, or that belong to an earlier run of the node, are counted as missed.
+Every event has a number. A reader polls with its cursor, the number of the last event that it has seen, and receives
+the later events, either immediately or when the next one happens. It therefore misses nothing between two polls. Events
+that were dropped before it asked, or that belong to an earlier incarnation of the node, are counted as missed.
 
-The numbers of a run start at the microsecond in which it started, so that a cursor of another run is
-recognized; they stay below 2**53, and are exact in JSON.
+Numbering starts at the microsecond at which the node started, so a cursor from another incarnation can be recognized.
+The numbers stay below 2**53 and are therefore exact in JSON.
 """
 
 import asyncio
@@ -16,15 +16,15 @@ from typing import Any
 
 from clusterkit.runtime import now, until
 
-MOST_KEPT = 1_000
-MOST_POLLS, MOST_POLLS_EACH = 1_024, 32
-MOST_EVENTS = 100  # events of one answer, which fits into the smallest message limit
+MAX_KEPT = 1_000
+MAX_POLLS, MAX_POLLS_PER_CLIENT = 1_024, 32
+MAX_EVENTS = 100  # per reply, so that it fits into the smallest message limit
 UNKNOWN = -1
 
-Asker = tuple[str, int]
+ClientId = tuple[str, int]
 """The name and the incarnation of a reader."""
 Page = dict[str, Any]
-"""``cursor`` for the next poll, ``missed`` events (`UNKNOWN`: any number), ``events``."""
+"""A reply: the ``cursor`` for the next poll, the number of ``missed`` events (or `UNKNOWN`), and the ``events``."""
 
 
 class EventLog:
@@ -38,10 +38,10 @@ class EventLog:
     (-1, {'cursor': 101, 'missed': 0, 'events': []})
     """
 
-    def __init__(self, first: int, most: int = MOST_KEPT) -> None:
+    def __init__(self, first: int, limit: int = MAX_KEPT) -> None:
         self._first = self._last = first
-        self._kept: deque[dict[str, Any]] = deque(maxlen=most)
-        self._polls: dict[Asker, dict[asyncio.Future[None], None]] = {}
+        self._kept: deque[dict[str, Any]] = deque(maxlen=limit)
+        self._polls: dict[ClientId, dict[asyncio.Future[None], None]] = {}
         self._waiting = 0
 
     def __len__(self) -> int:
@@ -53,7 +53,7 @@ class EventLog:
         return self._waiting
 
     def add(self, at: float, kind: str, /, **fields: Any) -> None:
-        """Add an event that happened at the Unix time ``at``; answer all waiting polls."""
+        """Add an event that happened at the Unix time ``at``, and wake all waiting polls."""
         self._last += 1
         self._kept.append({"cursor": self._last, "at": at, "type": kind, **fields})
         for polls in self._polls.values():
@@ -61,7 +61,7 @@ class EventLog:
                 _end(poll)
 
     def read(self, cursor: int | None) -> Page:
-        """Return the events after a cursor, the oldest first, up to the size of an answer; without a cursor only the present one."""
+        """Return one page of the events after ``cursor``, oldest first. For None, return only the current cursor."""
         if cursor is None or cursor == self._last:
             return _page(self._last)
         oldest = self._last - len(self._kept) + 1
@@ -69,51 +69,51 @@ class EventLog:
             missed, start = UNKNOWN, 0
         else:
             missed, start = max(0, oldest - 1 - cursor), max(0, cursor + 1 - oldest)
-        events = list(islice(self._kept, start, start + MOST_EVENTS))
+        events = list(islice(self._kept, start, start + MAX_EVENTS))
         return _page(events[-1]["cursor"] if events else self._last, missed, events)
 
-    async def poll(self, asker: Asker, cursor: int | None, wait: float) -> Page:
-        """Return the events after a cursor; if there are none, wait up to ``wait`` seconds for the next.
+    async def poll(self, client: ClientId, cursor: int | None, wait: float) -> Page:
+        """Return the events after ``cursor``. If there are none, wait up to ``wait`` seconds for the next one.
 
-        Without a cursor it returns the present one at once. If too many polls wait, the oldest return early, without
-        events.
+        Without a cursor, return the current cursor immediately. If too many polls are waiting, the oldest ones return
+        early with no events.
         """
         page = self.read(cursor)
         if cursor is None or page["events"] or page["missed"] or wait <= 0:
             return page
-        await self._wait_for_event(asker, wait)
+        await self._wait_for_event(client, wait)
         return self.read(cursor)
 
-    async def _wait_for_event(self, asker: Asker, wait: float) -> None:
+    async def _wait_for_event(self, client: ClientId, wait: float) -> None:
         """Wait for the next event."""
-        self._make_room(asker)
+        self._make_room(client)
         poll: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._polls.setdefault(asker, {})[poll] = None
+        self._polls.setdefault(client, {})[poll] = None
         self._waiting += 1
         try:
             with suppress(TimeoutError):
                 await until(now() + wait, poll)
         finally:
-            self._drop(asker, poll)
+            self._drop(client, poll)
 
-    def _make_room(self, asker: Asker) -> None:
-        if len(self._polls.get(asker, ())) >= MOST_POLLS_EACH:
-            self._answer_early(asker)
-        elif self._waiting >= MOST_POLLS:
-            self._answer_early(max(self._polls, key=lambda each: len(self._polls[each])))
+    def _make_room(self, client: ClientId) -> None:
+        if len(self._polls.get(client, ())) >= MAX_POLLS_PER_CLIENT:
+            self._answer_early(client)
+        elif self._waiting >= MAX_POLLS:
+            self._answer_early(max(self._polls, key=lambda reader: len(self._polls[reader])))
 
-    def _answer_early(self, asker: Asker) -> None:
-        oldest = next(iter(self._polls[asker]))
-        self._drop(asker, oldest)
+    def _answer_early(self, client: ClientId) -> None:
+        oldest = next(iter(self._polls[client]))
+        self._drop(client, oldest)
         _end(oldest)
 
-    def _drop(self, asker: Asker, poll: asyncio.Future[None]) -> None:
-        polls = self._polls.get(asker, {})
+    def _drop(self, client: ClientId, poll: asyncio.Future[None]) -> None:
+        polls = self._polls.get(client, {})
         if poll in polls:
             del polls[poll]
             self._waiting -= 1
             if not polls:
-                del self._polls[asker]
+                del self._polls[client]
 
 
 Chronicle = EventLog  # its former name

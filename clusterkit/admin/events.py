@@ -1,8 +1,8 @@
-"""Log the events of a node in plain types, and remember since when each member has its state.
+"""Log a node's events as plain types, and remember when each member entered its current state.
 
-Events are logged in the turn of the event loop in which they happen; links to clients are left out. Changed
-owners of keys (`RingChanged`) are computed only while a client reads events, and for a minute after, because
-comparing whole rings is expensive.
+An event is logged in the same iteration of the event loop in which it happens. Links to clients are not logged.
+Comparing whole rings is expensive, so changes of key ownership (`RingChanged`) are computed only while a client is
+reading events, and for a minute afterwards.
 """
 
 from collections import OrderedDict
@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from clusterkit.actors.host import Host
-from clusterkit.admin.event_log import Asker, EventLog, Page
+from clusterkit.admin.event_log import ClientId, EventLog, Page
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import NameConflict
 from clusterkit.gossip.members import (
@@ -34,13 +34,13 @@ from clusterkit.runtime import now, wall_time
 _MEMBERS = (MemberJoined, MemberUp, MemberSuspect, MemberDown, MemberLeft, MemberRemoved, MemberUpdated)
 _SERVICES = (ServiceOnline, ServiceOffline, ServiceChanged)
 READ_FOR = 60.0
-"""Seconds after the last poll for which events count as read."""
-_MOST_TEXT = 256
-_MOST_NODES = 2_048
+"""How many seconds after the last poll a client still counts as reading."""
+_MAX_TEXT = 256
+_MAX_NODES = 2_048
 
 
 class EventReporter:
-    """Follows one node from now on, until `close`."""
+    """Logs the events of one node until `close` is called."""
 
     def __init__(self, node: Host, services: Services) -> None:
         self._kernel = node.kernel
@@ -48,7 +48,7 @@ class EventReporter:
         self._log = EventLog(int(wall_time() * 1e6))
         self._began = now()
         self._states: dict[str, tuple[int, State, float]] = {}  # incarnation, state, since when
-        self._nodes: OrderedDict[str, int] = OrderedDict()  # incarnations of the nodes that were linked last
+        self._nodes: OrderedDict[str, int] = OrderedDict()  # incarnations of the most recently linked nodes
         self._stop_ring_changes: Callable[[], None] | None = None
         self._read_at = 0.0
         of_member: Callable[[Any], object] = self._member
@@ -69,13 +69,13 @@ class EventReporter:
 
     # -- reading
 
-    async def poll(self, asker: Asker, cursor: int | None, wait: float) -> Page:
+    async def poll(self, client: ClientId, cursor: int | None, wait: float) -> Page:
         """Return the events after a cursor, as `EventLog.poll` does."""
         self._read_at = now()
-        return await self._log.poll(asker, cursor, wait)
+        return await self._log.poll(client, cursor, wait)
 
     def start_reading(self) -> bool:
-        """Log `RingChanged` from now on; return whether it was not logged before."""
+        """Start logging `RingChanged`. Return False if it was already being logged."""
         self._read_at = now()
         if self._stop_ring_changes is not None:
             return False
@@ -94,7 +94,7 @@ class EventReporter:
             self._stop_ring_changes = None
 
     def since(self, member: Member) -> float:
-        """Return for how many seconds a member has had its state, as far as this run of the node knows."""
+        """Return how many seconds a member has been in its state, counting at most from this node's start."""
         incarnation, state, at = self._states.get(member.name, (0, None, self._began))
         is_known = (incarnation, state) == (member.node.incarnation, member.state)
         return now() - (at if is_known else self._began)
@@ -129,11 +129,11 @@ class EventReporter:
     def _link_up(self, event: LinkUp) -> None:
         peer = event.peer
         link = self._kernel.links.get(peer.name)
-        if link is None or link.peer.incarnation != peer.incarnation:  # a client's
+        if link is None or link.peer.incarnation != peer.incarnation:  # a link to a client
             return
         self._nodes[peer.name] = peer.incarnation
         self._nodes.move_to_end(peer.name)
-        if len(self._nodes) > _MOST_NODES:
+        if len(self._nodes) > _MAX_NODES:
             self._nodes.popitem(last=False)
         self._add("LinkUp", peer)
 
@@ -143,4 +143,4 @@ class EventReporter:
 
 
 def _short(text: str) -> str:
-    return text if len(text) <= _MOST_TEXT else f"{text[: _MOST_TEXT - 3]}..."
+    return text if len(text) <= _MAX_TEXT else f"{text[: _MAX_TEXT - 3]}..."

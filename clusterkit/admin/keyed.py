@@ -1,4 +1,4 @@
-"""List the actors by key of one class, on all members that hold it."""
+"""List the actors by key of one class, on all members that host the class."""
 
 import asyncio
 from typing import Any
@@ -8,21 +8,21 @@ from clusterkit.errors import CallError
 from clusterkit.keyed.holder import ClassHolder
 from clusterkit.keyed.owners import SERVER_PREFIX
 
-_PATIENCE = 3.0  # seconds for the answer of a member
-_ROW = 2_400  # bytes of a key with its figures or its error, at most
+_TIMEOUT = 3.0  # seconds to wait for a member's reply
+_ROW = 2_400  # maximum bytes for one key with its figures or its error
 
 
 async def describe_class(node: Host, name: str, limit: int) -> dict[str, Any]:
-    """Describe the ``limit`` busiest keys of each holder, or as many as fit into a message; and name all classes."""
+    """Describe each host's ``limit`` busiest keys, or as many as fit into a message, and list all classes."""
     members = node.ring.members
     classes = {
-        key.removeprefix(SERVER_PREFIX) for each in members for key in each.meta if key.startswith(SERVER_PREFIX)
+        key.removeprefix(SERVER_PREFIX) for member in members for key in member.meta if key.startswith(SERVER_PREFIX)
     }
-    holders = [each.name for each in members if SERVER_PREFIX + name in each.meta]
+    holders = [member.name for member in members if SERVER_PREFIX + name in member.meta]
     limit = min(limit, node.kernel.config.message_limit // (2 * _ROW * max(1, len(holders))))
 
     async def report(member: str) -> dict[str, Any]:
-        holder = node.ref(ClassHolder, SERVER_PREFIX + name, on=member).with_(timeout=_PATIENCE)
+        holder = node.ref(ClassHolder, SERVER_PREFIX + name, on=member).with_(timeout=_TIMEOUT)
         try:
             return {"member": member, **await holder.call(ClassHolder.report, limit)}
         except CallError as error:

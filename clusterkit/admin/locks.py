@@ -1,4 +1,4 @@
-"""List the locks of the ring, and free one."""
+"""List the ring's locks, release one by force, or readmit a voter."""
 
 from typing import Any
 
@@ -9,10 +9,10 @@ from clusterkit.wire.payload import encode
 async def describe_locks(
     locks: Locks, message_limit: int, free: str | None = None, admit: str | None = None
 ) -> dict[str, Any]:
-    """Describe the locks that are held and the jobs that are done, by name, as many as fit into half of a message.
+    """Describe the held locks and finished run-once jobs by name, as many as fit into half a message.
 
-    With ``free`` its holders lose that lock first, or the job is forgotten. ``freed`` is the number of holders, and
-    ``was`` what the lock was before: "held", "done" or "free". With ``admit`` a voter that lost its file is let in first.
+    With ``free``, first take that lock from its holders, or forget that job. ``freed`` is the number of holders, and
+    ``was`` is the previous state: "held", "done" or "free". With ``admit``, first readmit a voter that lost its file.
     """
     admitted = None if admit is None else await locks.admit(admit)
     was = None if free is None else await locks.state(free)

@@ -1,7 +1,8 @@
-"""The metrics of one node, as plain values; `clusterkit.metrics` gives them to Prometheus.
+"""The metrics of one node as plain values. `clusterkit.metrics` exports them to Prometheus.
 
-Rules: reading costs what is shown, and a pass over the queue lengths of all actors. What the node does not count already is
-counted from the first reading on, because that costs each call a microsecond or two.
+The cost of a reading is proportional to its output, plus one pass over the queue lengths of all actors. Figures that
+the node does not count anyway are collected only after the first reading, because they add a microsecond or two to
+every call.
 """
 
 from bisect import bisect_left
@@ -22,16 +23,16 @@ from clusterkit.topics.topics import Topics
 from clusterkit.wire.proof import Role
 
 Sample = list[Any]
-"""The values of the labels, and the value; of a histogram the number of values in each bucket, and their sum."""
+"""The label values followed by the value. A histogram's value is the count in each bucket followed by the sum."""
 
-_MOST_HANDLERS = 500  # with metrics of their own
-_OTHERS = ("other", "other")  # the labels of all further ones
+_MAX_HANDLERS = 500  # handlers that get their own metrics
+_OTHERS = ("other", "other")  # the labels shared by all further handlers
 _OUTCOMES: Final = {
     OK: "ok",
     CONFLICT: "conflict",
     STALE: "stale_token",
     SILENT: "no_quorum",
-}  # of operations of a store
+}  # outcomes of store operations
 _COUNTERS: Final = {  # by their names in `Host.stats`
     "handled": "clusterkit_messages_handled_total",
     "expired": "clusterkit_calls_expired_total",
@@ -48,7 +49,7 @@ _COUNTERS: Final = {  # by their names in `Host.stats`
 
 
 class MeasuredNode(Host, Protocol):
-    """What the metrics need of a `clusterkit.node.Node`."""
+    """The parts of `clusterkit.node.Node` that the metrics read. This layer cannot import `Node` itself."""
 
     @property
     def topic(self) -> Topics:
@@ -87,7 +88,7 @@ class Metrics:
         self._stalled = 0.0  # seconds
 
     def begin(self) -> None:
-        """Measure calls and blocked loops from now on."""
+        """Start measuring calls and event loop stalls."""
         if not self._has_begun:
             self._has_begun = True
             self._node.kernel.telemetry.timer = self._called
@@ -96,7 +97,7 @@ class Metrics:
     def _called(self, kind: str, handler: str, seconds: float, outcome: str) -> None:
         which = kind, handler
         if (calls := self._calls.get(which)) is None:
-            which = which if len(self._calls) < _MOST_HANDLERS else _OTHERS
+            which = which if len(self._calls) < _MAX_HANDLERS else _OTHERS
             calls = self._calls.setdefault(which, _Calls())
         calls.buckets[bisect_left(BUCKETS, seconds)] += 1
         calls.seconds += seconds

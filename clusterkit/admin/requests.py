@@ -1,7 +1,6 @@
-"""Commands for which this node asks other members, concurrently and with a timeout.
+"""Commands for which this node queries other members, concurrently and with a timeout.
 
-Members that do not answer in time are named. The commands run as tasks of the command server, so that it
-keeps answering, and end with it.
+The result names the members that did not answer in time. These commands run as tasks of the command server.
 """
 
 import asyncio
@@ -22,9 +21,9 @@ from clusterkit.runtime import now, until
 from clusterkit.wire.payload import encode
 
 _PING = 1.0  # seconds
-_GONE = 1.0  # seconds to hear that a member has left, after its link was closed
-_HEAD = 1_024  # bytes of an answer besides the views
-_MOST_WHY = 256
+_GONE = 1.0  # seconds to wait for the news that a member has left, after its link closed
+_HEAD = 1_024  # bytes reserved for the rest of a reply that contains views
+_MAX_WHY = 256
 
 
 class Others:
@@ -35,14 +34,14 @@ class Others:
         self._ring = ring
 
     async def ask(self, node: NodeId, command: str, args: Iterable[Any] = (), timeout: float = 2.0) -> Any:
-        """Call the command server of any node; raises what that raises, or a `CallError`."""
+        """Call the command server of any node. Raises the command's error, or a `CallError`."""
         there = None if node.name == self._kernel.id.name else node
         return await self._kernel.call(Address(there, COMMAND_SERVER), command, tuple(args), {}, timeout)
 
     # -- round trips
 
     async def round_trips(self) -> dict[str, float]:
-        """Ping all members that are up, for one second; return the times of those that answered, in seconds."""
+        """Ping all members that are up, and return the round-trip seconds of those that answer within a second."""
         up = [member.node for member in self._ring.members if not member.is_out and member.name != self._kernel.id.name]
         times = await asyncio.gather(*(self._round_trip(node) for node in up))
         return {node.name: time for node, time in zip(up, times, strict=True) if time is not None}
@@ -57,12 +56,12 @@ class Others:
     # -- views
 
     async def check(self, timeout: float) -> dict[str, Any]:
-        """Collect the views of all members, and the reasons of those that gave none. Members that are down are asked too."""
+        """Collect the view of every member, even one that is down, or the reason why it gave none."""
         me = self._kernel.id.name
         others = [node for node in self._ring.nodes if node.name != me]
         answers = await asyncio.gather(*(self._view(node, timeout) for node in others))
-        views = [describe_view(self._kernel, self._ring), *(each for each in answers if isinstance(each, dict))]
-        silent = {node.name: each for node, each in zip(others, answers, strict=True) if isinstance(each, str)}
+        views = [describe_view(self._kernel, self._ring), *(view for view in answers if isinstance(view, dict))]
+        silent = {node.name: why for node, why in zip(others, answers, strict=True) if isinstance(why, str)}
         views.sort(key=lambda view: str(view["name"]))
         return self._fitting({"views": views, "silent": silent})
 
@@ -73,20 +72,20 @@ class Others:
         except CallTimeout:
             return f"no answer within {timeout:g} s"
         except NodeDown as error:
-            return f"down: {error.reason}"[:_MOST_WHY]
+            return f"down: {error.reason}"[:_MAX_WHY]
         except Exception as error:  # noqa: BLE001 - whatever it raised, it gave no view
-            return f"{type(error).__name__}: {error}"[:_MOST_WHY]
+            return f"{type(error).__name__}: {error}"[:_MAX_WHY]
         if not isinstance(view, dict) or view.get("name") != node.name or not {"members", "reaches"} <= view.keys():
-            return "answers what cannot be read"
+            return "sent an invalid reply"
         return view
 
     def _fitting(self, checked: dict[str, Any]) -> dict[str, Any]:
-        """Fold the views of a large ring until they fit into one message: see `fold`."""
-        most = self._kernel.config.message_limit - _HEAD
+        """Shorten the views of a large ring with `fold` until they fit into one message."""
+        limit = self._kernel.config.message_limit - _HEAD
         views = checked["views"]
         for fitting in (lambda: views, lambda: fold(views), lambda: fold(views, whole=1)):
             checked["views"] = fitting()
-            if len(encode(checked)) <= most:
+            if len(encode(checked)) <= limit:
                 break
         return checked
 
@@ -95,21 +94,20 @@ class Others:
         there = await self.ask(member_named(self._ring, name), "view")
         return {"here": describe_view(self._kernel, self._ring), "there": there}
 
-    # -- through this node
+    # -- forwarding
 
     async def through(self, name: str, command: str, args: list[Any], timeout: float) -> Any:
-        """Forward a command to the command server of a member; raises what that raises, `UnknownNode`, `CallError`."""
+        """Forward a command to a member. Raises the command's error, `UnknownNode` or `CallError`."""
         if command == "through":
-            raise UsageError("a command goes through one node: ask that node, or the member itself")
+            raise UsageError("a command can be forwarded only once: send it to the member or through one other node")
         node = member_named(self._ring, name)
         try:
             return await self.ask(node, command, args, timeout)
         except NodeDown as error:
             if command != "leave" or error.executed == "no" or not await self._has_gone(node.name):
                 raise
-            return (
-                describe_node(node) | dict.fromkeys(("version", "uptime", "at")) | {"ring": ""}
-            )  # it has left, and closed the link
+            # The member closed the link because it left, as requested.
+            return describe_node(node) | dict.fromkeys(("version", "uptime", "at")) | {"ring": ""}
 
     async def _has_gone(self, name: str) -> bool:
         """Check whether this node sees, now or within a second, that a member has left the ring."""
@@ -130,21 +128,22 @@ class Others:
 
 
 def fold(views: list[dict[str, Any]], *, whole: int | None = None) -> list[dict[str, Any]]:
-    """Shorten views: ``reaches`` keeps only False, and equal ``members`` are None, with the name of the first such view in ``same``.
+    """Shorten views by removing what can be inferred.
 
-    At most ``whole`` views keep their ``members``; in further ones ``same`` is None too.
+    ``reaches`` keeps only its False entries. If ``members`` repeats an earlier view, it becomes None and ``same`` names
+    that view. At most ``whole`` views keep their ``members``; in the remaining ones ``same`` is None too.
 
     >>> views = [{"name": name, "members": {"a": 1}, "reaches": {"a": name == "a", "b": True}} for name in "ab"]
     >>> fold(views)[1]
     {'name': 'b', 'members': None, 'reaches': {'a': False}, 'same': 'a'}
     """
-    said: list[dict[str, Any]] = []
+    distinct: list[dict[str, Any]] = []
     folded: list[dict[str, Any]] = []
     for view in views:
         reaches = {name: reached for name, reached in view["reaches"].items() if not reached}
-        like = next((each for each in said if each["members"] == view["members"]), None)
-        if like is None and (whole is None or len(said) < whole):
-            said.append(view)
+        like = next((earlier for earlier in distinct if earlier["members"] == view["members"]), None)
+        if like is None and (whole is None or len(distinct) < whole):
+            distinct.append(view)
             folded.append(view | {"reaches": reaches})
         else:
             same = like["name"] if like is not None else None

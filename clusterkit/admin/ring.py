@@ -1,8 +1,8 @@
-"""Commands about the ring that need no other member: key shares and owners, and changes."""
+"""Ring commands that this node answers by itself: key shares, key owners and membership changes."""
 
 from typing import Any
 
-from clusterkit.admin.arguments import MOST_NAMES
+from clusterkit.admin.arguments import MAX_NAMES
 from clusterkit.admin.views import describe_member, describe_node, digests
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import EmptyRing, UnknownNode, UsageError
@@ -11,15 +11,15 @@ from clusterkit.gossip.ring import GossipRing
 from clusterkit.hashring.ring import HashRing
 from clusterkit.kernel.kernel import Kernel
 
-_MOST_TREE = 1 << 16  # tokens: entries of the longest list that a message may hold
+_MAX_TREE = 1 << 16  # tokens; the longest list that a message may contain
 _REPLICAS = 3
 _FEW = 16  # members
-_LEAVE = 2.0  # seconds for each step of leaving, at the most
-_LAST = 2.5  # seconds of the caller's timeout for closing links and for the answer
+_LEAVE = 2.0  # maximum seconds for each step of leaving
+_LAST = 2.5  # seconds of the caller's timeout that are reserved for closing links and replying
 
 
 class Shares:
-    """The key share of each member; computed again only after a change of the ring, in O(tokens)."""
+    """Each member's share of the keys. It is recomputed, in O(tokens), only after the ring changes."""
 
     def __init__(self, ring: GossipRing) -> None:
         self._ring = ring
@@ -28,7 +28,7 @@ class Shares:
 
     @property
     def hashes(self) -> HashRing[str]:
-        """The present hash ring of the members' names, with the same tokens as the ring."""
+        """The current hash ring of the members' names, with the same tokens as the gossip ring."""
         self.get()
         return self._hashes
 
@@ -41,7 +41,7 @@ class Shares:
         return self._shares
 
     def _follow(self, changed: list[str], weights: dict[str, int]) -> None:
-        if len(changed) > _FEW:  # for many changes a new ring costs a quarter
+        if len(changed) > _FEW:  # with many changes, building a new ring is about four times faster
             self._hashes = HashRing(weights)
             return
         for name in changed:
@@ -72,7 +72,7 @@ def shares_of(ring: HashRing[str]) -> dict[str, float]:
 
 
 def describe_ring(kernel: Kernel, ring: GossipRing, shares: Shares, *, full: bool) -> dict[str, Any]:
-    """Describe the ring as this node sees it, with ``full`` every token. Raises `UsageError` if there are too many tokens."""
+    """Describe the ring as this node sees it. ``full`` adds every token, or raises `UsageError` if too many."""
     members, hashes = ring.members, shares.hashes
     described = {
         "ring": ring.id,
@@ -88,8 +88,8 @@ def describe_ring(kernel: Kernel, ring: GossipRing, shares: Shares, *, full: boo
     }
     if not full:
         return described
-    if hashes.size > _MOST_TREE:
-        raise UsageError(f"the ring has {hashes.size} tokens, more than the {_MOST_TREE} that one answer takes")
+    if hashes.size > _MAX_TREE:
+        raise UsageError(f"the ring has {hashes.size} tokens, but a reply can hold at most {_MAX_TREE}")
     return described | {"tree": [[f"{token:016x}", name] for token, name in hashes]}
 
 
@@ -117,7 +117,7 @@ def describe_balance(ring: GossipRing, shares: Shares) -> dict[str, Any]:
 
 
 def member_named(ring: GossipRing, name: str) -> NodeId:
-    """Return the member of a name; raises `UnknownNode`."""
+    """Return the member with this name; raises `UnknownNode`."""
     if (node := ring.get(name)) is None:
         raise UnknownNode(f"no member is named {name.partition('@')[0]!r}")
     return node
@@ -128,9 +128,9 @@ def member_named(ring: GossipRing, name: str) -> NodeId:
 
 async def insert(ring: GossipRing, nodes: list[str], weight: int | None) -> list[dict[str, Any]]:
     """Add nodes to the ring; return all members."""
-    if len(ring) + len(nodes) > MOST_NAMES:
+    if len(ring) + len(nodes) > MAX_NAMES:
         raise UsageError(
-            f"{len(ring)} members and {len(nodes)} more: commands make rings with at most {MOST_NAMES} members"
+            f"cannot add {len(nodes)} nodes to {len(ring)} members: at most {MAX_NAMES} members are allowed"
         )
     await ring.insert(*nodes, weight=weight)
     return [describe_member(member) for member in ring.members]
@@ -149,5 +149,5 @@ async def remove(ring: GossipRing, names: list[str]) -> list[dict[str, Any]]:
 
 
 async def leave(ring: GossipRing, left: float, *, force: bool) -> None:
-    """Leave the ring within the ``left`` seconds of the caller's timeout; with ``force``, do not wait for the other members."""
+    """Leave the ring within ``left`` seconds. With ``force``, do not wait for the other members."""
     await ring.leave(0.0 if force else min(_LEAVE, max(0.1, (left - _LAST) / 3)))

@@ -14,22 +14,22 @@ from clusterkit.kernel.events import Refused
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.runtime import now
 
-_ARRIVED = 1.0  # seconds to hear whether a cast arrived
+_ARRIVED = 1.0  # seconds to wait for confirmation that a cast arrived
 _REFUSALS: Mapping[str, tuple[type[CallError], str]] = {
-    "no_server": (NoSuchServer, "there is no actor of this name"),
+    "no_server": (NoSuchServer, "there is no actor with this name"),
     "mailbox_full": (MailboxFull, "its mailbox is full"),
 }
-_ENDED = (ServerDown, "it has ended")
+_ENDED = (ServerDown, "the actor has stopped")
 
 
 def checked_arguments(data: Any, args: Any, kwargs: Any) -> tuple[Sequence[Any], Mapping[str, Any]]:
-    """Return the arguments for a handler: ``data`` alone unless ``args`` or ``kwargs`` are given. Raises `ConfigError`."""
+    """Return a handler's arguments: ``args`` and ``kwargs`` if given, otherwise ``data``. Raises `ConfigError`."""
     if args is None and kwargs is None:
         return [data], {}
     if not isinstance(args, list | None):
         raise ConfigError(f"args is {show(args)}: it must be a list")
     if not isinstance(kwargs, dict | None) or not all(isinstance(name, str) for name in kwargs or ()):
-        raise ConfigError(f"kwargs is {show(kwargs)}: it must be a map with names")
+        raise ConfigError(f"kwargs is {show(kwargs)}: it must be a map with string keys")
     return args or [], kwargs or {}
 
 
@@ -43,7 +43,7 @@ async def call_actor(
     try:
         value = await ref.call(event, *args, **kwargs)
         answer: dict[str, Any] = {"ok": True, "value": value if here is None else plain_result(here, event, value)}
-    except Exception as error:  # noqa: BLE001 - what the server raised is its answer
+    except Exception as error:  # noqa: BLE001 - the actor's error is returned as data
         answer = _failure_data(error)
     return answer | {"seconds": now() - started}
 
@@ -51,23 +51,25 @@ async def call_actor(
 async def cast_to_actor(
     node: Host, on: str, server: str, event: str, args: Sequence[Any], kwargs: Mapping[str, Any], timeout: float
 ) -> dict[str, Any]:
-    """Cast to an actor on a member, and report whether the message ``arrived``; False if the member has not confirmed it yet."""
+    """Cast to an actor on a member. In the result, ``arrived`` is False if the member has not confirmed it yet."""
     started = now()
     refused: list[Refused] = []
-    end = node.kernel.events.on(Refused, lambda event: refused.append(event) if _concerns(event, on, server) else None)
+    unsubscribe = node.kernel.events.on(
+        Refused, lambda event: refused.append(event) if _concerns(event, on, server) else None
+    )
     send: Any = node.ref(GenServer, server, on=on).with_(timeout=timeout).cast
     try:
         await send(event, *args, **kwargs)
         arrived = await _has_answered(node, on, min(timeout, _ARRIVED))
-        await asyncio.sleep(0)  # a refusal that came with the answer is reported now
+        await asyncio.sleep(0)  # lets a refusal that arrived with the ping's reply be reported
         if refused:
             kind, why = _REFUSALS.get(refused[0].reason, _ENDED)
             raise kind(why, node=refused[0].node, target=server)
         answer: dict[str, Any] = {"ok": True, "arrived": arrived}
-    except Exception as error:  # noqa: BLE001 - why it did not arrive is the answer
+    except Exception as error:  # noqa: BLE001 - the delivery error is returned as data
         answer = _failure_data(error)
     finally:
-        end()
+        unsubscribe()
     return answer | {"seconds": now() - started}
 
 
@@ -76,7 +78,7 @@ def _concerns(event: Refused, on: str, server: str) -> bool:
 
 
 async def _has_answered(node: Host, on: str, timeout: float) -> bool:
-    """Check that a member answers a ping sent after the cast: then it has the cast too, because messages arrive in order."""
+    """Ping the member after a cast. Messages arrive in order, so a reply proves that the cast arrived."""
     with suppress(ClusterError):
         await node.ref(GenServer, COMMAND_SERVER, on=on).with_(timeout=timeout).call("ping")
         return True

@@ -1,16 +1,15 @@
-"""The command server: the commands that a client of a node can call.
+"""The command server, which answers the requests of administrative clients such as the command line.
 
-It is an actor named ``clusterkit.command`` on every node, and the only one that a client (role 2 of the
-handshake) reaches. The command line is such a client. For commands about all members, the command servers
-call each other.
+Every node runs it as an actor named ``clusterkit.command``. It is the only actor that a client (role 2 in the
+handshake) can reach, so other actors need not guard against clients. When a command concerns all members, the
+command servers call each other.
 
-Rules: a reply has plain msgpack types; arguments are checked before anything happens; commands that wait run
-as tasks, so that the server keeps answering. Their time and their number, in total and for each client, are
-bounded, and they end with the server. A change of the ring continues if its client disconnects.
+Replies contain only plain msgpack types, and arguments are checked before anything happens. A command that has to wait
+runs as a task, so that the server keeps answering. These tasks are limited in duration and in number (per client and
+in total), and are cancelled when the server stops. A change to the ring continues even if its client disconnects.
 
-Clients reach no other actor, so none has to guard itself against them. ``ask`` returns the error of the
-actor that it called as a value: raised, it would look like an error of the question. `Node.ping` calls
-this server, since a connection answers also when no actor can run.
+``ask`` returns the called actor's error as a value, because a raised error would look like a failure of the request
+itself. `Node.ping` calls this server because a connection can still respond when no actor is able to run.
 """
 
 import asyncio
@@ -25,7 +24,7 @@ from clusterkit.actors.signals import TimerFired
 from clusterkit.admin import caches as command_caches
 from clusterkit.admin import ring as command_ring
 from clusterkit.admin.arguments import (
-    MOST_NAMES,
+    MAX_NAMES,
     checked_count,
     checked_flag,
     checked_text,
@@ -33,7 +32,7 @@ from clusterkit.admin.arguments import (
     checked_wait,
     show,
 )
-from clusterkit.admin.event_log import Asker, Page
+from clusterkit.admin.event_log import ClientId, Page
 from clusterkit.admin.events import READ_FOR, EventReporter
 from clusterkit.admin.keyed import describe_class
 from clusterkit.admin.locks import describe_locks
@@ -67,13 +66,13 @@ from clusterkit.topics.topics import Topics
 Answer = dict[str, Any]
 
 _READERS = "readers"  # the tag of a timer
-_MOST_ASKED, _MOST_ASKED_EACH = 1_024, 128  # waiting commands, of all clients and of one
-_MOST_WAIT = 4.0  # seconds for an event
-_MOST_CHECK, _MOST_ASK = 10.0, 300.0  # seconds
-_MOST_JOIN = 10.0
-_MOST_PERIOD = 7 * 86_400.0
-_ROOM = 0.5  # seconds of the caller's timeout for the answer
-_MOST_KEY = 64 << 10  # characters
+_MAX_PENDING, _MAX_PENDING_PER_CLIENT = 1_024, 128  # waiting commands, of all clients and of one
+_MAX_WAIT = 4.0  # seconds to wait for an event
+_MAX_CHECK, _MAX_ASK = 10.0, 300.0  # seconds
+_MAX_JOIN = 10.0
+_MAX_PERIOD = 7 * 86_400.0
+_ROOM = 0.5  # seconds of the caller's timeout that are reserved for sending the reply
+_MAX_KEY = 64 << 10  # characters
 
 
 class CommandServer(GenServer):
@@ -88,7 +87,7 @@ class CommandServer(GenServer):
         self._services: Services = self.node.services
         self._topics: Topics = self.node.topic
         self._began = now()
-        self._asked: dict[asyncio.Task[None], Asker] = {}
+        self._pending: dict[asyncio.Task[None], ClientId] = {}
         self._others = Others(kernel, ring)
         self._shares = command_ring.Shares(ring)
         self._reporter = EventReporter(node, self._services)
@@ -97,12 +96,12 @@ class CommandServer(GenServer):
         self.metrics_of_node = Metrics(self.node)
 
     async def terminate(self, reason: object) -> None:  # noqa: ARG002
-        """Stop logging events, and end the watches. Waiting callers get `ServerDown`."""
+        """Stop logging events and close the watches. Callers that are still waiting get `ServerDown`."""
         self._reporter.close()
         await self._stores.aclose()
 
     def handle_info(self, info: Any) -> Any:
-        """Check after a minute whether events are still read."""
+        """Check once a minute whether any client is still reading events."""
         if info != TimerFired(_READERS):
             return super().handle_info(info)
         if self._reporter.is_read:
@@ -114,26 +113,29 @@ class CommandServer(GenServer):
     # -- commands that wait
 
     def _answer_with(self, work: Coroutine[Any, Any, Any]) -> NoReturn:
-        """Answer with the result of ``work``, until the caller's deadline."""
+        """Reply with the result of ``work``, which is cancelled at the caller's deadline."""
         self._run(work, is_change=False)
 
     def _change(self, work: Coroutine[Any, Any, None]) -> NoReturn:
-        """Answer when a change is made; it continues after the caller's deadline."""
+        """Reply when the change is complete. It keeps running even after the caller's deadline."""
         self._run(work, is_change=True)
 
     def _run(self, work: Coroutine[Any, Any, Any], *, is_change: bool) -> NoReturn:
-        """Run ``work`` as a task. The end of the server does not wait for it, as it would for a deferred reply.
+        """Run ``work`` as a task. Unlike a deferred reply, the task does not delay the server's shutdown.
 
-        Raises `MailboxFull` if too many commands wait, of this caller or in total.
+        Raises `MailboxFull` if too many commands are pending, either from this caller or in total.
         """
         frm, me = self.caller, _client_of(self.caller)
-        mine = sum(asker == me for asker in self._asked.values())
-        if mine >= _MOST_ASKED_EACH or len(self._asked) >= _MOST_ASKED:
+        mine = sum(client == me for client in self._pending.values())
+        if mine >= _MAX_PENDING_PER_CLIENT or len(self._pending) >= _MAX_PENDING:
             work.close()
-            raise MailboxFull(f"{frm.peer.name} waits for {mine} answers, all for {len(self._asked)}: no more at once")
+            raise MailboxFull(
+                f"too many pending requests: {mine} from {frm.peer.name} and {len(self._pending)} in total; "
+                "wait for some of them to finish"
+            )
         task = self.create_task(self._answer(frm, work, is_change=is_change))
-        self._asked[task] = me
-        task.add_done_callback(lambda done: self._asked.pop(done, None))
+        self._pending[task] = me
+        task.add_done_callback(lambda done: self._pending.pop(done, None))
         task.add_done_callback(lambda _: work.close())  # the task may end before it starts
         raise NoReply
 
@@ -149,7 +151,7 @@ class CommandServer(GenServer):
     def _time_left(self) -> float:
         """Return the seconds until the caller's deadline."""
         deadline = self.caller.deadline
-        return _MOST_JOIN if deadline is None else max(0.0, deadline - now())
+        return _MAX_JOIN if deadline is None else max(0.0, deadline - now())
 
     # -- this node and its ring
 
@@ -164,7 +166,7 @@ class CommandServer(GenServer):
 
     @call
     async def members(self, rtt: bool = False) -> list[Answer]:
-        """List the members, with their states as this node sees them; with ``rtt`` it pings them first."""
+        """List the members and their states as this node sees them. With ``rtt``, ping them first."""
         if checked_flag(rtt, "rtt"):
             self._answer_with(self._members_with_round_trips())
         return self._describe_members({})
@@ -214,40 +216,40 @@ class CommandServer(GenServer):
 
     @call
     async def inspect(self, full: bool = False) -> Answer:
-        """Describe the hash ring; with ``full`` all its tokens."""
+        """Describe the hash ring. With ``full``, include all its tokens."""
         return command_ring.describe_ring(self._kernel, self._ring, self._shares, full=checked_flag(full, "full"))
 
     @call
     async def owner(self, key: str | bytes, n: int = 3) -> Answer:
         """List the first ``n`` owners of a key."""
         if not isinstance(key, bytes):
-            checked_text(key, "key", _MOST_KEY)
-        return command_ring.describe_owner(self._ring, key, checked_count(n, "n", MOST_NAMES))
+            checked_text(key, "key", _MAX_KEY)
+        return command_ring.describe_owner(self._ring, key, checked_count(n, "n", MAX_NAMES))
 
     @call
     async def balance(self) -> Answer:
-        """Compare the key shares of the members with the ideal."""
+        """Compare each member's share of the keys with its ideal share."""
         return command_ring.describe_balance(self._ring, self._shares)
 
     # -- changes of the ring
 
-    @call(timeout=_MOST_JOIN)
+    @call(timeout=_MAX_JOIN)
     async def join(self, ring: str, seeds: list[str] = [], timeout: float | None = None) -> Answer:  # noqa: B006 - never changed
         """Join a ring, as `GossipRing.join` does, within the caller's timeout."""
         checked_text(ring, "ring id")
         seeds = checked_texts(seeds, "seeds")
         self._change(self._ring.join(ring, seeds, self._change_time(timeout)))
 
-    @call(timeout=_MOST_JOIN)
+    @call(timeout=_MAX_JOIN)
     async def meet(self, address: str, timeout: float | None = None) -> Answer:
-        """Merge the ring with that of the node at an address."""
+        """Merge this node's ring with the ring of the node at ``address``."""
         self._change(self._ring.meet(checked_text(address, "address"), self._change_time(timeout)))
 
     def _change_time(self, timeout: float | None) -> float:
         left = max(0.1, self._time_left() - _ROOM)
-        return min(_MOST_JOIN, left if timeout is None else max(0.1, checked_wait(timeout, "timeout", left)))
+        return min(_MAX_JOIN, left if timeout is None else max(0.1, checked_wait(timeout, "timeout", left)))
 
-    @call(timeout=_MOST_JOIN)
+    @call(timeout=_MAX_JOIN)
     async def leave(self, force: bool = False) -> Answer:
         """Leave the ring; with ``force``, do not wait for the other members."""
         force = checked_flag(force, "force")
@@ -270,17 +272,17 @@ class CommandServer(GenServer):
         """Remove members from the ring; return the others."""
         return await command_ring.remove(self._ring, checked_texts(names, "names"))
 
-    # -- what the members see
+    # -- the members' views of the ring
 
     @call
     async def view(self) -> Answer:
         """Return this node's view of the ring, and its open links."""
         return describe_view(self._kernel, self._ring)
 
-    @call(timeout=_MOST_CHECK)
+    @call(timeout=_MAX_CHECK)
     async def check(self, timeout: float = 2.0) -> Answer:
         """Collect the views of all members, and name those that do not answer within ``timeout`` seconds."""
-        self._answer_with(self._others.check(max(0.05, checked_wait(timeout, "timeout", _MOST_CHECK))))
+        self._answer_with(self._others.check(max(0.05, checked_wait(timeout, "timeout", _MAX_CHECK))))
 
     @call
     async def diff(self, node: str) -> Answer:
@@ -292,22 +294,22 @@ class CommandServer(GenServer):
         """Forward a command to another member's command server, and return its answer or error."""
         if not isinstance(args, list):
             raise ConfigError(f"args is {show(args)}: it must be a list")
-        within = max(0.05, checked_wait(timeout, "timeout", _MOST_ASK))
+        within = max(0.05, checked_wait(timeout, "timeout", _MAX_ASK))
         self._answer_with(
             self._others.through(checked_text(node, "node"), checked_text(command, "command"), args, within)
         )
 
-    # -- what runs here
+    # -- this node's actors, links and counters
 
     @call
     async def status(self, period: float = 600.0) -> Answer:
-        """Report the present problems of this node, and those of the last ``period`` seconds."""
-        rows = self._status.tell(checked_wait(period, "period", _MOST_PERIOD))
+        """Report this node's current problems and any that occurred in the last ``period`` seconds."""
+        rows = self._status.report(checked_wait(period, "period", _MAX_PERIOD))
         return self._describe_self() | {"unreached": describe_unreached(self._kernel, self._ring), "rows": rows}
 
     @call
     async def actors(self, most: int = 1_000) -> list[Answer]:
-        """List the actors of this node; of more than ``most`` the busiest."""
+        """List this node's actors. If there are more than ``most``, list only the busiest."""
         return describe_actors(self._host, checked_count(most, "most", 1_000))
 
     @call
@@ -349,7 +351,7 @@ class CommandServer(GenServer):
         """Call an actor on a member, with ``data`` or with arguments, and return its reply or error as data."""
         if server == COMMAND_SERVER and node == self._kernel.id.name:
             raise UsageError("the command server cannot call itself")
-        within = checked_wait(timeout, "timeout", _MOST_ASK)
+        within = checked_wait(timeout, "timeout", _MAX_ASK)
         self._answer_with(call_actor(self._host, node, server, event, *checked_arguments(data, args, kwargs), within))
 
     @call(timeout=30.0)
@@ -364,21 +366,21 @@ class CommandServer(GenServer):
         kwargs: dict[str, Any] | None = None,
     ) -> Answer:
         """Cast to an actor on a member, with arguments as for `ask`, and report whether the message arrived."""
-        within = checked_wait(timeout, "timeout", _MOST_ASK)
+        within = checked_wait(timeout, "timeout", _MAX_ASK)
         self._answer_with(
             cast_to_actor(self._host, node, server, event, *checked_arguments(data, args, kwargs), within)
         )
 
     @call
     async def topics(self, topic: str | None = None) -> Answer:
-        """List the topics that have subscribers, or those that give their subscribers the messages of one topic."""
+        """List the topics that have subscribers. With ``topic``, list only the subscriptions that match it."""
         if topic is not None:
             checked_text(topic, "topic", MAX_NAME)
         return describe_topics(self._topics, self._kernel.config.message_limit, topic)
 
     @call(timeout=30.0)
     async def locks(self, free: str | None = None, admit: str | None = None) -> Answer:
-        """List the locks of the ring; first take one away from its holders, or let a voter in that has lost its file."""
+        """List the ring's locks, after releasing the lock ``free`` or readmitting the voter ``admit``."""
         names = (
             None if name is None else checked_text(name, what) for name, what in ((free, "free"), (admit, "admit"))
         )
@@ -389,13 +391,13 @@ class CommandServer(GenServer):
     @call
     async def caches(self) -> list[Answer]:
         """List the cache groups of this node, with their counters."""
-        return command_caches.tell_caches(self._host)
+        return command_caches.describe_caches(self._host)
 
     @call(timeout=30.0)
     async def invalidate(
         self, group: str, key: str | None = None, prefix: str | None = None, everything: bool = False
     ) -> Answer:
-        """Drop a key, a prefix or all keys on every node of a group; name the nodes that confirm it by the caller's deadline."""
+        """Invalidate a key, a prefix or all keys of a cache group, and report which nodes confirmed in time."""
         found = command_caches.pick_group(self._host, checked_text(group, "group"))
         everything, left = checked_flag(everything, "everything"), max(0.05, self._time_left() - _ROOM)
         self._answer_with(command_caches.invalidate(found, key, prefix, everything=everything, timeout=left))
@@ -410,17 +412,17 @@ class CommandServer(GenServer):
 
     @call(timeout=30.0)
     async def store(self, command: str, store: str = "", options: dict[str, Any] = {}) -> Answer:  # noqa: B006 - never changed
-        """Get, put, delete, list or watch the keys of a store, or check the copies of all: see `StoreCommands`."""
+        """Run a store command, such as get, put, list, watch or status. See `StoreCommands`."""
         self._answer_with(self._stores.run(command, store, options, max(0.05, self._time_left() - _ROOM)))
 
     # -- events
 
     @call
-    async def events(self, cursor: int | None = None, wait: float = _MOST_WAIT) -> Page:
+    async def events(self, cursor: int | None = None, wait: float = _MAX_WAIT) -> Page:
         """Return the events after a cursor; if there are none, wait up to ``wait`` seconds for the next."""
         if cursor is not None and type(cursor) is not int:
-            raise ConfigError(f"cursor is {show(cursor)}: it must be a number that an earlier answer gave, or None")
-        wait = checked_wait(wait, "wait", _MOST_WAIT)
+            raise ConfigError(f"cursor is {show(cursor)}: it must be the cursor from an earlier reply, or None")
+        wait = checked_wait(wait, "wait", _MAX_WAIT)
         if self._reporter.start_reading():
             self.send_after(READ_FOR, _READERS)
         self._answer_with(self._reporter.poll(_client_of(self.caller), cursor, wait))
@@ -431,26 +433,26 @@ def metrics_of(node: Host) -> Metrics:
     inbox = node.kernel.find(COMMAND_SERVER)
     process = inbox.holder if inbox is not None else None
     if not isinstance(process, Process) or not isinstance(process.actor, CommandServer):
-        raise UsageError(f"node {node.kernel.id.name} is closing: it has no metrics any more")
+        raise UsageError(f"node {node.kernel.id.name} is closing, so its metrics are no longer available")
     return process.actor.metrics_of_node
 
 
 class Commands:
-    """The command server as a capability of its node."""
+    """Starts the command server when a node opens."""
 
     def __init__(self, node: Host) -> None:
         node.spawn(CommandServer(), COMMAND_SERVER)
 
     async def aclose(self) -> None:
-        """Leave the server to the node, which stops it after all other actors."""
+        """Do nothing: the node stops the server itself, after all other actors."""
 
 
-def _client_of(frm: From) -> Asker:
+def _client_of(frm: From) -> ClientId:
     return frm.peer.name, frm.peer.incarnation
 
 
 def _as_join_error(error: Exception) -> Exception:
-    """Convert an `OSError` of this node's dial: the caller would take it for an error of its own connection."""
+    """Convert an `OSError` from this node's connection attempt, which the caller would mistake for its own."""
     if isinstance(error, OSError) and not isinstance(error, ClusterError):
         return JoinError(f"it cannot be reached from this node: {error.strerror or error}")
     return error

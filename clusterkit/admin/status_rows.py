@@ -1,31 +1,48 @@
-"""The rows of ``clusterkit status`` about actors, messages and the event loop. Each has bounded memory."""
+"""The rows of ``clusterkit status`` about actors, messages and the event loop. Each uses bounded memory."""
 
 import re
 from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from clusterkit.actors.host import Host
 from clusterkit.actors.inspection import ActorInfo
 from clusterkit.admin.client import CLIENT_PREFIX
-from clusterkit.admin.status import Problem
 from clusterkit.core.tally import Counted, Tally
 from clusterkit.kernel.events import ActorStopped, DeadLetter
 from clusterkit.kernel.telemetry import LOOP_LAG
 from clusterkit.runtime import now
 
-MOST_KINDS = 64
-"""The maximum of remembered kinds of crashes, of dead letters and of blocked loops, each with a count."""
-_RUN = re.compile(r"""(?<=['"]\])#\d+""")  # of an actor by key, as in Cart['ada']#7
+MAX_KINDS = 64
+"""How many distinct crashes, dead letters and blocked loops are remembered, each with a count."""
+_RUN = re.compile(r"""(?<=['"]\])#\d+""")  # the activation number of an actor by key, as in Cart['ada']#7
 _DETAILS = re.compile(r"""\w*\d[\w.]*|'[^']*'|"[^"]*\"""")
 
 
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """One line of a row. A ``harmless`` problem is printed, but the cluster still counts as healthy."""
+
+    what: str
+    """The actor, message or task that has the problem."""
+
+    why: str
+    count: int = 1
+    """How many times it happened."""
+
+    at: float | None = None
+    """When it last happened, on the clock of `now`; None for an ongoing problem."""
+
+    harmless: bool = False
+
+
 def _without_run(text: str) -> str:
-    """Name actors by key without the number of their run, which changes with every start."""
+    """Remove the activation numbers from the names of actors by key, because they change with every start."""
     return _RUN.sub("", text)
 
 
 def _pattern_of(reason: str) -> str:
-    """Reduce a reason to what its repetitions share.
+    """Replace the numbers and quoted values in a reason, so that repetitions compare equal.
 
     >>> _pattern_of("order 'a7' failed 3 times: again in 1.5 s")
     'order * failed * times: again in * s'
@@ -43,9 +60,10 @@ class _Crash(NamedTuple):
 class Crashes:
     """Actors that crashed, and handlers that do not return.
 
-    A named actor is a problem until an actor of the same name runs, an unnamed one while the crash is recent. An actor
-    by key starts only for a message, so it is a problem while the crash is recent and it has not handled one since. A
-    restarted actor is harmless, and so is a slow handler, which may be meant to be slow.
+    A crashed actor with a name remains a problem until another actor runs under that name. An unnamed one is a problem
+    while the crash is recent. An actor by key starts only when a message arrives, so it is a problem while the crash is
+    recent and it has handled no message since. A restarted actor is harmless, and so is a slow handler, which may be
+    slow on purpose.
     """
 
     name = "actors"
@@ -53,9 +71,10 @@ class Crashes:
 
     def __init__(self, node: Host) -> None:
         self._node = node
-        self._seen = Tally[_Crash](MOST_KINDS)
-        self._missing: dict[str, Counted[_Crash]] = {}  # crashed and not restarted, unless stopped normally since
-        self._failed_keys: dict[str, Counted[_Crash]] = {}  # the same for keys, whose number must not displace those
+        self._seen = Tally[_Crash](MAX_KINDS)
+        # Actors that crashed and were not restarted. Keys are kept apart so that they cannot displace named actors.
+        self._missing: dict[str, Counted[_Crash]] = {}
+        self._failed_keys: dict[str, Counted[_Crash]] = {}
         node.kernel.events.on(ActorStopped, self._stopped)
 
     def _stopped(self, event: ActorStopped) -> None:
@@ -68,32 +87,32 @@ class Crashes:
             return
         if event.crashed and not event.restarted:
             missing[name] = next(iter(self._seen))
-            if len(missing) > MOST_KINDS:
+            if len(missing) > MAX_KINDS:
                 del missing[next(iter(missing))]
         elif event.error is None:  # it was started again, and stopped normally
             missing.pop(name, None)
 
     def problems(self, since: float) -> Iterator[Problem]:
-        """List the crashed actors that do not run, the recent crashes, and the handlers that exceed the call timeout."""
+        """List crashed actors that are still missing, recent crashes, and handlers that exceed the call timeout."""
         actors = self._node.inspect()
         if self._failed_keys:
             for actor in actors:
                 if actor.name is not None and actor.handled:
                     self._failed_keys.pop(_without_run(actor.name), None)
         crashes = {counted.kind: counted for counted in (*self._missing.values(), *self._seen)}
-        for crash, each in sorted(crashes.items(), key=lambda item: -item[1].at):
+        for crash, seen in sorted(crashes.items(), key=lambda item: -item[1].at):
             is_missing = crash.name in self._missing and self._node.whereis(crash.name) is None
-            if each.at >= since or (is_missing and not crash.restarted):
-                is_mended = crash.name is not None and not is_missing and crash.name not in self._failed_keys
-                is_mended = is_mended or crash.restarted
-                state = "crashed and was restarted" if is_mended else "crashed"
-                yield Problem(f"{_who(crash.name, crash.kind)} {state}", each.text, each.count, each.at, is_mended)
+            if seen.at >= since or (is_missing and not crash.restarted):
+                has_recovered = crash.name is not None and not is_missing and crash.name not in self._failed_keys
+                has_recovered = has_recovered or crash.restarted
+                state = "crashed and was restarted" if has_recovered else "crashed"
+                yield Problem(f"{_who(crash.name, crash.kind)} {state}", seen.text, seen.count, seen.at, has_recovered)
         yield from self._hung(actors)
 
     def _hung(self, actors: list[ActorInfo]) -> Iterator[Problem]:
         timeout = self._node.kernel.config.call_timeout
         hung = [actor for actor in actors if (actor.since or 0.0) > timeout]
-        for actor in sorted(hung, key=lambda each: (-each.depth, -(each.since or 0.0))):
+        for actor in sorted(hung, key=lambda actor: (-actor.depth, -(actor.since or 0.0))):
             if not (actor.name or "").startswith("clusterkit."):
                 what = f"{_who(actor.name and _without_run(actor.name), actor.kind)} is stuck in {actor.handler}"
                 yield Problem(what, f"for {actor.since:.0f} s, with {actor.depth} waiting", harmless=True)
@@ -110,24 +129,23 @@ class DeadLetters:
     fine = "none"
 
     def __init__(self, node: Host) -> None:
-        self._seen = Tally[tuple[str, str, str]](MOST_KINDS)
+        self._seen = Tally[tuple[str, str, str]](MAX_KINDS)
         self._here = node.kernel.id.name
         node.kernel.events.on(DeadLetter, self._died)
 
     def _died(self, letter: DeadLetter) -> None:
-        if letter.target != "reply" or not letter.node.name.startswith(
-            CLIENT_PREFIX
-        ):  # the reply to a command that was interrupted
+        is_for_interrupted_command = letter.target == "reply" and letter.node.name.startswith(CLIENT_PREFIX)
+        if not is_for_interrupted_command:
             reason = _without_run(letter.reason)
             self._seen.add((_without_run(letter.target), letter.node.name, _pattern_of(reason)), now(), text=reason)
 
     def problems(self, since: float) -> Iterator[Problem]:
-        """List the recent ones, by target and reason. Reasons that differ only in numbers or quoted values are one."""
-        for each in self._seen:
-            target, node, _ = each.kind
-            if each.at >= since:
+        """List recent dead letters by target and reason, ignoring numbers and quoted values in the reason."""
+        for seen in self._seen:
+            target, node, _ = seen.kind
+            if seen.at >= since:
                 where = f" on {node}" if node != self._here else ""
-                yield Problem(f"message to {target}{where}", each.text, each.count, each.at)
+                yield Problem(f"message to {target}{where}", seen.text, seen.count, seen.at)
 
 
 class BlockedLoops:
@@ -138,7 +156,7 @@ class BlockedLoops:
 
     def __init__(self, node: Host) -> None:
         self._is_watched = node.kernel.config.watchdog is not None
-        self._seen = Tally[tuple[str, str]](MOST_KINDS)
+        self._seen = Tally[tuple[str, str]](MAX_KINDS)
         node.kernel.telemetry.attach(LOOP_LAG, self._lagged)
 
     def _lagged(self, _: str, took: Mapping[str, float], meta: Mapping[str, Any]) -> None:
@@ -147,12 +165,12 @@ class BlockedLoops:
         self._seen.add((who, str(meta["cause"])), now(), took["seconds"])
 
     def problems(self, since: float) -> Iterator[Problem]:
-        """List the recent ones, by the handler or task that blocked the loop."""
+        """List recent stalls by the handler or task that blocked the loop."""
         if not self._is_watched:
             yield Problem("not watched", "Config(watchdog=None)", harmless=True)
-        for each in self._seen:
-            who, cause = each.kind
-            if each.at >= since:
+        for seen in self._seen:
+            who, cause = seen.kind
+            if seen.at >= since:
                 what = "the process" if cause == "stopped" else who
-                verb = "stood still" if cause == "stopped" else "blocked the loop"
-                yield Problem(what, f"{verb} for up to {each.size:.1f} s", each.count, each.at)
+                verb = "was paused" if cause == "stopped" else "blocked the loop"
+                yield Problem(what, f"{verb} for up to {seen.size:.1f} s", seen.count, seen.at)

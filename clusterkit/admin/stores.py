@@ -1,9 +1,10 @@
-"""Commands about the stores of the ring: read and write a key, list keys, follow changes, check the copies.
+"""Store commands: read and write a key, list keys, watch changes and check the replicas.
 
-Rules: values of classes that this node does not know come as plain data, since people read them. No question makes a ring use
-stores, only a write, a watch and a backup do. An answer has half the size of a message, apart from one large value.
+A value whose class this node does not know is returned as plain data, because people read these replies. A read never
+makes a ring start using stores; only a write, a watch or a backup does. A reply fills at most half a message, unless
+it holds a single large value.
 
-A watch stays open on the node between two questions of its client, for ten seconds.
+A watch stays open on the node for ten seconds between two requests from its client.
 """
 
 import asyncio
@@ -40,17 +41,17 @@ OPTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "acknowledge": (),
     **backups.OPTIONS,
 }
-"""The commands, each with its options; all have ``copies`` too."""
+"""The commands, each with its options. All of them also accept ``copies``."""
 
 _MISSING = Item(None, "", exists=False)
-_MOST_KEYS = 1_000  # in one answer
-_MOST_WATCHES = 100
-_MOST_WAIT = 4.0  # seconds for a change
-_IDLE = 10.0  # seconds between two questions
+_MAX_KEYS = 1_000  # in one reply
+_MAX_WATCHES = 100
+_MAX_WAIT = 4.0  # seconds to wait for a change
+_IDLE = 10.0  # seconds between two requests
 
 
 class StoreCommands:
-    """The stores of a node, as clients ask for them."""
+    """Runs the store commands of a node's clients."""
 
     def __init__(self, stores: Stores, message_limit: int) -> None:
         self._stores = stores
@@ -60,10 +61,10 @@ class StoreCommands:
         self._tasks = Tasks("watches of clients")
 
     async def run(self, command: str, name: str, options: Mapping[str, Any], timeout: float) -> Answer:
-        """Run one of the commands on a store. Raises `ConfigError`, and what the store raises."""
+        """Run a command on a store. Raises `ConfigError` or the store's own error."""
         known = OPTIONS.get(checked_text(command, "command"))
         if known is None:
-            raise ConfigError(f"unknown command {show(command)}: a store has {', '.join(OPTIONS)}")
+            raise ConfigError(f"unknown command {show(command)}: the store commands are {', '.join(OPTIONS)}")
         if not isinstance(options, dict):
             raise ConfigError(f"options is {show(options)}: it must be a map")
         if unknown := options.keys() - {*known, "copies"}:
@@ -92,7 +93,9 @@ class StoreCommands:
             return {}
         for name, kind in (("partitions", int), ("members", str), ("replicas", str)):
             if not isinstance(options[name], list | tuple) or not all(type(item) is kind for item in options[name]):
-                raise ConfigError(f"{name} is {show(options[name])}: it must be a list, as the command plan returns it")
+                raise ConfigError(
+                    f"{name} is {show(options[name])}: it must be a list, as returned by the plan command"
+                )
         await self._stores.recover(
             RecoveryPlan(**{name: tuple(items) for name, items in options.items()}), timeout=timeout
         )
@@ -121,21 +124,21 @@ class StoreCommands:
         return {}
 
     async def _list(self, store: Store, prefix: Any, after: Any) -> Answer:
-        """Return the first keys behind ``after``, and whether there are more."""
+        """Return the first keys that sort after ``after``, and whether there are more."""
         items: list[tuple[str, Any]] = []
         room = self._room
         found = store.items(prefix or "", after=after or "")
         if self._stores.may_have_data:
             async for item in found:
                 room -= len(encode(item))
-                if items and (room < 0 or len(items) == _MOST_KEYS):
+                if items and (room < 0 or len(items) == _MAX_KEYS):
                     return {"items": items, "more": True}
                 items.append(item)
         return {"items": items, "more": False}
 
     async def _watch(self, store: Store, prefix: Any, watch: Any, wait: Any) -> Answer:
-        """Return the next events of a watch, which has a number. Begin one if there is no such number, or none is given."""
-        wait = checked_wait(_MOST_WAIT if wait is None else wait, "wait", _MOST_WAIT)
+        """Return the next events of the watch with this number. Start a new watch if the number is unknown."""
+        wait = checked_wait(_MAX_WAIT if wait is None else wait, "wait", _MAX_WAIT)
         events: list[Answer] = []
         if not isinstance(watch, int) or watch not in self._watches:
             events = [describe_event(Resynced())] if watch is not None else []
@@ -143,24 +146,24 @@ class StoreCommands:
         return {"watch": watch, "events": events + await self._watches[watch].read(wait, self._room)}
 
     async def _begin(self, changes: RingWatch) -> int:
-        if len(self._watches) >= _MOST_WATCHES:
-            raise MailboxFull(f"this node has {_MOST_WATCHES} watches of clients: no more at once")
+        if len(self._watches) >= _MAX_WATCHES:
+            raise MailboxFull(f"this node already has {_MAX_WATCHES} watches open for clients: close one first")
         watch = _Watch(changes)
         await watch.stack.enter_async_context(changes)
-        number = int.from_bytes(entropy(6))  # another one than in an earlier run
+        number = int.from_bytes(entropy(6))  # random, so that it differs from the numbers of an earlier incarnation
         self._watches[number] = watch
         self._tasks.spawn(self._end_idle(number, watch), str(number))
         return number
 
     async def _end_idle(self, number: int, watch: "_Watch") -> None:
-        """End a watch when its client has stopped asking."""
+        """Close a watch when its client has stopped polling."""
         async with watch.stack:
-            while (left := watch.asked_at + _IDLE - now()) > 0:  # noqa: ASYNC110 - each question moves the end
+            while (left := watch.asked_at + _IDLE - now()) > 0:  # noqa: ASYNC110 - each request extends the deadline
                 await asyncio.sleep(left)
             del self._watches[number]
 
     async def aclose(self) -> None:
-        """End all watches and exports."""
+        """Close all watches and exports."""
         await self._backups.aclose()
         await self._tasks.aclose()
 
@@ -172,14 +175,14 @@ class _Watch:
         self.stack = AsyncExitStack()
         self.asked_at = now()
         self._changes = changes
-        self._held: list[Answer] = []  # an event that did not fit into the last answer
+        self._held: list[Answer] = []  # an event that did not fit into the last reply
         self._is_synced = False
         self._is_read = False
 
     async def read(self, wait: float, room: int) -> list[Answer]:
-        """Return the next events: what fits until `Synced`, and later what is there, or the first that comes."""
+        """Return the next events. Before `Synced`, fill the reply; afterwards, return as soon as there is one."""
         if self._is_read:
-            raise UsageError("this watch is being read: ask again when the answer has come")
+            raise UsageError("this watch is already being read: wait for the previous reply")
         self._is_read = True
         self.asked_at = now() + wait
         events, self._held = self._held, []
@@ -195,7 +198,7 @@ class _Watch:
                         return events
                     events.append(event)
                     if self._is_synced:
-                        limit.reschedule(0.0)  # ends the first wait
+                        limit.reschedule(0.0)  # return as soon as no further event is ready
         except TimeoutError:
             return events
         finally:

@@ -1,7 +1,7 @@
-"""List the topics of a node with their subscribers.
+"""List the topics that a node knows, with their subscribers.
 
-Rule: the cost of an answer does not grow with the number of topics: it has at most `MOST_TOPICS` of them, and half of
-the size of a message. The total is counted without looking at them.
+The cost of a reply does not grow with the number of topics. It contains at most `MAX_TOPICS` of them and fills at most
+half a message, and the total is known without visiting them.
 """
 
 from collections.abc import Iterator, Mapping
@@ -11,19 +11,19 @@ from typing import Any
 from clusterkit.topics.topics import Topics
 from clusterkit.wire.payload import encode
 
-MOST_TOPICS = 1_000
-MOST_SUBSCRIBERS = 100
-"""The maximum of one topic in an answer."""
+MAX_TOPICS = 1_000
+MAX_SUBSCRIBERS = 100
+"""The maximum number of subscribers listed for one topic."""
 
 
 def describe_topics(topics: Topics, message_limit: int, topic: str | None = None) -> dict[str, Any]:
-    """Describe the topics and patterns with subscribers; with ``topic`` only those whose subscribers get its messages.
+    """Describe the topics and patterns that have subscribers. With ``topic``, describe only those that match it.
 
-    A topic with more subscribers than fit has only their count.
+    If a topic's subscribers do not fit into the reply, only their count is given.
     """
     rows: list[dict[str, Any]] = []
     room = message_limit // 2
-    for name in islice(topics.interest.names(topic), MOST_TOPICS):
+    for name in islice(topics.interest.names(topic), MAX_TOPICS):
         row = _describe_topic(topics, name)
         if (size := len(encode(row))) > room:
             if rows:
@@ -41,14 +41,14 @@ def describe_topics(topics: Topics, message_limit: int, topic: str | None = None
 
 
 def _describe_topic(topics: Topics, name: str) -> dict[str, Any]:
-    """Describe one topic. ``unread`` and ``missed`` messages are known only of this node's own subscribers.
+    """Describe one topic. The ``unread`` and ``missed`` counts are known only for this node's own subscribers.
 
-    A subscriber has the same ``number`` in the answers of all nodes.
+    A subscriber has the same ``number`` in the replies of all nodes.
     """
     nodes = {node: names for node, names in topics.interest.nodes_of(name).items() if not topics.is_down(node)}
     here = topics.read_here(name)
     subscribers = []
-    for node, number, called in islice(_each(nodes), MOST_SUBSCRIBERS):
+    for node, number, called in islice(_subscribers(nodes), MAX_SUBSCRIBERS):
         own = here.get(number) if node == topics.node_name else None
         counts = (None, None) if own is None else (own.unread, own.missed)
         who = {"name": called, "node": node, "number": number}
@@ -56,5 +56,5 @@ def _describe_topic(topics: Topics, name: str) -> dict[str, Any]:
     return {"topic": name, "count": sum(map(len, nodes.values())), "subscribers": subscribers}
 
 
-def _each(nodes: Mapping[str, Mapping[int, str | None]]) -> Iterator[tuple[str, int, str | None]]:
+def _subscribers(nodes: Mapping[str, Mapping[int, str | None]]) -> Iterator[tuple[str, int, str | None]]:
     return ((node, number, name) for node in sorted(nodes) for number, name in nodes[node].items())

@@ -14,12 +14,12 @@ from clusterkit.registry.offers import ServiceNode
 from clusterkit.transport.link import Link
 from clusterkit.wire.proof import Role
 
-MOST_ACTORS = 1_000
+MAX_ACTORS = 1_000
 
 
 @cache
 def package_version() -> str:
-    """Return the version of the package; empty in a checkout that is not installed."""
+    """Return the package's version, or an empty string in a checkout that is not installed."""
     from importlib.metadata import PackageNotFoundError, version  # noqa: PLC0415 - a node starts without it
 
     try:
@@ -64,11 +64,11 @@ def describe_services(node: ServiceNode) -> dict[str, Any]:
 
 
 def digests(kernel: Kernel, ring: GossipRing) -> tuple[str, str]:
-    """Return the digests of the ring's entries and of the members' states; empty outside a ring."""
-    door = kernel.inbound.ring
-    if not ring.id or not isinstance(door, Driver):
+    """Return the digests of the ring's entries and of the members' states. Both are empty outside a ring."""
+    handler = kernel.inbound.ring
+    if not ring.id or not isinstance(handler, Driver):
         return "", ""
-    known, believed = door.membership.digests
+    known, believed = handler.membership.digests
     return f"{known:016x}", f"{believed:016x}"
 
 
@@ -92,12 +92,12 @@ def describe_view(kernel: Kernel, ring: GossipRing) -> dict[str, Any]:
 
 
 def describe_unreached(kernel: Kernel, ring: GossipRing) -> dict[str, str]:
-    """List the members that this node does not see alive or has no open link to, with the reason."""
+    """List the members that this node does not see as alive or has no open link to, with the reason."""
     others = [member for member in ring.members if member.state is not State.LEFT]
     return {
-        each.name: "no link" if each.state is State.ALIVE else str(each.state)
-        for each in others
-        if each.state is not State.ALIVE or not is_linked(kernel, each.name)
+        member.name: "no link" if member.state is State.ALIVE else str(member.state)
+        for member in others
+        if member.state is not State.ALIVE or not is_linked(kernel, member.name)
     }
 
 
@@ -117,9 +117,9 @@ def queued_to(kernel: Kernel, name: str) -> int:
 
 
 def describe_links(kernel: Kernel, ring: GossipRing) -> list[dict[str, Any]]:
-    """List all links of this node, those to clients included.
+    """List all links of this node, including links to clients.
 
-    Messages are counted since the start of the session, bytes since the start of the connection.
+    Messages are counted since the start of the session, and bytes since the start of the connection.
     """
     return [_describe_link(link, ring) for link in kernel.links]
 
@@ -143,9 +143,9 @@ def _describe_link(link: Link, ring: GossipRing) -> dict[str, Any]:
     }
 
 
-def describe_actors(node: Host, most: int = MOST_ACTORS) -> list[dict[str, Any]]:
-    """List the actors of this node by serial; of more than ``most`` the busiest, in that order."""
+def describe_actors(node: Host, limit: int = MAX_ACTORS) -> list[dict[str, Any]]:
+    """List this node's actors by serial number. If there are more than ``limit``, list the busiest first."""
     infos = node.inspect()
-    if len(infos) > most:
-        infos = sorted(infos, key=lambda info: (info.handler is None, -info.depth, -info.handled))[:most]
+    if len(infos) > limit:
+        infos = sorted(infos, key=lambda info: (info.handler is None, -info.depth, -info.handled))[:limit]
     return [asdict(info) for info in infos]

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from clusterkit import Client, ConfigError, Node, RingChanged
-from clusterkit.admin.event_log import MOST_KEPT, MOST_POLLS_EACH, UNKNOWN
+from clusterkit.admin.event_log import MAX_KEPT, MAX_POLLS_PER_CLIENT, UNKNOWN
 from clusterkit.admin.server import CommandServer
 from clusterkit.kernel.inbound import COMMAND_SERVER
 from clusterkit.runtime import now, wall_time
@@ -135,15 +135,15 @@ async def test_who_reads_too_slowly_is_told_how_much_it_missed(start_node: NodeF
     a = await start_node("a")
     async with client_of(a) as client:
         reader = await Reader.begin(client)
-        for n in range(MOST_KEPT + 500):
+        for n in range(MAX_KEPT + 500):
             await a.ring.update("a", weight=n % 2 + 2)
         read = 0
         while (await reader.poll(0))["events"]:
             read += 1
         told = len(reader.events)
-        assert read == MOST_KEPT // 100
-        assert (told, reader.missed >= 500) == (MOST_KEPT, True)
-        assert reader.events[-1]["weight"] == (MOST_KEPT + 499) % 2 + 2
+        assert read == MAX_KEPT // 100
+        assert (told, reader.missed >= 500) == (MAX_KEPT, True)
+        assert reader.events[-1]["weight"] == (MAX_KEPT + 499) % 2 + 2
 
 
 async def test_a_cursor_of_an_earlier_run_of_the_node_is_told(start_node: NodeFactory) -> None:
@@ -196,7 +196,7 @@ async def test_thousands_of_polls_of_one_client_are_bounded_and_others_are_answe
         reader = await Reader.begin(other)
         cursor = (await greedy.call("events"))["cursor"]
         polls = [asyncio.create_task(greedy.call("events", cursor, timeout=PATIENCE)) for _ in range(3_000)]
-        await eventually(lambda: sum(poll.done() for poll in polls) >= 3_000 - MOST_POLLS_EACH)
+        await eventually(lambda: sum(poll.done() for poll in polls) >= 3_000 - MAX_POLLS_PER_CLIENT)
         assert (await other.call("ping"))["name"] == "a"
         waiting = asyncio.create_task(reader.poll())
         await other.call("ping")
@@ -205,7 +205,7 @@ async def test_thousands_of_polls_of_one_client_are_bounded_and_others_are_answe
         assert len((await waiting)["events"]) == 1
         answers = await asyncio.gather(*polls, return_exceptions=True)
         told = [each for each in answers if isinstance(each, dict) and each["events"]]
-        assert len(told) == MOST_POLLS_EACH
+        assert len(told) == MAX_POLLS_PER_CLIENT
 
 
 async def test_ring_changes_are_worked_out_only_for_readers(start_node: NodeFactory) -> None:

@@ -190,7 +190,7 @@ async def test_through_oneself_and_in_a_circle(abc: list[Node]) -> None:
         assert (await client.call("through", "a", "ping"))["name"] == "a"
         assert len((await client.call("through", "a", "check"))["views"]) == 3
         for member in ("a", "b"):
-            with pytest.raises(UsageError, match="goes through one node"):
+            with pytest.raises(UsageError, match="forwarded only once"):
                 await client.call("through", member, "through", ["a", "through", ["b", "ping"]])
         asked = await client.call("ask", "b", "clusterkit.command", "ask", "a")
         assert (asked["ok"], asked["error"]) == (False, "TypeError")

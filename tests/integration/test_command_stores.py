@@ -78,7 +78,7 @@ async def test_a_store_with_another_number_of_copies_is_found(three: list[Node],
 
 
 async def test_keys_come_in_pages(three: list[Node], client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(commands, "_MOST_KEYS", 3)
+    monkeypatch.setattr(commands, "_MAX_KEYS", 3)
     carts = three[1].store("carts")
     await asyncio.gather(*(carts.put(key, number) for number, key in enumerate("abcdef")), carts.put("x", 9))
     page = await client.call("store", "list", "carts")
@@ -127,14 +127,14 @@ async def test_a_watch_that_nobody_reads_ends(
     three: list[Node], client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(commands, "_IDLE", 0.0)
-    monkeypatch.setattr(commands, "_MOST_WATCHES", 1)
+    monkeypatch.setattr(commands, "_MAX_WATCHES", 1)
     await three[0].store("carts").put("ada", 1)
     first = await client.call("store", "watch", "carts", {"wait": 0.5})
     readers = three[0].store.backend._readers
     await eventually(lambda: not readers._feeds)
     second = await client.call("store", "watch", "carts", {"watch": first["watch"], "wait": 0.5})
     assert second["events"][0] == {"type": "Resynced"}
-    monkeypatch.setattr(commands, "_MOST_WATCHES", 0)
+    monkeypatch.setattr(commands, "_MAX_WATCHES", 0)
     with pytest.raises(MailboxFull, match="0 watches"):
         await client.call("store", "watch", "carts")
 
@@ -142,7 +142,7 @@ async def test_a_watch_that_nobody_reads_ends(
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (("drop", "carts"), "unknown command 'drop': a store has get, put,"),
+        (("drop", "carts"), "unknown command 'drop'"),
         (("get", "carts", {"name": "ada"}), "unknown option 'name' of get"),
         (("get", "carts", 1), "options is 1"),
         (("get", "carts"), "a key is a str, not NoneType"),

@@ -1,7 +1,7 @@
 """The command ``topics`` of the command server."""
 
 from clusterkit import Node
-from clusterkit.admin.topics import MOST_SUBSCRIBERS, MOST_TOPICS, describe_topics
+from clusterkit.admin.topics import MAX_SUBSCRIBERS, MAX_TOPICS, describe_topics
 from clusterkit.cli.commands.topics import show_topics
 from clusterkit.wire.payload import encode
 from tests.conftest import eventually
@@ -49,12 +49,12 @@ async def test_the_answer_is_bounded() -> None:
         topics("room")
         for number in range(20_000):
             topics.interest.add("b", f"topic {number} {'x' * 900 * (number % 2)}", 1, None)
-        for number in range(2 * MOST_SUBSCRIBERS):
+        for number in range(2 * MAX_SUBSCRIBERS):
             topics.interest.add("c", "crowded", number, "y" * 1_000)
         found = describe_topics(topics, LIMIT)
-        assert (found["total"], 500 < len(found["topics"]) <= MOST_TOPICS) == (20_001, True)
+        assert (found["total"], 500 < len(found["topics"]) <= MAX_TOPICS) == (20_001, True)
         assert len(encode(found)) < LIMIT * 0.6
         [crowded] = describe_topics(topics, LIMIT, "crowded")["topics"]
-        assert (crowded["count"], len(crowded["subscribers"])) == (2 * MOST_SUBSCRIBERS, MOST_SUBSCRIBERS)
+        assert (crowded["count"], len(crowded["subscribers"])) == (2 * MAX_SUBSCRIBERS, MAX_SUBSCRIBERS)
         [crowded] = describe_topics(topics, 1 << 14, "crowded")["topics"]
-        assert (crowded["count"], crowded["subscribers"]) == (2 * MOST_SUBSCRIBERS, [])
+        assert (crowded["count"], crowded["subscribers"]) == (2 * MAX_SUBSCRIBERS, [])

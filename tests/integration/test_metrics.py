@@ -235,7 +235,7 @@ async def test_a_blocked_node_is_not_up(
 async def test_handlers_without_number_share_their_labels(
     start_node: NodeFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reading, "_MOST_HANDLERS", 3)
+    monkeypatch.setattr(reading, "_MAX_HANDLERS", 3)
     a = await start_node("a")
     collector = clusterkit.metrics.NodeCollector(a)
     for number in range(6):

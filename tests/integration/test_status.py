@@ -14,7 +14,7 @@ from clusterkit.admin import status
 from clusterkit.admin import views as command_views
 from clusterkit.admin.server import CommandServer
 from clusterkit.admin.status import Problem
-from clusterkit.admin.status_rows import MOST_KINDS
+from clusterkit.admin.status_rows import MAX_KINDS
 from clusterkit.cli.ask.question import NodeSession, Target
 from clusterkit.cli.commands.status import show_status
 from clusterkit.cli.commands.status_reports import ask_status
@@ -245,10 +245,7 @@ class Broken(Shelves):
 
 
 async def test_a_row_is_one_line_more(monkeypatch: pytest.MonkeyPatch, start_node: NodeFactory) -> None:
-    more = {"here:Shelves": Shelves, "here:Broken": Broken}
-    load = status.load
-    monkeypatch.setattr(status, "ROWS", (*status.ROWS, *more))
-    monkeypatch.setattr(status, "load", lambda place: more.get(place) or load(place))
+    monkeypatch.setattr(status, "ROWS", (*status.ROWS, Shelves, Broken))
     a = await start_node("a")
     await start_node("b", seeds=(a,))
     told = await look(a)
@@ -262,8 +259,8 @@ async def test_a_row_is_one_line_more(monkeypatch: pytest.MonkeyPatch, start_nod
 
 async def test_what_a_node_remembers_is_bounded(start_node: NodeFactory) -> None:
     a = await start_node("a")
-    for number in range(2 * MOST_KINDS):
+    for number in range(2 * MAX_KINDS):
         a.kernel.dead(a.id, f"server-{number}.hello", "no server", "no", "no_server")
     letters = row(await look(a), "dead letters")
-    assert len(letters["problems"]) + letters["left_out"] == MOST_KINDS
-    assert letters["problems"][0]["what"] == f"message to server-{2 * MOST_KINDS - 1}.hello"
+    assert len(letters["problems"]) + letters["left_out"] == MAX_KINDS
+    assert letters["problems"][0]["what"] == f"message to server-{2 * MAX_KINDS - 1}.hello"

@@ -223,7 +223,7 @@ async def test_connections_in_their_tls_handshake_count_as_unproven(start: Start
 
 
 def test_a_network_brings_its_own_tls() -> None:
-    with pytest.raises(ConfigError, match="tls and network exclude each other"):
+    with pytest.raises(ConfigError, match="tls and network"):
         Client("127.0.0.1", 1, cookie=COOKIE, tls=OURS.tls(), network=TcpNetwork())
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from clusterkit import GenServer, call, cast
 from clusterkit.admin.keyed import describe_class
-from clusterkit.admin.status_rows import MOST_KINDS, Crashes, DeadLetters
+from clusterkit.admin.status_rows import MAX_KINDS, Crashes, DeadLetters
 from clusterkit.cli.commands.keyed import show_class
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
@@ -65,7 +65,7 @@ async def test_a_key_that_works_again_is_no_fault(node, idle):
 async def test_only_a_named_actor_stays_a_fault_however_many_keys_crash(node):
     row = Crashes(node)
     await (await node.start(Clerk(), name="clerk")).cast(Clerk.fail)
-    await asyncio.gather(*(crash(node.actors(Order)[f"user{number}"], 3) for number in range(MOST_KINDS + 1)))
+    await asyncio.gather(*(crash(node.actors(Order)[f"user{number}"], 3) for number in range(MAX_KINDS + 1)))
     assert [(problem.what, problem.harmless) for problem in row.problems(now())] == [("clerk (Clerk) crashed", False)]
 
 

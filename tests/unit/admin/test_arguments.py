@@ -7,7 +7,7 @@ import pytest
 
 from clusterkit import ConfigError
 from clusterkit.admin.arguments import (
-    MOST_NAMES,
+    MAX_NAMES,
     checked_count,
     checked_flag,
     checked_text,
@@ -39,7 +39,7 @@ def test_what_is_bounded_is_cut() -> None:
 
 UNFIT: list[tuple[Any, list[Any]]] = [
     (checked_text, [None, 1, b"x", ["x"], {}, "x" * 513, "x" * 10_000_000]),
-    (checked_texts, [None, "abc", {"a": 1}, [1], ["a", None], ["x"] * (MOST_NAMES + 1)]),
+    (checked_texts, [None, "abc", {"a": 1}, [1], ["a", None], ["x"] * (MAX_NAMES + 1)]),
     (checked_flag, [None, 0, 1, "yes", []]),
     (checked_count, [None, 0, -1, True, 1.5, "3", [1]]),
 ]
@@ -57,5 +57,5 @@ def test_what_does_not_fit_is_refused_in_one_short_line(check: Any, value: Any) 
 
 @pytest.mark.parametrize("value", [-1, -0.1, nan, None, "1", True, [1.0]], ids=str)
 def test_what_is_no_duration_is_refused(value: Any) -> None:
-    with pytest.raises(ConfigError, match="wait is .*: it must be a number of seconds, not negative"):
+    with pytest.raises(ConfigError, match="wait is .*: .*non-negative"):
         checked_wait(value, "wait", 4.0)

@@ -4,16 +4,24 @@ import asyncio
 
 import pytest
 
-from clusterkit.admin.event_log import MOST_EVENTS, MOST_KEPT, MOST_POLLS, MOST_POLLS_EACH, UNKNOWN, Asker, EventLog
+from clusterkit.admin.event_log import (
+    MAX_EVENTS,
+    MAX_KEPT,
+    MAX_POLLS,
+    MAX_POLLS_PER_CLIENT,
+    UNKNOWN,
+    ClientId,
+    EventLog,
+)
 
 FIRST = 1_795_000_000_000_000
 PATIENCE = 30.0
-READER: Asker = ("cli-1", 7)
+READER: ClientId = ("cli-1", 7)
 
 
-def numbered(count: int, *, most: int = MOST_KEPT) -> EventLog:
+def numbered(count: int, *, limit: int = MAX_KEPT) -> EventLog:
     """A log of so many events, numbered from 0."""
-    log = EventLog(FIRST, most)
+    log = EventLog(FIRST, limit)
     for n in range(count):
         log.add(n / 10, "Counted", n=n)
     return log
@@ -51,22 +59,22 @@ def test_a_reader_is_given_what_came_after_its_cursor() -> None:
     assert log.read(page["cursor"]) == {"cursor": FIRST + 3, "missed": 0, "events": []}
 
 
-@pytest.mark.parametrize("count", [1, MOST_EVENTS - 1, MOST_EVENTS, MOST_EVENTS + 1, 5 * MOST_EVENTS, MOST_KEPT])
+@pytest.mark.parametrize("count", [1, MAX_EVENTS - 1, MAX_EVENTS, MAX_EVENTS + 1, 5 * MAX_EVENTS, MAX_KEPT])
 def test_pages_have_every_event_once_and_in_order(count: int) -> None:
     assert read_all(numbered(count), FIRST) == (list(range(count)), 0)
-    assert len(numbered(count).read(FIRST)["events"]) == min(count, MOST_EVENTS)
+    assert len(numbered(count).read(FIRST)["events"]) == min(count, MAX_EVENTS)
 
 
 def test_the_last_thousand_are_kept_and_who_is_too_slow_is_told_how_many_it_missed() -> None:
-    log = numbered(MOST_KEPT + 234)
-    assert len(log) == MOST_KEPT == 1_000
-    assert read_all(log, FIRST) == (list(range(234, MOST_KEPT + 234)), 234)
-    assert read_all(log, FIRST + 233) == (list(range(234, MOST_KEPT + 234)), 1)
-    assert read_all(log, FIRST + 234) == (list(range(234, MOST_KEPT + 234)), 0)
+    log = numbered(MAX_KEPT + 234)
+    assert len(log) == MAX_KEPT == 1_000
+    assert read_all(log, FIRST) == (list(range(234, MAX_KEPT + 234)), 234)
+    assert read_all(log, FIRST + 233) == (list(range(234, MAX_KEPT + 234)), 1)
+    assert read_all(log, FIRST + 234) == (list(range(234, MAX_KEPT + 234)), 0)
 
 
 def test_a_reader_that_is_overtaken_between_two_pages_is_told() -> None:
-    log = numbered(10, most=10)
+    log = numbered(10, limit=10)
     cursor = log.read(FIRST + 4)["cursor"]
     for n in range(10, 25):
         log.add(0.0, "Counted", n=n)
@@ -134,24 +142,24 @@ async def test_of_too_many_polls_of_one_asker_the_oldest_are_answered_early() ->
     await asyncio.sleep(0)
     polls = [asyncio.create_task(log.poll(READER, FIRST, 1_000.0)) for _ in range(2_000)]
     async with asyncio.timeout(PATIENCE):
-        early = await asyncio.gather(*polls[:-MOST_POLLS_EACH])
+        early = await asyncio.gather(*polls[:-MAX_POLLS_PER_CLIENT])
     assert all(page == {"cursor": FIRST, "missed": 0, "events": []} for page in early)
-    assert log.waiting == MOST_POLLS_EACH + 1
+    assert log.waiting == MAX_POLLS_PER_CLIENT + 1
     assert not other.done()
     log.add(1.0, "Counted", n=0)
     async with asyncio.timeout(PATIENCE):
-        late = await asyncio.gather(other, *polls[-MOST_POLLS_EACH:])
+        late = await asyncio.gather(other, *polls[-MAX_POLLS_PER_CLIENT:])
     assert all(len(page["events"]) == 1 for page in late)
 
 
 async def test_of_too_many_polls_altogether_one_of_the_busiest_asker_is_answered_early() -> None:
     log = EventLog(FIRST)
-    askers = [(f"cli-{n}", 1) for n in range(MOST_POLLS // 2)]
-    polls = [asyncio.create_task(log.poll(asker, FIRST, 1_000.0)) for asker in askers for _ in range(2)]
+    clients = [(f"cli-{n}", 1) for n in range(MAX_POLLS // 2)]
+    polls = [asyncio.create_task(log.poll(client, FIRST, 1_000.0)) for client in clients for _ in range(2)]
     single = asyncio.create_task(log.poll(READER, FIRST, 1_000.0))
     await asyncio.sleep(0)
     await asyncio.sleep(0)
-    assert log.waiting == MOST_POLLS
+    assert log.waiting == MAX_POLLS
     assert [poll.done() for poll in polls].count(True) == 1
     assert not single.done()
     log.add(1.0, "Counted", n=0)
