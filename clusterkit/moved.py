@@ -160,7 +160,6 @@ MOVED = {
     "gossip.subscribers": "gossip.ring_events",
     "hashring.entries": "hashring.nodes",
     "hashring.replica_walk": "hashring.circle",
-    "kernel.deadlines": "kernel.calls",
     "kernel.faults": "kernel.exceptions",
     "registry.events": "registry.services",
     "ring.discovery": "gossip.discovery",

@@ -8,18 +8,15 @@ An answer goes into the session that asked, never into the one that is open by t
 has got `NodeDown`, and in a new run of the peer the number may mean another call.
 """
 
-import asyncio
 from asyncio import AbstractEventLoop
 from collections.abc import Callable
-from heapq import heappop, heappush
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import (
     CallCycle,
     CallError,
     CallTimeout,
-    ClusterError,
     Executed,
     MailboxFull,
     NodeDown,
@@ -35,13 +32,9 @@ from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Code, pack_cancel
 from clusterkit.wire.session import Fate, Lane, Notice, Outgoing
 
-T = TypeVar("T")
 Outcome = tuple[bool, bool, Any]
 
 _REQUEST_LANE, _NEW = int(Lane.REQUEST), int(Fate.NEW)
-_TICK = 0.01  # seconds; a timeout may come this much late
-_FEW_SLOTS = 64  # before the first search for empty ones
-_NEVER = float("inf")
 _NO_SLOT: dict[Any, None] = {}  # of a call without a deadline yet
 _REFUSALS: dict[str, type[CallError]] = {
     Code.NO_SERVER: NoSuchServer,
@@ -139,6 +132,13 @@ class Call(Outgoing, Waiter):
             reason=why,
         )
 
+    def expire(self, me: NodeId) -> None:
+        """Fail the call with `CallTimeout`, unless it has finished. ``me`` is the caller's node."""
+        if not self.is_done:
+            node = self.link.peer if self.link is not None else me
+            text = f"no answer in time from {self.address} to {self.handler!r}"
+            self.fail(CallTimeout(text, node=node, target=self.target, executed="no" if self.withdraw() else "maybe"))
+
     def withdraw(self) -> bool:
         """Take the request back. True if no handler can have run."""
         if self.link is None:
@@ -181,99 +181,3 @@ class Question(Call):
         super().__init__(loop, address, handler)
         # Not ``self``: a reference cycle would keep the body until the next garbage collection.
         self.add_done_callback(lambda done: answered(cast("Question", done).outcome))
-
-
-class Deadlines(Generic[T]):
-    """Things with a deadline, found when it has passed, at most one ``tick`` late (seconds).
-
-    Most calls end long before their deadline, so a timer object for each would be waste. Deadlines in the same tick share
-    a slot: adding and discarding cost one dict operation each, and a small heap gives the next slot.
-
-    >>> deadlines = Deadlines[str](tick=0.01)
-    >>> slot = deadlines.add("a", 1.0)
-    >>> deadlines.due(0.99), deadlines.due(1.02)
-    ([], ['a'])
-    """
-
-    def __init__(self, tick: float, opened: Callable[[], object] = lambda: None) -> None:
-        self._opened = opened  # called with each new slot
-        self._per_second = 1.0 / tick
-        self._slots: dict[int, dict[T, None]] = {}
-        self._order: list[int] = []
-        self._sweep_at = _FEW_SLOTS
-
-    def add(self, thing: T, deadline: float) -> dict[T, None]:
-        """Add a thing; return its slot, from which ``pop(thing, None)`` discards it."""
-        number = int(deadline * self._per_second) + 1
-        slot = self._slots.get(number)
-        if slot is None:
-            if len(self._slots) >= self._sweep_at:
-                self._drop_empty()
-            slot = self._slots[number] = {}
-            heappush(self._order, number)
-            self._opened()
-        slot[thing] = None
-        return slot
-
-    def _drop_empty(self) -> None:
-        """Free the slots whose things were discarded: with a long timeout they would pile up until it is over."""
-        self._slots = {number: slot for number, slot in self._slots.items() if slot}
-        self._order = sorted(self._slots)
-        self._sweep_at = 2 * len(self._slots) + _FEW_SLOTS
-
-    @property
-    def next_at(self) -> float | None:
-        """When to look for due things next; None when there can be none."""
-        return self._order[0] / self._per_second if self._order else None
-
-    def due(self, now: float) -> list[T]:
-        """Take out everything whose deadline has passed, in the order of ticks."""
-        things: list[T] = []
-        while self._order and self._order[0] / self._per_second <= now:
-            things.extend(self._slots.pop(heappop(self._order)))
-        return things
-
-
-class Waiting:
-    """The deadlines of all calls of one node."""
-
-    def __init__(self, me: NodeId, loop: AbstractEventLoop) -> None:
-        self._me = me
-        self._loop = loop
-        self._deadlines = Deadlines[Call](_TICK, self._arm)
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = _NEVER
-        self.add = self._deadlines.add
-        """End a call at its deadline, if nothing ends it sooner: it discards itself from the slot that this returns."""
-
-    def _arm(self) -> None:
-        at = self._deadlines.next_at
-        if self._timer is not None:
-            if at == self._timer_at:
-                return
-            self._timer.cancel()
-            self._timer = None
-        self._timer_at = _NEVER if at is None else at
-        if at is not None:
-            self._timer = self._loop.call_at(at, self._sweep)
-
-    def _sweep(self) -> None:
-        self._timer = None
-        for call in self._deadlines.due(self._loop.time()):
-            if not call.is_done:
-                call.fail(self._expired(call))
-        self._arm()
-
-    def _expired(self, call: Call) -> CallTimeout:
-        return CallTimeout(
-            f"no answer in time from {call.address} to {call.handler!r}",
-            node=call.link.peer if call.link is not None else self._me,
-            target=call.target,
-            executed="no" if call.withdraw() else "maybe",
-        )
-
-    def close(self, error: ClusterError) -> None:
-        """End all calls with an error."""
-        for call in self._deadlines.due(_NEVER):
-            call.fail(error)
-        self._arm()

@@ -31,7 +31,7 @@ def call_directly(
     if rest is not None:
         tasks.spawn(_send_rest(kernel, call, rest, sent_at + timeout), handler)
     elif not call.is_done:
-        call.slot = kernel._waiting.add(call, sent_at + timeout)
+        call.slot = kernel._deadlines.add(call, sent_at + timeout)
 
 
 async def _send_rest(kernel: Kernel, call: Call, rest: Awaitable[None], deadline: float) -> None:
@@ -41,7 +41,7 @@ async def _send_rest(kernel: Kernel, call: Call, rest: Awaitable[None], deadline
     except ClusterError as error:
         call.fail(error)
     if not call.is_done:
-        call.slot = kernel._waiting.add(call, deadline)
+        call.slot = kernel._deadlines.add(call, deadline)
 
 
 def _ended(done: OnResult, call: Any) -> None:

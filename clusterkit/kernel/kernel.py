@@ -34,7 +34,8 @@ from clusterkit.errors import (
     UsageError,
 )
 from clusterkit.kernel.address import Address, missing
-from clusterkit.kernel.calls import Call, Waiting
+from clusterkit.kernel.calls import Call
+from clusterkit.kernel.deadlines import Deadlines
 from clusterkit.kernel.deadlocks import WAITERS, DeadlockDetector
 from clusterkit.kernel.events import DeadLetter, NodeEvent
 from clusterkit.kernel.exceptions import pack_exception, pack_text, raised_here
@@ -131,7 +132,7 @@ class Kernel:
         self._serials = count(1)
         self._numbers = count(1)
         self.new_number: Callable[[], int] = self._numbers.__next__  # of a call or a monitor, never used twice
-        self._waiting = Waiting(me, self.loop)
+        self._deadlines = Deadlines[Call](self.loop, lambda call: call.expire(me))
         self._now = clock()
         self._large = LargeSender(self)
         self._inner = InnerCalls(self.loop)
@@ -215,7 +216,7 @@ class Kernel:
             await asyncio.sleep(0)  # so that a caller which retries in a loop does not starve the event loop
             raise
         if not call.is_done:
-            call.slot = self._waiting.add(call, deadline)
+            call.slot = self._deadlines.add(call, deadline)
             try:
                 await call
             except asyncio.CancelledError:
@@ -519,4 +520,6 @@ class Kernel:
         await self.deadlocks.aclose()
         await self.links.aclose(reason, deadline)
         self.home.close()
-        self._waiting.close(UsageError(f"node {self.id.name} was closed while the call waited"))
+        error = UsageError(f"node {self.id.name} was closed while the call waited")
+        for call in self._deadlines.clear():
+            call.fail(error)

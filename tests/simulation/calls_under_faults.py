@@ -149,7 +149,7 @@ def still_waiting(node: Node) -> list[str]:
     kernel = node._kernel
     assert kernel is not None
     links = [f"{len(link.waiting)} calls to {link.peer.name}" for link in kernel.links if link.waiting]
-    held = sum(len(slot) for slot in kernel._waiting._deadlines._slots.values())
+    held = sum(len(slot) for slot in kernel._deadlines._slots.values())
     return [*links, *([f"{held} deadlines"] if held else [])]
 
 

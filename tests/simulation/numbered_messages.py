@@ -195,7 +195,7 @@ def still_waiting(node: Node) -> Iterator[str]:
             yield f"{len(link._senders)} senders wait for room to {peer}"
         if link.waiting:
             yield f"{len(link.waiting)} calls wait for {peer}"
-    if held := sum(len(slot) for slot in kernel._waiting._deadlines._slots.values()):
+    if held := sum(len(slot) for slot in kernel._deadlines._slots.values()):
         yield f"{held} deadlines"
 
 
