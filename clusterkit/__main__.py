@@ -11,16 +11,16 @@ _SOON = 0.01  # seconds
 
 
 def main() -> NoReturn:
-    """Run the command line and end the process with its exit code."""
+    """Run the command line and exit with its exit code."""
     repeat_lost_interrupts()
     try:
         _main()
-    except KeyboardInterrupt:  # while modules are loaded
+    except KeyboardInterrupt:  # while modules are being imported
         sys.exit(128 + signal.SIGINT)
 
 
 def repeat_lost_interrupts() -> None:
-    """Let a Ctrl-C come again if Python has dropped its `KeyboardInterrupt`, as it does in callbacks of an import."""
+    """Raise SIGINT again if Python has discarded a `KeyboardInterrupt`, as it does in callbacks during an import."""
     former = sys.unraisablehook
 
     def hook(dropped: "sys.UnraisableHookArgs") -> None:
@@ -36,7 +36,7 @@ def repeat_lost_interrupts() -> None:
         def repeat() -> None:
             if has_returned:
                 os.kill(os.getpid(), signal.SIGINT)
-            else:  # inside of the hook it would be dropped for good
+            else:  # inside the hook it would be discarded again, this time unnoticed
                 later()
 
         has_returned = False
@@ -62,8 +62,8 @@ def _main() -> NoReturn:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="replace")  # a terminal without UTF-8 shows "?" where a character is missing
-    code, at_once = run(sys.argv[1:])
-    if at_once:  # the time is up: a name that still resolves in a thread must not hold the process
+    code, timed_out = run(sys.argv[1:])
+    if timed_out:  # a thread that is still resolving a host name must not delay the exit
         sys.stdout.flush()
         sys.stderr.flush()
         os._exit(code)

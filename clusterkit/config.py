@@ -1,6 +1,6 @@
-"""The settings of a node, each with its unit, its default and its reason.
+"""The settings of a node, with their units and defaults.
 
-All durations are in seconds (float), all sizes in bytes. Most programs keep the defaults; tests shorten the timers.
+Durations are in seconds (float) and sizes are in bytes. Most programs keep the defaults; tests shorten the timers.
 """
 
 from collections.abc import Sequence
@@ -23,7 +23,7 @@ _VALUE_LIMIT, _MAX_VALUE_LIMIT = 256 << 20, 1 << 30
 
 
 class _Default(int):
-    """A number that the program did not choose. It stays one through `dataclasses.replace`."""
+    """A default value, as opposed to an equal number that the program chose. It survives `dataclasses.replace`."""
 
 
 _MESSAGE_LIMIT = _Default(1 << 20)
@@ -31,49 +31,53 @@ _MESSAGE_LIMIT = _Default(1 << 20)
 
 @dataclass(frozen=True, slots=True)
 class Timers:
-    """The durations (in seconds) and counts of the failure detector, for a local network.
+    """The durations (in seconds) and counts of the failure detector. The defaults suit a local network.
 
-    They bound each other. A probe takes ``probe_timeout + indirect_timeout`` until it accuses a member, and a suspicion
-    lasts at least ``suspicion_least``. So a member is declared down no earlier than 0.3 + 0.4 + 2.5 = 3.2 s after its last
-    sign of life, and its event loop may stall for 3.0 s. No duration grows with the number of members: an accusation
-    reaches all within a few hops, and a refutation returns as fast.
+    The values depend on each other. A failed probe takes ``probe_timeout + indirect_timeout`` before the member becomes
+    a suspect, and a suspicion lasts at least ``suspicion_least``. A member is therefore declared down no earlier than
+    0.3 + 0.4 + 2.5 = 3.2 s after its last sign of life, and its event loop may stall for 3.0 s. No duration grows with
+    the number of members, because a suspicion reaches every member within a few hops and a refutation returns just as
+    quickly.
 
     >>> Timers().suspicion_least, Timers.wan().suspicion_least
     (2.5, 10.0)
     """
 
     probe_interval: float = 0.5
-    """Seconds between two probes. This and the next two are multiplied by 1 + the local health score."""
+    """Seconds between two probes. This and the next two settings are multiplied by 1 + the local health score."""
     probe_timeout: float = 0.3
-    """Seconds from a probe until other members are asked to probe too."""
+    """Seconds to wait for the answer to a probe before other members are asked to probe the target too."""
     indirect_timeout: float = 0.4
-    """Seconds from then until the target is accused; longer than ``probe_timeout``, so that a failed probe is reported."""
+    """Seconds to wait for these indirect probes before the target becomes a suspect. It is longer than
+    ``probe_timeout``, so that the other members have time to report a failed probe."""
     indirect: int = 3
     """The number of members that are asked to probe."""
     suspicion_least: float = 2.5
-    """Seconds that a suspicion lasts if ``confirmations`` other members confirm it."""
+    """The shortest suspicion in seconds, which applies when ``confirmations`` other members confirm it."""
     suspicion_most: float = 6.0
-    """Seconds that a suspicion lasts if no other member confirms it."""
+    """The longest suspicion in seconds, which applies when no other member confirms it."""
     confirmations: int = 3
-    """The number of confirmations that make a suspicion shortest; fewer in a small ring."""
+    """The number of confirmations that shorten a suspicion to ``suspicion_least``. A small ring needs fewer."""
     ask: int = 5
-    """The number of members that an accuser asks to confirm."""
+    """The number of members that are asked to confirm a suspicion."""
     refused_window: float = 1.0
-    """Seconds within which refused dials of two members confirm each other."""
+    """Two members whose connections to a target are refused within this many seconds confirm each other."""
     tellers: int = 5
-    """The number of members that report at once what all have seen; the others report only if it is still needed."""
+    """The number of members that immediately report a failure that every member has seen. The others report it only if
+    that is still necessary."""
     tell_after: float = 0.25
-    """Seconds that the others wait at least; they report after one to two times as long."""
+    """The minimum number of seconds that the other members wait. They report after one to two times this delay."""
     quiet: float = 2.5
-    """Seconds after a stall of its own loop in which a member accuses no other."""
+    """For this many seconds after its own event loop has stalled, a member suspects no other member."""
     stall: float = 1.0
-    """Seconds of delay from which an event loop counts as stalled."""
+    """An event loop that lags by at least this many seconds counts as stalled."""
     felt: float = 0.05
-    """Seconds of delay during a probe from which the local health gets worse."""
+    """An event loop lag of at least this many seconds during a probe worsens the local health score."""
     late: float = 0.02
-    """Seconds of delay from which a member waits for ``grace`` before it judges, because answers may be unread."""
+    """After a lag of at least this many seconds, a member waits for ``grace`` before it judges another member, because
+    answers may have arrived that it has not read yet."""
     grace: float = 0.05
-    """Seconds to read these answers."""
+    """Seconds that a member takes to read those answers."""
     pulse: float = 0.1
     """Maximum seconds between two ticks while a probe or suspicion is pending, so that short stalls are noticed."""
 
@@ -87,7 +91,7 @@ class Timers:
 
     @classmethod
     def wan(cls) -> "Timers":
-        """Return the profile for wide-area networks: all timeouts for other members are four times as long."""
+        """Return the profile for wide-area networks, in which all timeouts for other members are four times as long."""
         lan = cls()
         own = {"stall", "felt", "late", "grace", "pulse"}
         durations = [field.name for field in fields(cls) if field.type is float and field.name not in own]
@@ -106,69 +110,76 @@ class Config:
     """
 
     call_timeout: float = 5.0
-    """Seconds that a call, or a send into a full outbox, waits without a timeout of its own. Never infinite."""
+    """The default timeout in seconds for a call, and for a send that waits for a full outbox. It cannot be infinite."""
 
     mailbox: int = 1_000
-    """Messages in the mailbox of one actor; past it senders get `MailboxFull`. An actor class may set its own limit."""
+    """The maximum number of messages in an actor's mailbox. Further senders get `MailboxFull`. An actor class may set
+    its own limit."""
 
     message_limit: int = _MESSAGE_LIMIT
-    """Bytes of one record that this node accepts; a message in one piece may have 128 less. 64 KiB to 64 MiB. It also
-    limits the values of stores, topics and caches. A long record delays those behind it."""
+    """The largest record that this node accepts, from 64 KiB to 64 MiB. A message that is sent in one piece must be 128
+    bytes smaller. This also limits the values of stores, topics and caches. A large record delays the records after
+    it."""
 
     value_limit: int | None = None
-    """Bytes of one call, cast, info or result that this node sends or accepts in pieces; from ``message_limit`` to 1 GiB.
-    None: 256 MiB, but if ``message_limit`` is given, no message may exceed that."""
+    """The largest call, cast, info or result that this node sends or accepts in several pieces, from ``message_limit``
+    to 1 GiB. None means 256 MiB, unless you set ``message_limit``, which then limits every message."""
 
     outbox_messages: int = 32_768
-    """Messages to one peer that are queued or unacknowledged; with a full outbox senders wait."""
+    """The maximum number of queued or unacknowledged messages to one peer. Senders wait while the outbox is full."""
 
     outbox_size: int = 16 << 20
-    """The same in bytes: the memory that one silent peer can cost."""
+    """The same limit in bytes. It bounds the memory that one unresponsive peer can cost."""
 
     connect_timeout: float = 3.0
-    """Seconds to open a connection, because some addresses never answer."""
+    """The timeout in seconds for opening a connection."""
 
     handshake_timeout: float = 10.0
-    """Seconds for the whole handshake."""
+    """The timeout in seconds for the whole handshake."""
 
     proof_timeout: float = 5.0
-    """Seconds that a connection may stay open without a proof of the cookie."""
+    """Seconds that a connection may stay open before the peer has proved that it has the cookie."""
 
     unproven_limit: int = 256
-    """Connections without a proof of the cookie; past it the oldest one of the busiest address is closed."""
+    """The maximum number of connections that have not proved the cookie yet. Above it, the node closes the oldest such
+    connection of the address that has the most."""
 
     proof_rate: float = 200.0
-    """Proofs checked a second for one address (IPv6: for one /64); further ones wait. A check costs some 10 us."""
+    """Cookie proofs checked per second for one address (for IPv6, one /64). Further proofs wait. A check costs about 10
+    us."""
 
     proof_burst: int = 256
-    """Proofs that one address may send at once, so that a cluster that restarts behind one address is not delayed."""
+    """Proofs that one address may send in a burst, so that a cluster that restarts behind one address is not
+    delayed."""
 
     link_limit: int = 1_024
-    """Links of this node; past it callers are refused with FULL."""
+    """The maximum number of links of this node. Further peers are refused with FULL."""
 
     session_limit: int = 1_024
-    """Sessions that wait for their peer to reconnect; past it a client's is ended, or the oldest."""
+    """The maximum number of sessions that wait for their peer to reconnect. Above it, the node drops a client's
+    session, or the oldest session if there is none."""
 
     client_linger: float = 60.0
-    """Seconds that the session of a client, and its answers, are kept after it has disconnected."""
+    """Seconds for which a client's session and its replies are kept after the client has disconnected."""
 
     redial_first: float = 0.1
-    """Maximum seconds of the first delay before a peer is dialled again; it doubles each time."""
+    """The longest delay in seconds before the first attempt to reconnect to a peer. It doubles with each attempt."""
 
     redial_most: float = 5.0
-    """Maximum seconds of all later delays."""
+    """The upper limit in seconds for all later delays."""
 
     down_after: float = 3.0
-    """Seconds without a connection after which a peer outside the ring is down; after a refused dial it is down at once."""
+    """Seconds without a connection after which a peer outside the ring counts as down. If it refuses a connection, it
+    counts as down immediately."""
 
     ping_after: float = 5.0
     """Seconds without an expected answer after which a link sends PING."""
 
     cut_after: float = 15.0
-    """Seconds without an expected answer after which a connection is cut."""
+    """Seconds without an expected answer after which a connection is closed."""
 
     write_stall: float = 10.0
-    """Seconds without progress of a write after which a connection is cut."""
+    """Seconds that a write may make no progress before the connection is closed."""
 
     record_timeout: float = 30.0
     """Seconds in which a record must arrive completely."""
@@ -177,32 +188,34 @@ class Config:
     """The timers of the failure detector; use ``Timers.wan()`` for wide-area networks."""
 
     auto_remove_after: float | None = None
-    """Seconds after which a down member is removed from the ring, if more than half of all members are on this side of a
-    partition; None: never automatically. For the nodes of a group the default is 60 seconds."""
+    """Seconds after which a member that is down is removed from the ring. This happens only on the side of a network
+    split that has more than half of all members. None turns automatic removal off. For the nodes of a group the default
+    is 60 seconds."""
 
     lock_lease: float = 10.0
-    """Seconds after which others may take over the locks of a node that is silent. It gives them up itself after three
-    quarters of that; then the blocks that hold them are cancelled."""
+    """Seconds after which other nodes may take over the locks of an unresponsive node. The node itself gives up its
+    locks after three quarters of this time, and cancels the blocks that hold them."""
 
     voters: Sequence[str] = ()
-    """The names of three, five or seven members that agree on the locks; a majority of them must run. Each needs a
-    ``state_dir``. In a group, name machines by their host names or addresses. Without voters, and without ``etcd``,
-    locks need all members on one machine."""
+    """The names of three, five or seven members that decide who holds each lock. A majority of them must be running,
+    and each needs a ``state_dir``. In a group, list machines by host name or address. Without ``voters`` or ``etcd``,
+    locks work only if all members are on one machine."""
 
     etcd: str = ""
-    """The address of an etcd that keeps the locks, as "http://10.0.0.9:2379"; several endpoints are separated by commas."""
+    """The address of an etcd that stores the locks, such as "http://10.0.0.9:2379". Separate several endpoints with
+    commas."""
 
     etcd_user: str = ""
-    """The user for an etcd with authentication. A user and password in the address take precedence."""
+    """The user name, if etcd requires authentication. A user and password in the address take precedence."""
 
     etcd_password: str = field(default="", repr=False)
     """The password of ``etcd_user``."""
 
     etcd_ca: str = ""
-    """A PEM file with the CA that signed the certificates of the etcd. Without it, the CAs of the system are trusted."""
+    """A PEM file with the CA that signed etcd's certificates. Without it, the system's CAs are trusted."""
 
     etcd_cert: str = ""
-    """A PEM file with the client certificate for the etcd."""
+    """A PEM file with the client certificate for etcd."""
 
     etcd_key: str = ""
     """A PEM file with the private key of ``etcd_cert``, unless that file contains it."""
@@ -211,18 +224,18 @@ class Config:
     """Seconds that a graceful stop waits for running handlers, mailboxes and unacknowledged messages."""
 
     tracebacks: bool = True
-    """Whether exceptions are sent to other members with their traceback. Clients never get it."""
+    """Whether exceptions are sent to other members with their traceback. Clients never receive tracebacks."""
 
     watchdog: float | None = 1.0
-    """Seconds that the event loop may be blocked before a thread logs the handler that blocks it; None: no thread.
-    After 3 s other members consider the node down."""
+    """Seconds that the event loop may be blocked before a thread logs which handler is blocking it. None turns the
+    thread off. Other members consider the node down after it has been blocked for 3 s."""
 
     zone: str = ""
-    """The unit of failure that this node belongs to, such as a rack or a data centre. The replicas of a key go to different
-    zones when there are enough. Without it, the zone is the host in the node's address."""
+    """The failure domain of this node, such as a rack or a data centre. The replicas of a key are placed in different
+    zones if there are enough zones. The default is the host in the node's address."""
 
-    # The names that the program gave. `dataclasses.replace` passes every field, and with them the value of this
-    # argument, which it reads from the attribute of the same name.
+    # The names of the settings that the program passed. `dataclasses.replace` passes every field, but it also passes
+    # this argument, which it reads from the attribute of the same name.
     _given: InitVar[frozenset[str] | None] = None
 
     def __new__(cls, *_: Any, _given: frozenset[str] | None = None, **values: Any) -> Self:
@@ -232,38 +245,41 @@ class Config:
         return self
 
     def __post_init__(self, _given: object = None) -> None:
-        for each in fields(self):
-            value = getattr(self, each.name)
-            if value is None and each.name in ("auto_remove_after", "watchdog", "value_limit"):
+        for setting in fields(self):
+            value = getattr(self, setting.name)
+            if value is None and setting.name in ("auto_remove_after", "watchdog", "value_limit"):
                 continue
-            if each.name == "tracebacks":
+            if setting.name == "tracebacks":
                 if not isinstance(value, bool):
                     raise ConfigError(f"tracebacks is {value!r}: it must be True or False")
                 continue
-            if each.name in ("voters", "zone") or each.name.startswith("etcd"):
+            if setting.name in ("voters", "zone") or setting.name.startswith("etcd"):
                 continue
-            if each.name == "timers":
+            if setting.name == "timers":
                 if not isinstance(value, Timers):
                     raise ConfigError(f"timers is {value!r}: it must be Timers")
                 continue
-            whole = each.type in (int, "int", int | None)
+            whole = setting.type in (int, "int", int | None)
             if isinstance(value, bool) or not isinstance(value, int if whole else int | float) or not 0 < value < inf:
                 raise ConfigError(
-                    f"{each.name} is {value!r}: it must be a positive number{' without fraction' if whole else ''}"
+                    f"{setting.name} is {value!r}: it must be a positive {'whole ' if whole else ''}number"
                 )
         self._check_sizes()
         self._check_locks()
         self._check_zone()
         for less, more in _ORDERED:
             if not getattr(self, less) <= getattr(self, more):
-                raise ConfigError(f"{less} is {getattr(self, less)}, over {more}, which is {getattr(self, more)}")
+                raise ConfigError(
+                    f"{less} is {getattr(self, less)}: it must not exceed {more}, which is {getattr(self, more)}"
+                )
 
     def with_defaults(self, **defaults: Any) -> Self:
         """Return these settings with other defaults for the fields that were not set.
 
         >>> Config(call_timeout=2.0).with_defaults(call_timeout=9.0, auto_remove_after=60.0).call_timeout
         2.0
-        >>> [config.with_defaults(auto_remove_after=60.0).auto_remove_after for config in (Config(), Config(auto_remove_after=None))]
+        >>> configs = Config(), Config(auto_remove_after=None)
+        >>> [config.with_defaults(auto_remove_after=60.0).auto_remove_after for config in configs]
         [60.0, None]
         """
         plain, given = Config(), vars(self)["_given"]
@@ -278,7 +294,8 @@ class Config:
     def _check_sizes(self) -> None:
         if not 1 << 16 <= self.message_limit <= 1 << 26:
             raise ConfigError(
-                f"message_limit is {self.message_limit}: it must be 65,536 to 67,108,864 bytes; value_limit allows more"
+                f"message_limit is {self.message_limit}: it must be 65,536 to 67,108,864 bytes."
+                " Use value_limit for larger messages"
             )
         if self.value_limit is not None and not self.message_limit <= self.value_limit <= _MAX_VALUE_LIMIT:
             raise ConfigError(
@@ -297,19 +314,17 @@ class Config:
             or not isinstance(voters, Sequence)
             or not all(isinstance(name, str) and name for name in voters)
         ):
-            raise ConfigError(
-                f"voters is {voters!r}: it must be a list of names of members, for example ['a', 'b', 'c']"
-            )
+            raise ConfigError(f"voters is {voters!r}: it must be a list of member names, for example ['a', 'b', 'c']")
         if voters and (len(voters) not in (3, 5, 7) or len(set(voters)) < len(voters)):
             raise ConfigError(
-                f"voters is {voters!r}: it must have 3, 5 or 7 different names, so that a majority decides"
+                f"voters is {voters!r}: it must have 3, 5 or 7 different names, so that a majority can decide"
             )
         self._read_etcd()
         if voters and self.etcd:
-            raise ConfigError("voters and etcd exclude each other: locks have one place")
+            raise ConfigError("voters and etcd exclude each other: locks are kept in one place, so set only one")
 
     def _read_etcd(self) -> None:
-        """Check the settings of the etcd, and move credentials out of its address, which messages show."""
+        """Check the etcd settings, and move credentials out of the address, because error messages show the address."""
         urls = parse_etcd_urls(self.etcd)
         values = {name: getattr(self, name) for name in ("etcd_user", "etcd_password", *_ETCD_FILES)}
         values |= {name: values[name].__fspath__() for name in _ETCD_FILES if hasattr(values[name], "__fspath__")}

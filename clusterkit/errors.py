@@ -1,69 +1,69 @@
 """Every error that clusterkit raises.
 
-Errors that programs catch have plain names, and a second base class where users expect one: `CallTimeout` is a
-`TimeoutError`, `NodeDown` a `ConnectionError`. The right column says whose fault it is, or what happened::
+Errors have a second base class where programs expect one: `CallTimeout` is a `TimeoutError`, and `NodeDown` is a
+`ConnectionError`. This is the class hierarchy, with the second base class in parentheses::
 
     ClusterError
-    ├─ UsageError (RuntimeError)          you: called at the wrong moment, on the wrong loop, or on a closed node
-    │  ├─ NameInUse                       you: an actor of this name is running already
-    │  └─ ValueUnreadable                 you: this program lacks the classes of a stored value; has .key
-    ├─ ConfigError (ValueError)           you: an invalid option, name or cookie
-    │  └─ AddressError                    you: an invalid address
-    ├─ ListenError (OSError)              the machine: the port is not available
-    ├─ StateError                         the machine: the state directory cannot be used
-    ├─ StoreError                         the machine: the file of a store cannot be used; has .reason .executed
-    │  └─ ArchiveError                    the archive of a backup is damaged, or cannot be read or written
+    ├─ UsageError (RuntimeError)          called at the wrong time, on the wrong event loop, or on a closed node
+    │  ├─ NameInUse                       an actor with this name is already running
+    │  └─ ValueUnreadable                 this program lacks the classes of a stored value; has .key
+    ├─ ConfigError (ValueError)           an invalid option, name or cookie
+    │  └─ AddressError                    an invalid address
+    ├─ ListenError (OSError)              the port is not available
+    ├─ StateError                         the state directory cannot be used
+    ├─ StoreError                         the file of a store cannot be used; has .reason .executed
+    │  └─ ArchiveError                    a backup archive is damaged, or cannot be read or written
     ├─ Conflict                           a value in a store has changed since it was read; has .current
-    ├─ NoQuorum (TimeoutError)            no majority of a key's copies answered; has .silent .executed
+    ├─ NoQuorum (TimeoutError)            a majority of a key's replicas did not answer; has .silent .executed
     ├─ LockLost                           this node can no longer prove that it holds a lock
-    ├─ LockTimeout (TimeoutError)         a lock was not free in time
-    ├─ StaleToken                         a later holder of the lock has written already
-    ├─ ProtocolError (ConnectionError)    the peer: bytes that break docs/wire.md
-    │  └─ InvalidChecksum                 the peer, or somebody between: a MAC does not match
-    ├─ JoinError                          a node refused this one; has .retryable
+    ├─ LockTimeout (TimeoutError)         a lock could not be acquired in time
+    ├─ StaleToken                         a later holder of the lock has already written
+    ├─ ProtocolError (ConnectionError)    the peer sent bytes that violate docs/wire.md
+    │  └─ InvalidChecksum                 a MAC does not match: a wrong cookie, or bytes changed in transit
+    ├─ JoinError                          another node refused this one; has .retryable
     │  ├─ JoinTimeout (TimeoutError)      no seed answered in time; the node keeps dialling
-    │  ├─ AlreadyInRing (RuntimeError)    you: call leave() first
+    │  ├─ AlreadyInRing (RuntimeError)    the node is already in a ring; call leave() first
     │  ├─ AuthFailed (PermissionError)    the cookies differ
-    │  │  └─ WrongCertificate             TLS: the certificate is for another name
+    │  │  └─ WrongCertificate             the peer's TLS certificate is for another name
     │  ├─ WrongRing                       the seed is in another ring
-    │  │  └─ WrongDatabase (ConfigError)  the ring has another database than this node
+    │  │  └─ WrongDatabase (ConfigError)  the ring uses a different database from this node
     │  ├─ NotInRing                       the seed is not in a ring yet
     │  ├─ NameConflict                    another live node has this name
-    │  ├─ VersionMismatch                 the seed speaks another wire version
-    │  ├─ OldIncarnation                  the seed knows a later run of this node
+    │  ├─ VersionMismatch                 the seed uses another version of the wire protocol
+    │  ├─ OldIncarnation                  the seed knows a later incarnation of this node
     │  ├─ DialledSelf                     the address is this node's own
     │  ├─ WrongNode                       a node with another name answered
-    │  ├─ CrossedDials                    both nodes dialled at once: the other connection is used
+    │  ├─ CrossedDials                    both nodes dialled simultaneously; the other connection is used
     │  ├─ PeerLeaving                     the seed is stopping
     │  └─ PeerFull                        the seed accepts no more links
     ├─ CallError                          a call or cast failed; has .node .target .executed
-    │  ├─ CallTimeout (TimeoutError)      no reply before the deadline
+    │  ├─ CallTimeout (TimeoutError)      no reply arrived before the deadline
     │  ├─ NodeDown (ConnectionError)      the node is down, restarted, leaving or unknown; has .reason
-    │  ├─ NoSuchServer (LookupError)      no actor has this name there, or the process has ended
+    │  ├─ NoSuchServer (LookupError)      that node has no actor with this name, or the actor has stopped
     │  ├─ NoSuchMethod (LookupError)      the actor has no such handler
     │  ├─ ServerDown                      the actor stopped before it replied
     │  ├─ MailboxFull                     the actor's mailbox is full
     │  ├─ CallCycle                       the actor is itself waiting for this call; has .chain
     │  ├─ NotSaved                        an actor by key could not save a change; has .reason
-    │  ├─ StateUnreadable                 you: the saved state of an actor by key does not fit its class
-    │  ├─ GivenUp                         you: an actor by key keeps crashing
+    │  ├─ StateUnreadable                 the saved state of an actor by key does not match its class
+    │  ├─ GivenUp                         an actor by key keeps crashing
     │  ├─ TooManyActors                   the owner of a key has no room for its actor
     │  ├─ LinkFull                        the outbox to the node is full
-    │  ├─ MessageTooLarge (ValueError)    the message is over the receiver's limit
-    │  └─ UnsupportedPayload (TypeError)  a value of a type that cannot be sent; has .path
-    ├─ RemoteError                        a handler raised an exception type that is unknown here
-    ├─ NotConverged (TimeoutError)        members still differed at the deadline
+    │  ├─ MessageTooLarge (ValueError)    the message exceeds the receiver's limit
+    │  └─ UnsupportedPayload (TypeError)  a value has a type that cannot be sent; has .path
+    ├─ RemoteError                        a handler raised an exception whose type is unknown here
+    ├─ NotConverged (TimeoutError)        the members still disagreed at the deadline
     ├─ NoOffer (LookupError)              no live, healthy node offers the resource; has .missing
     │  └─ OfferTimeout (TimeoutError)     `wait_for` did not find every resource in time
     ├─ PortalDown (ConnectionError)       no Portal answered in time; has .executed
-    ├─ SubscriberTooSlow                  the queue of a topic's subscriber is full; only with on_full="disconnect"
-    ├─ UnknownKey (LookupError)           the source behind a cache has no such key
+    ├─ SubscriberTooSlow                  the queue of a topic subscriber overflowed, and it was disconnected
+    ├─ UnknownKey (LookupError)           the data source of a cache has no such key
     ├─ LoadFailed                         the loader of a cache failed; nothing was cached
-    ├─ EmptyRing (LookupError)            a lookup in a hash ring without nodes, or without a live one
-    └─ UnknownNode (LookupError)          you: no node or member of that name
+    ├─ EmptyRing (LookupError)            the hash ring has no nodes, or no live node
+    └─ UnknownNode (LookupError)          there is no node or member with that name
 
 ``executed`` is ``"no"`` when no handler can have run: the message never left this node, or was refused before a handler
-started. A retry is then harmless. Else it is ``"maybe"``: retry only what may safely happen twice.
+started. A retry is then harmless. Otherwise it is ``"maybe"``, so retry only idempotent operations.
 """
 
 from typing import Any, Literal
@@ -72,25 +72,25 @@ Executed = Literal["no", "maybe"]
 
 
 class ClusterError(Exception):
-    """The base class of all errors of clusterkit."""
+    """The base class of all clusterkit errors."""
 
 
 class UsageError(ClusterError, RuntimeError):
-    """The program called something at the wrong moment, on the wrong loop or on a closed node.
+    """The program called something at the wrong time, on the wrong event loop or on a closed node.
 
-    Nothing was done. Fix the program.
+    The call had no effect. This error points to a bug in the calling program.
     """
 
 
 class NameInUse(UsageError):
-    """An actor with this name runs on this node already. Nothing was started: choose another name, or stop that actor."""
+    """An actor with this name is already running on this node. Choose another name, or stop that actor first."""
 
 
 class ValueUnreadable(UsageError):
-    """This program cannot read the stored value of ``key``: a class in it is unknown here, or has changed.
+    """This program cannot read the stored value of ``key``, because a class in it is unknown here or has changed.
 
-    The value stays as it is, and other keys can be read: ``items(after=error.key)`` continues a listing, and a watch
-    continues with its next change.
+    The value is left unchanged, and other keys can still be read: ``items(after=error.key)`` continues a listing, and a
+    watch continues with the next change.
     """
 
     key: str = ""
@@ -109,21 +109,21 @@ class AddressError(ConfigError):
 
 
 class ListenError(ClusterError, OSError):
-    """The address could not be bound: the port is in use, not allowed, or the address is not one of this machine."""
+    """The address could not be bound: the port is in use or not permitted, or the address is not on this machine."""
 
 
 class StateError(ClusterError):
-    """The state directory is in use, damaged, of another node, or not writable; the message says which.
+    """The state directory is in use, damaged, not writable, or belongs to another node. The message says which.
 
-    Nothing in it was replaced.
+    Nothing in the directory was replaced.
     """
 
 
 class StoreError(ClusterError):
-    """A store cannot read or write its file. The message says why, and what to do; nothing in the file was lost.
+    """A store cannot read or write its file. The message gives the cause and the remedy. No stored data was lost.
 
-    ``reason`` is "in use", "full", "damaged", "unusable", or "format" for a file of a later release. ``executed`` is
-    "maybe" if the write may be there when the file is opened again, else "no".
+    ``reason`` is "in use", "full", "damaged", "unusable", or "format" for a file written by a later release.
+    ``executed`` is "maybe" if the write may be present when the file is reopened, and "no" otherwise.
     """
 
     def __init__(self, message: str, *, reason: str = "unusable", executed: Executed = "no") -> None:
@@ -133,20 +133,20 @@ class StoreError(ClusterError):
 
 
 class ArchiveError(StoreError):
-    """The archive of a backup cannot be read or written.
+    """A backup archive cannot be read or written.
 
-    ``reason`` is "damaged", "full", "unusable", or "format" for an archive of a later release.
+    ``reason`` is "damaged", "full", "unusable", or "format" for an archive written by a later release.
     """
 
 
 class Conflict(ClusterError):
-    """The value in the store is not the version that the write was for. Nothing was written.
+    """The stored value does not have the version that the write expected. Nothing was written.
 
-    ``current`` is the `Item` that is there now: write again with its version, or give up. It is None where the error comes
-    from another node: read the item again.
+    ``current`` is the `Item` that is stored now, so you can retry with its version. If the error was raised on another
+    node, ``current`` is None and you have to read the item again.
     """
 
-    current: Any = None  # for an error of another node, which is rebuilt without __init__
+    current: Any = None  # the default for an error from another node, which is rebuilt without __init__
 
     def __init__(self, message: str, current: Any = None) -> None:
         super().__init__(message)
@@ -154,13 +154,13 @@ class Conflict(ClusterError):
 
 
 class NoQuorum(ClusterError, TimeoutError):
-    """No majority of a key's copies answered in time.
+    """A majority of a key's replicas did not answer in time.
 
-    ``silent`` has the members that did not. ``executed`` is "maybe" if the write may have happened, else "no": give this error
-    as ``retry`` to the next `put` or `delete` to do the same write, once.
+    ``silent`` lists the members that did not answer. ``executed`` is "maybe" if the write may have been applied, and
+    "no" otherwise. To repeat the write without applying it twice, pass this error as ``retry`` to `put` or `delete`.
     """
 
-    silent: tuple[str, ...] = ()  # defaults for an error of another node, which is rebuilt without __init__
+    silent: tuple[str, ...] = ()  # defaults for an error from another node, which is rebuilt without __init__
     executed: Executed = "maybe"
     request: bytes = b""
 
@@ -174,24 +174,25 @@ class NoQuorum(ClusterError, TimeoutError):
 
 
 class LockLost(ClusterError):
-    """This node can no longer prove that it holds a lock. The block that held it was cancelled, or has just ended.
+    """This node can no longer prove that it holds a lock. The block that held it was cancelled, or has just finished.
 
-    Another node may be in it now. What the block wrote with its token, and a `Fence`, is right.
+    Another node may hold the lock now. Writes that went through a `Fence` with the lock's token are safe.
     """
 
 
 class LockTimeout(ClusterError, TimeoutError):
-    """A lock was not free in time; the message names its holders. The block did not run."""
+    """A lock could not be acquired in time. The message names its holders. The block did not run."""
 
 
 class StaleToken(ClusterError):
-    """A `Fence` or a store has seen a higher token: a later holder of the lock has written already. Nothing was written."""
+    """A `Fence` or a store has seen a higher fencing token, from a later holder of the lock. Nothing was written."""
 
 
 class ProtocolError(ClusterError, ConnectionError):
     """The peer sent bytes that the protocol does not allow. The connection is closed.
 
-    ``proven`` is True when the sender has the cookie; else the bytes may come from somebody between.
+    ``proven`` is True if the sender has proved that it has the cookie. Otherwise the bytes may come from a third party
+    on the network.
     """
 
     def __init__(self, message: str, *, proven: bool = False) -> None:
@@ -200,7 +201,7 @@ class ProtocolError(ClusterError, ConnectionError):
 
 
 class InvalidChecksum(ProtocolError):
-    """A MAC does not match: the peer has another cookie, or bytes changed on the way."""
+    """A MAC does not match: the peer has a different cookie, or bytes were changed in transit."""
 
 
 class JoinError(ClusterError):
@@ -210,13 +211,13 @@ class JoinError(ClusterError):
 
 
 class JoinTimeout(JoinError, TimeoutError):
-    """No seed accepted this node in time. It is a ring of one, and keeps dialling."""
+    """No seed accepted this node in time. The node forms a ring of one member and keeps dialling the seeds."""
 
     retryable = True
 
 
 class AlreadyInRing(JoinError, RuntimeError):
-    """The node is in a ring already: call ``leave()`` first."""
+    """The node is already in a ring. Call ``leave()`` first."""
 
 
 class AuthFailed(JoinError, PermissionError):
@@ -232,7 +233,7 @@ class WrongRing(JoinError):
 
 
 class WrongDatabase(WrongRing, ConfigError):
-    """The members of the ring have another ``database`` than this node, or only one side has one. It has not joined."""
+    """This node and the ring use different databases, or only one of them uses one. The node has not joined."""
 
 
 class NotInRing(JoinError):
@@ -242,20 +243,20 @@ class NotInRing(JoinError):
 
 
 class NameConflict(JoinError):
-    """Another live node of the ring has this name: rename one.
+    """Another live node in the ring has this name. Rename one of them.
 
-    Also an event of `GossipRing.on`, so that a program which must end can raise what it was given.
+    `GossipRing.on` also delivers this error as an event, so a program that has to exit can simply raise the event.
     """
 
 
 class VersionMismatch(JoinError):
-    """The seed speaks another version of the wire protocol: upgrade the older node."""
+    """The seed uses another version of the wire protocol. Upgrade the older node."""
 
 
 class OldIncarnation(JoinError):
-    """The seed knows a later run of this node; ``known`` is its incarnation.
+    """The seed knows a later incarnation of this node, which is given in ``known``.
 
-    An older process of this name still runs, or the clock went back.
+    Either an older process with this name is still running, or the clock was set back.
     """
 
     def __init__(self, message: str, known: int = 0) -> None:
@@ -272,7 +273,7 @@ class WrongNode(JoinError):
 
 
 class CrossedDials(JoinError):
-    """Both nodes dialled each other at once. Nothing is wrong: the other connection is used."""
+    """Both nodes dialled each other simultaneously. This is harmless: the other connection is used."""
 
     retryable = True
 
@@ -284,7 +285,7 @@ class PeerLeaving(JoinError):
 
 
 class PeerFull(JoinError):
-    """The seed accepts no more links: try another one, or later."""
+    """The seed accepts no more links. Try another seed, or try again later."""
 
     retryable = True
 
@@ -292,10 +293,11 @@ class PeerFull(JoinError):
 class CallError(ClusterError):
     """A call or cast failed.
 
-    ``node`` is the addressed node, ``target`` the actor and its handler, ``executed`` whether the handler may have run.
+    ``node`` is the destination node, and ``target`` names the actor and its handler. ``executed`` says whether the
+    handler may have run.
     """
 
-    node: object = None  # defaults for an error of another node, which is rebuilt without __init__
+    node: object = None  # defaults for an error from another node, which is rebuilt without __init__
     target: str = ""
     executed: Executed = "maybe"
 
@@ -307,17 +309,17 @@ class CallError(ClusterError):
 
 
 class CallTimeout(CallError, TimeoutError):
-    """No reply came before the deadline.
+    """No reply arrived before the deadline.
 
-    ``executed`` is "no" while the message was still on this node and no handler had started, else "maybe".
+    ``executed`` is "no" if the message was still on this node and no handler had started, and "maybe" otherwise.
     """
 
 
 class NodeDown(CallError, ConnectionError):
-    """The other node cannot be reached; ``reason`` is "unknown", "leaving", "restarted", or why its link ended.
+    """The other node cannot be reached. ``reason`` is "unknown", "leaving", "restarted", or why its link was closed.
 
-    ``executed`` is "maybe" if the message had been sent, else "no". After "restarted", look the actor up again: its
-    reference is of the former process.
+    ``executed`` is "maybe" if the message had been sent, and "no" otherwise. After "restarted", look the actor up
+    again, because the old reference points to the previous process.
     """
 
     def __init__(
@@ -328,7 +330,7 @@ class NodeDown(CallError, ConnectionError):
 
 
 class NoSuchServer(CallError, LookupError):
-    """No actor has this name on that node, or the process of the reference has ended. Nothing was executed."""
+    """That node has no actor with this name, or the referenced actor has stopped. Nothing was executed."""
 
 
 class NoSuchMethod(CallError, LookupError):
@@ -338,7 +340,7 @@ class NoSuchMethod(CallError, LookupError):
 class ServerDown(CallError):
     """The actor stopped, or was stopped, before it replied.
 
-    ``executed`` is "maybe" if the handler had started, else "no".
+    ``executed`` is "maybe" if the handler had started, and "no" otherwise.
     """
 
 
@@ -367,13 +369,16 @@ class CallCycle(CallError):
 
 
 class NotSaved(CallError):
-    """The handler of an actor by key has run, and its state could not be saved. The next call starts the actor anew.
+    """The handler of an actor by key ran, but its state could not be saved. The next call restarts the actor.
 
-    ``reason`` is "superseded" if another member had changed the state, or "invalid" if the state is too large or has a
-    value that cannot be packed: then the change is not saved. With "unconfirmed" no majority has answered, and it may be.
+    ``reason`` is one of:
+
+    - "superseded": another member had changed the state. The change was not saved.
+    - "invalid": the state is too large or contains a value that cannot be serialized. The change was not saved.
+    - "unconfirmed": a majority of the replicas did not answer. The change may or may not have been saved.
     """
 
-    reason = "unconfirmed"  # for an error of another node, which is rebuilt without __init__
+    reason = "unconfirmed"  # the default for an error from another node, which is rebuilt without __init__
 
     def __init__(self, message: str, *, reason: str = "unconfirmed", executed: Executed = "no") -> None:
         super().__init__(message, executed=executed)
@@ -381,21 +386,21 @@ class NotSaved(CallError):
 
 
 class StateUnreadable(CallError):
-    """The saved state of an actor by key does not fit its class. It stays as it is: write a ``migrate`` method."""
+    """The saved state of an actor by key does not match its class. It is left unchanged; add a ``migrate`` method."""
 
 
 class GivenUp(CallError):
-    """An actor by key has crashed several times, and may not start for a while. Nothing was executed."""
+    """An actor by key has crashed several times and will not be restarted for a while. Nothing was executed."""
 
 
 class TooManyActors(CallError):
-    """The owner of a key has reached ``max_actors`` or ``max_memory``, and none is idle. Nothing was executed."""
+    """The owner of a key has reached ``max_actors`` or ``max_memory`` and has no idle actor. Nothing was executed."""
 
 
 class LinkFull(CallError):
-    """The outbox to the node is full: until the deadline, or at once for a cast to a node that cannot be reached.
+    """The outbox to the node stayed full until the deadline. A cast to an unreachable node fails without waiting.
 
-    Nothing was executed: try again later, or send less.
+    Nothing was executed. Try again later, or send less.
     """
 
 
@@ -404,9 +409,9 @@ class MessageTooLarge(CallError, ValueError):
 
 
 class UnsupportedPayload(CallError, TypeError):
-    """A value of a type that cannot be sent; ``path`` leads to it, for example ``args[0]['x']``.
+    """A value has a type that cannot be sent. ``path`` locates the value, for example ``args[0]['x']``.
 
-    ``executed`` is "no" for an argument and "maybe" for a result. docs/types.md lists the types.
+    ``executed`` is "no" for an argument and "maybe" for a result. docs/types.md lists the supported types.
     """
 
     def __init__(self, message: str, *, path: str = "", node: object = None, target: str = "") -> None:
@@ -444,9 +449,9 @@ class OfferTimeout(NoOffer, TimeoutError):
 
 
 class PortalDown(ClusterError, ConnectionError):
-    """No Portal answered in time: none runs at these addresses, or it cannot be reached.
+    """No Portal answered in time: either none is running at these addresses, or it cannot be reached.
 
-    ``executed`` is "maybe" if a write may have happened, else "no".
+    ``executed`` is "maybe" if a write may have been applied, and "no" otherwise.
     """
 
     def __init__(self, message: str, *, executed: Executed = "no") -> None:
@@ -455,23 +460,23 @@ class PortalDown(ClusterError, ConnectionError):
 
 
 class SubscriberTooSlow(ClusterError):
-    """The queue of a subscriber with ``on_full="disconnect"`` was full: its subscription has ended."""
+    """The queue of a subscriber with the "disconnect" overflow policy was full, so its subscription was closed."""
 
 
 class UnknownKey(ClusterError, LookupError):
-    """The source behind a cache has no such key. A loader raises this error or `KeyError`."""
+    """The data source of a cache has no such key. A loader raises this error or `KeyError`."""
 
 
 class LoadFailed(ClusterError):
-    """The loader of a cache failed, here or on the node that owns the key. Nothing was cached: a later `get` loads again.
+    """The loader of a cache failed, here or on the node that owns the key. Nothing was cached, so `get` will retry.
 
-    The text has the loader's error; on the node that loaded, that error is also the ``__cause__``.
+    The message contains the loader's error. On the node that ran the loader, that error is also the ``__cause__``.
     """
 
 
 class EmptyRing(ClusterError, LookupError):
-    """A lookup in a hash ring that has no nodes, or no live and ready one when that was asked for."""
+    """A key was looked up in a hash ring that has no nodes, or no live and ready node when the lookup required one."""
 
 
 class UnknownNode(ClusterError, LookupError):
-    """The hash ring has no such node, or the ring no such member. Nothing was changed."""
+    """The hash ring has no such node, or the ring has no such member. Nothing was changed."""

@@ -1,7 +1,8 @@
 """Separates a forked child from the nodes of its parent.
 
-The child inherits sockets, locks and signal handlers that belong to its parent. Before a fork, running blocking work ends
-and signals are blocked. In the child, inherited descriptors are closed, and inherited objects are given up.
+The child inherits sockets, locks and signal handlers that belong to its parent. Before a fork, this module waits for
+running blocking work and blocks signals. In the child, it closes the inherited descriptors and marks inherited objects
+as closed.
 """
 
 import contextlib
@@ -13,7 +14,7 @@ import weakref
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
-_PATIENCE = 1.0  # seconds that a fork waits for blocking work, and blocking work for a fork
+_TIMEOUT = 1.0  # seconds that a fork waits for blocking work, and blocking work for a fork
 
 
 class HasDescriptor(Protocol):
@@ -29,8 +30,8 @@ _held: weakref.WeakSet[HasDescriptor] = weakref.WeakSet()
 def keep_from_children(owner: HasDescriptor) -> None:
     """Close a descriptor in every child that this process forks.
 
-    A child that kept it would hold the port after this process was killed, and a connection after this process
-    closed it. A child that starts another program closes it anyway.
+    A child that kept it would hold the port open after this process was killed, or a connection after this process
+    closed it. A child that executes another program closes it anyway.
     """
     _held.add(owner)
 
@@ -39,7 +40,7 @@ class Inherited(Protocol):
     """An object that a forked child has inherited from a node in its parent."""
 
     def give_up(self) -> None:
-        """Become closed without touching anything that the parent uses."""
+        """Mark this object as closed without touching anything that the parent uses."""
 
 
 _inherited: weakref.WeakSet[Inherited] = weakref.WeakSet()
@@ -54,59 +55,59 @@ _callbacks: list[Callable[[], object]] = []
 
 
 def run_in_children(callback: Callable[[], object]) -> None:
-    """Call ``callback`` in every child that this process forks, after all nodes of the parent were given up."""
+    """Call ``callback`` in every child that this process forks, after the parent's nodes are marked as closed."""
     _callbacks.append(callback)
 
 
 class _NoFork:
-    """Delays a fork until blocking work has ended: the child would inherit locks that nobody releases."""
+    """Delays a fork until blocking work has finished, so that the child inherits no lock that is never released."""
 
     def __init__(self) -> None:
         self.forget()
 
     def forget(self) -> None:
         """Reset the counters in a forked child."""
-        self._news = threading.Condition()
+        self._condition = threading.Condition()
         self._working = 0
         self._forking = 0
 
     def __enter__(self) -> None:
-        with self._news:
+        with self._condition:
             if self._forking:
-                self._news.wait_for(lambda: not self._forking, _PATIENCE)
+                self._condition.wait_for(lambda: not self._forking, _TIMEOUT)
             self._working += 1
 
     def __exit__(self, *_: object) -> None:
-        with self._news:
+        with self._condition:
             self._working -= 1
             if self._forking:
-                self._news.notify_all()
+                self._condition.notify_all()
 
     def hold(self) -> None:
-        """Wait for running work, and let no other work begin until `go_on`."""
-        with self._news:
+        """Wait for running work, and keep other work from starting until `release`."""
+        with self._condition:
             self._forking += 1
-            self._news.wait_for(lambda: not self._working, _PATIENCE)
+            self._condition.wait_for(lambda: not self._working, _TIMEOUT)
 
-    def go_on(self) -> None:
+    def release(self) -> None:
         """Let work begin again."""
-        with self._news:
+        with self._condition:
             self._forking = max(0, self._forking - 1)  # a Ctrl-C may have come before `hold`
-            self._news.notify_all()
+            self._condition.notify_all()
 
 
 no_fork = _NoFork()
-"""``with no_fork:`` around blocking work, in any thread, not nested: a fork waits up to a second for its end."""
+"""Wrap blocking work in ``with no_fork:``, in any thread but not nested. A fork waits up to a second for it."""
 
 
 class _Blocked(threading.local):
-    """The signals that a thread had blocked before it forked, for each thread."""
+    """The signals that each thread had blocked before it forked."""
 
     signals: Iterable[int] = ()
 
 
 _blocked = _Blocked()
-_ANSWERED_BY_LOOPS = ("asyncio.unix_events", "uvloop.loop")  # the modules of handlers that leave a signal to the loop
+_ANSWERED_BY_LOOPS = ("asyncio.unix_events", "uvloop.loop")  # modules whose handlers pass a signal to the loop
 
 
 def _before_fork() -> None:
@@ -117,7 +118,7 @@ def _before_fork() -> None:
 
 
 def _in_parent() -> None:
-    no_fork.go_on()
+    no_fork.release()
     signal.pthread_sigmask(signal.SIG_SETMASK, _blocked.signals)
 
 
@@ -128,9 +129,9 @@ def _in_child() -> None:
     for owner in list(_held):
         with contextlib.suppress(OSError):
             if (descriptor := owner.fileno()) >= 0:
-                _let_go(descriptor)
-    for each in list(_inherited):
-        each.give_up()
+                _replace_descriptor(descriptor)
+    for inherited in list(_inherited):
+        inherited.give_up()
     _held.clear()
     _inherited.clear()
     no_fork.forget()
@@ -140,14 +141,14 @@ def _in_child() -> None:
 
 
 def _take_signals_back() -> None:
-    """Let signals end the child: the loop that handled them is the parent's, and would act on the child's signals."""
+    """Restore the default signal handlers. The inherited ones would pass the child's signals to the parent's loop."""
     signal.set_wakeup_fd(-1)
-    for each in signal.valid_signals():
-        if getattr(signal.getsignal(each), "__module__", None) in _ANSWERED_BY_LOOPS:
-            signal.signal(each, signal.default_int_handler if each == signal.SIGINT else signal.SIG_DFL)
+    for number in signal.valid_signals():
+        if getattr(signal.getsignal(number), "__module__", None) in _ANSWERED_BY_LOOPS:
+            signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 
 
-def _let_go(descriptor: int) -> None:
+def _replace_descriptor(descriptor: int) -> None:
     """Close an inherited descriptor, and put an unconnected socket in its place.
 
     The number must stay in use, because the object that owns it will close it once more. The loop is not involved: it

@@ -2,9 +2,9 @@
 
 Rules:
 
-- Whatever opening has acquired is released before an error or a cancellation leaves `Lifecycle.open`.
-- Closing runs in a task of its own and performs every step, even if its caller is cancelled or an earlier step fails.
-- Cancelling a caller of `Lifecycle.aclose` ends the draining: the remaining steps get half a second.
+- If `Lifecycle.open` fails or is cancelled, it first releases everything that it has acquired.
+- Closing runs in its own task and performs every step, even if its caller is cancelled or an earlier step fails.
+- Cancelling a caller of `Lifecycle.aclose` stops the draining, and the remaining steps get half a second.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ from clusterkit.wire.channel import Reason
 logger = logging.getLogger("clusterkit.node")
 
 _WITHOUT_DRAIN = 0.5  # seconds to close after an exception or a cancellation
-_ATTEMPTS = 3  # of a step that is cancelled
+_ATTEMPTS = 3  # how often a closing step is tried if it is cancelled
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class _Step(NamedTuple):
 
     run: Callable[[], Awaitable[object]]
     drains: bool = False
-    """Whether it waits until the deadline, and may be cancelled and run again with an earlier one."""
+    """Whether the step waits until the deadline, and so may be cancelled and run again with an earlier deadline."""
 
 
 class Lifecycle:
@@ -74,7 +74,7 @@ class Lifecycle:
         self.state_directory = StateDirectory(None)
         self.database: Database | None = None
         self.deadline = 0.0
-        """While the node closes: when it has to be closed, in loop time."""
+        """The loop time by which a closing node must be closed."""
         self._plan = plan
         self._actors = actors
         self._tasks = tasks
@@ -90,7 +90,7 @@ class Lifecycle:
     async def open(self) -> None:
         """Acquire everything, start the capabilities and listen. Raises `UsageError` if the node was opened before."""
         if self.kernel is not None or self._opening is not None:
-            state = "closed" if self.kernel is not None and self.kernel.closed else "open already"
+            state = "closed" if self.kernel is not None and self.kernel.closed else "already open"
             raise UsageError(f"node {self.address.name} is {state}: a Node cannot be restarted; create a new one")
         opening = self._opening = asyncio.Event()
         try:
@@ -125,8 +125,8 @@ class Lifecycle:
         url, directory = self._plan.database, self._plan.state_dir
         if isinstance(url, SqliteUrl) and self._plan.group is not None and not is_on_this_machine(self.address.host):
             raise ConfigError(
-                f"{url} serves the workers of one machine, and the seeds of this group are for several. Remove the seeds,"
-                " or use database='postgresql://...', or state_dir= without a database"
+                f"{url} can serve the workers of only one machine, but this group has seeds for several machines."
+                " Remove the seeds, or use database='postgresql://...', or use state_dir= without a database"
             )
         if url is not None:
             self.database = await open_database(url, self._plan.config)
@@ -156,7 +156,7 @@ class Lifecycle:
     # -- closing
 
     async def aclose(self, *, drain: bool, leave: bool) -> None:
-        """Close the node as `Node.aclose` describes. A node that is opening is closed when it is open."""
+        """Close the node as `Node.aclose` describes. If the node is still opening, wait for that first."""
         if self._opening is not None:
             await self._opening.wait()
         kernel, ring, closing = self.kernel, self.ring, self._closing
@@ -212,7 +212,7 @@ class Lifecycle:
             self.watchdog.close()
 
     async def _hand_over(self, ring: GossipRing, timeout: float) -> None:
-        """Give caches and the like a quarter of the time, and the store all of it. That is not taken from the actors."""
+        """Give the store the whole timeout to hand over, and caches a quarter. Actors keep their own time."""
         if self._drain:
             await ring.presence.hand_over(now() + timeout / 4, now() + timeout)
         if self._drain:
@@ -232,7 +232,7 @@ class Lifecycle:
             raise errors[0]
 
     async def _run(self, step: _Step) -> None:
-        """Run a step, and again if it is cancelled: by `_stop_draining`, or by a program that cancels all tasks."""
+        """Run a step, and repeat it if it is cancelled by `_stop_draining` or by a program that cancels all tasks."""
         self._step = step
         for _ in range(_ATTEMPTS):
             try:

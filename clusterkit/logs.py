@@ -1,8 +1,8 @@
 """Keeps users' text from forging lines in a log or sending commands to the terminal that shows it.
 
 Keys, names and exception messages reach almost every log call, so the loggers clean each record instead of each call
-cleaning its arguments. A message becomes one line. A traceback keeps its frames, but the text of each exception is one line too.
-A record whose message has several lines on purpose passes ``extra=MULTILINE``; its further lines are indented.
+cleaning its arguments. A message becomes one line. A traceback keeps its frames, but the text of each exception also
+becomes one line. To log several lines on purpose, pass ``extra=MULTILINE``; the continuation lines are then indented.
 """
 
 import logging
@@ -22,13 +22,13 @@ MULTILINE = {"clusterkit_multiline": True}
 
 
 def protect_loggers() -> None:
-    """Let all loggers of clusterkit clean their records."""
+    """Install `clean_record` on all clusterkit loggers."""
     for name in LOGGERS:
         logging.getLogger(f"clusterkit.{name}".rstrip(".")).addFilter(clean_record)
 
 
 def clean_record(record: logging.LogRecord) -> bool:
-    """Replace control characters in a record; a filter for a logger or a handler. A harmless record stays as it is."""
+    """Replace the control characters in a log record. Use this as a filter on a logger or a handler."""
     with suppress(Exception):  # the handler reports a record that cannot be formatted
         message = record.getMessage()
         cleaned = _clean_lines(message) if hasattr(record, "clusterkit_multiline") else _clean_line(message)

@@ -1,7 +1,7 @@
-"""Former names, which programs of earlier releases use: the paths of modules, and the names of arguments.
+"""Keeps the old names that programs written for earlier releases use: module paths and argument names.
 
-A finder behind all others answers for the modules: ``import clusterkit.core.hash_ring`` gives the module that is
-`clusterkit.hashring.ring` today, the same object. Nothing is loaded before somebody asks.
+An import finder, placed after all others, handles the modules. For example, ``import clusterkit.core.hash_ring``
+returns the module object of `clusterkit.hashring.ring`. A module is loaded only when a program imports it.
 """
 
 import functools
@@ -242,13 +242,13 @@ MOVED = {
 
 
 class FormerPaths:
-    """Finds modules under the paths that they had.
+    """Finds modules under their former paths.
 
-    It has no base class: `importlib.abc` would load twenty modules for everybody who imports clusterkit.
+    It has no base class, because `importlib.abc` would add twenty modules to every ``import clusterkit``.
     """
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
-        """Answer for a former path, and for no other name."""
+        """Return a spec for a former path, and None for any other name."""
         del path, target
         former = name.removeprefix(_ROOT)
         if former == name or not (former in MOVED or former in _PACKAGES):
@@ -259,7 +259,7 @@ class FormerPaths:
         """Let Python make the empty module."""
 
     def exec_module(self, module: ModuleType) -> None:
-        """Put today's module in the place of the empty one."""
+        """Replace the empty module with the current one."""
         if (today := MOVED.get(module.__name__.removeprefix(_ROOT))) is not None:
             sys.modules[module.__name__] = import_module(_ROOT + today)
 

@@ -1,4 +1,4 @@
-"""`Node`: one member of a cluster. It connects the parts below it and decides nothing itself."""
+"""`Node`: one member of a cluster. It wires the lower layers together and has no logic of its own."""
 
 import asyncio
 import os
@@ -67,35 +67,36 @@ R = TypeVar("R")
 
 
 class Node:
-    """A member of a cluster: it runs actors and reaches those of all other members.
+    """A member of a cluster. It runs actors and can reach the actors of all other members.
 
     Open it with ``async with``::
 
         async with Node("a@10.0.0.1:7000", cookie="at least 16 bytes long") as node:
             await node.ring.join("shop", ["b@10.0.0.2:7000"])
 
-    - ``address``: ``"name@host:port"``, at which other nodes reach this one. Port 0 takes a free port; `id` has it.
-      Without an address, the environment variables CLUSTERKIT_ADDRESS, CLUSTERKIT_LISTEN and CLUSTERKIT_STATE_DIR are
-      read.
-      Or only the name of a group, as ``"chat"``: the node takes a free port and the name chat-1, chat-2, ..., and is in
-      a ring with all nodes of that group when it is open. It finds them by itself on this machine, and elsewhere by
-      ``seeds`` or CLUSTERKIT_SEEDS (docs/deployment.md).
-    - ``listen``: ``"host:port"`` to bind, if that is not the address, as in a container.
-    - ``cookie``: the secret of the cluster, at least 16 bytes. Of a list of up to four, the first is used to connect,
-      and each is accepted. Without a cookie, CLUSTERKIT_COOKIE is read, or the files that CLUSTERKIT_COOKIE_FILE
-      names.
-    - ``tls``: encrypt all connections, with certificates on both sides.
+    - ``address``: either ``"name@host:port"`` or the name of a group.
+      With ``"name@host:port"``, other nodes reach this one at that address. Port 0 picks a free port, which `id` shows.
+      With a group name such as ``"chat"``, the node picks a free port and a name (chat-1, chat-2, ...), and joins the
+      ring of that group while it opens. It finds the group's nodes on this machine by itself, and nodes on other
+      machines through ``seeds`` or CLUSTERKIT_SEEDS (docs/deployment.md).
+      Without an address, the node reads the environment variables CLUSTERKIT_ADDRESS, CLUSTERKIT_LISTEN and
+      CLUSTERKIT_STATE_DIR.
+    - ``listen``: the ``"host:port"`` to bind if it differs from the address, for example in a container.
+    - ``cookie``: the shared secret of the cluster, at least 16 bytes long. You may pass a list of up to four: the node
+      connects with the first and accepts all of them. Without a cookie, it reads CLUSTERKIT_COOKIE or the files named
+      by CLUSTERKIT_COOKIE_FILE.
+    - ``tls``: encrypts all connections, with certificates on both sides.
     - ``config``: limits and timeouts.
     - ``state_dir``: a directory in which the node keeps its ring, incarnation and stores between restarts. The
       workers of a group on one machine may share one.
     - ``database``: ``"sqlite:///shop.db"`` or ``"postgresql://app@db.internal/shop"``, in which all members keep their
-      stores, actors by key and locks (docs/storage.md). Without it CLUSTERKIT_DATABASE is read; ``""`` means none.
-    - ``seeds``: for a group only. A node with an address gives its seeds to ``node.ring.join``.
-    - ``network``: another way to connect than TCP, for tests. It excludes ``tls``.
+      stores, actors by key and locks (docs/storage.md). The default is CLUSTERKIT_DATABASE; ``""`` means no database.
+    - ``seeds``: for a group only. A node with an address passes its seeds to ``node.ring.join``.
+    - ``network``: a replacement for TCP, for tests. It cannot be combined with ``tls``.
 
-    Leaving the block closes the node as `aclose` does: actors finish their queued messages, and the node leaves the
-    ring, within `Config.drain_timeout` seconds. After an exception or a cancellation nothing is drained, and closing
-    takes at most half a second. A closed node cannot be opened again.
+    Leaving the block closes the node as `aclose` does: actors finish their queued messages and the node leaves the
+    ring, all within `Config.drain_timeout` seconds. After an exception or a cancellation nothing is drained, and
+    closing takes at most half a second. A closed node cannot be opened again.
 
     Raises `ConfigError` for invalid arguments, and `AddressError` for an address that other nodes cannot reach.
     """
@@ -114,20 +115,20 @@ class Node:
         database: str | None = None,
     ) -> None:
         if tls is not None and network is not None:
-            raise ConfigError("tls and network exclude each other: give the TLS settings to the network")
+            raise ConfigError("tls and network exclude each other: pass the TLS settings to the network instead")
         if address is None:
             settings = read_environment(os.environ)
             address = settings.address
             listen = settings.listen if listen is None else listen
             state_dir = settings.state_dir if state_dir is None else state_dir
         if address is None:
-            raise ConfigError("no address: give Node('name@host:port') or set CLUSTERKIT_ADDRESS")
+            raise ConfigError("no address: use Node('name@host:port') or set CLUSTERKIT_ADDRESS")
         group = self._group = Group.of(address, seeds, os.environ)
         self._config = config or Config()
         if group is not None:
             if listen is not None:
                 raise ConfigError(
-                    f"listen is for Node('name@host:port'); a node of group {address!r} takes a free port"
+                    f"listen works only with Node('name@host:port'); a node of group {address!r} picks a free port"
                 )
             address = group.provisional
             self._config = self._config.with_defaults(auto_remove_after=FORGET_AFTER)
@@ -153,7 +154,7 @@ class Node:
     # -- capabilities, in the order in which they are opened
 
     services = Provided(Services)
-    """The service registry: what this node offers, and what the other members offer."""
+    """The service registry: the resources that this node and the other members offer."""
 
     topic = Provided(Topics)
     """Topics, by name: ``node.topic("room:42")`` is a `Topic`."""
@@ -162,20 +163,20 @@ class Node:
     """Stores, by name: ``node.store("carts")`` is a `Store`."""
 
     locks = Provided(Locks)
-    """What happens once in the whole cluster: locks by name, and their state."""
+    """The distributed locks of the cluster, by name, and their state."""
 
     lock, semaphore = Shortcut(locks, Locks.lock), Shortcut(locks, Locks.semaphore)
     elected, once = Shortcut(locks, Locks.elected), Shortcut(locks, Locks.once)
 
     actors = Provided(ActorClasses)
-    """One actor for each key: ``node.actors(Cart)`` is an `Actors`."""
+    """Actors by key: ``node.actors(Cart)`` is an `Actors`, with one actor for each key."""
 
     _commands = Provided(Commands)
 
     # -- opening and closing
 
     async def open(self) -> Self:
-        """Open the node and return it, where ``async with`` does not fit: ``node = await Node(...).open()``.
+        """Open the node and return it, for code that cannot use ``async with``: ``node = await Node(...).open()``.
 
         Close it with `aclose`. Raises `UsageError` if the node was opened before, and `ListenError` if it cannot
         listen.
@@ -202,27 +203,28 @@ class Node:
     async def aclose(self, *, drain: bool = True, leave: bool = True) -> None:
         """Stop the actors, leave the ring and close all connections.
 
-        With ``drain``, running handlers, queued messages and unacknowledged messages get up to `Config.drain_timeout`
-        seconds together; without it half a second. Handing over the replicas of a store may take as long again.
-        Without ``leave`` the node stays a member that is down: with a state directory its next run is in the ring again.
+        With ``drain``, running handlers, queued messages and unacknowledged messages get a total of
+        `Config.drain_timeout` seconds to finish. Without it they get half a second. Handing over the replicas of a
+        store may take as long again. With ``leave=False`` the node remains a member that is marked down, and if it has
+        a state directory, it rejoins the ring when it restarts.
 
-        Closing cannot be interrupted: if the caller is cancelled, the draining ends, and the cancellation takes effect
-        when the node is closed. Closing a closed node does nothing; a second call during the first waits for it.
-        Raises `UsageError` in an actor of this node, since the node waits for its actors.
+        Closing cannot be interrupted. If the caller is cancelled, draining stops, and the cancellation takes effect
+        once the node is closed. Closing a closed node does nothing, and a concurrent second call waits for the first.
+        Raises `UsageError` if called from one of this node's actors, because the node waits for its actors.
         """
         await self._life.aclose(drain=drain, leave=leave)
 
     @property
     def closing_deadline(self) -> float:
-        """While the node closes: when it has to be closed. For capabilities; not part of the public interface."""
+        """The loop time by which a closing node must be closed. For capabilities; not part of the public interface."""
         return self._life.deadline
 
     async def run_until_signal(self) -> str:
-        """Wait for SIGINT or SIGTERM and return its name. A second signal ends the process at once.
+        """Wait for SIGINT or SIGTERM and return its name. A second signal terminates the process immediately.
 
-        Returns "closed" when the node is closed by another task. Signals arrive only in the main thread; in another
-        one, end it with ``asyncio.run_coroutine_threadsafe(node.aclose(), loop)``. Raises `ServerDown` when an actor
-        fails that was started with ``link=True`` outside of actors.
+        Returns "closed" if another task closes the node. Only the main thread receives signals, so stop a node in
+        another thread with ``asyncio.run_coroutine_threadsafe(node.aclose(), loop)``. Raises `ServerDown` if an actor
+        fails that was started with ``link=True`` from outside any actor.
         """
         kernel = self.kernel
         signalled = self._tasks.spawn(signal_of_main(), "signal")
@@ -230,7 +232,7 @@ class Node:
             failed = self._actors.failed
             await asyncio.wait({signalled, failed}, return_when=asyncio.FIRST_COMPLETED)
             if signalled.cancelled():
-                await self.aclose()  # it is being closed: wait for the end
+                await self.aclose()  # the node is already closing: wait until it is closed
                 return "closed"
             if signalled.done():
                 return signalled.result()
@@ -272,14 +274,14 @@ class Node:
 
     def _not_started(self) -> UsageError:
         name = self._life.address.name
-        return UsageError(f"node {name} is not started: `async with node:` or `await node.open()` first")
+        return UsageError(f"node {name} is not started: use `async with node:` or `await node.open()` first")
 
     @former_arguments(told="callback")
     def on(self, kind: type[E], callback: Callable[[E], object]) -> Callable[[], None]:
-        """Call ``callback`` with each event of a type.
+        """Call ``callback`` with each event of the given type, and return a function that unsubscribes it.
 
-        The types: `ActorStopped`, `DeadLetter`, `Refused`, `LinkUp`, `LinkDown`, `StoreConflict` and `StoreDataLoss`.
-        Events of the ring come from ``node.ring.on``. Returns a function that ends this. Raises `UsageError` for another type.
+        The types are `ActorStopped`, `DeadLetter`, `Refused`, `LinkUp`, `LinkDown`, `StoreConflict` and
+        `StoreDataLoss`. Any other type raises `UsageError`. For membership events, use ``node.ring.on``.
         """
         return self.kernel.events.on(kind, callback)
 
@@ -296,14 +298,14 @@ class Node:
 
     @property
     def telemetry(self) -> Telemetry:
-        """Measurements of calls, actors and the event loop: attach functions to them here."""
+        """Measurements of calls, actors and the event loop. Attach callbacks here to receive them."""
         return self.kernel.telemetry
 
     def set_cookies(self, cookie: str | bytes | Sequence[str | bytes]) -> None:
-        """Replace the cookie, or the list of up to four, while the node runs.
+        """Replace the cookie, or the list of up to four cookies, while the node is running.
 
-        Connections made with a cookie that is no longer in the list are opened again, without losing messages. Raises
-        `ConfigError` for an invalid cookie, and changes nothing.
+        Connections that were made with a cookie that is no longer in the list are reopened without losing messages. An
+        invalid cookie raises `ConfigError` and changes nothing.
         """
         self._keys = prepare_cookies(cookie)
         if self._kernel is not None and not self._kernel.closed:
@@ -313,14 +315,14 @@ class Node:
     # -- actors
 
     async def start(self, actor: A, *, name: str | None = None, link: bool = False) -> Ref[A]:
-        """Start an actor, and return a reference to it when its ``init`` has run.
+        """Start an actor, and return a reference to it once its ``init`` has run.
 
-        ``name`` makes the actor known on this node; it must not begin with "clusterkit.". ``link=True`` links it to
-        the actor that starts it. Outside of actors it is linked to the node: if it fails, `run_until_signal` raises
-        `ServerDown`.
+        ``name`` registers the actor on this node, and must not begin with "clusterkit.". ``link=True`` links it to the
+        actor that starts it. If it is started from outside any actor, it is linked to the node instead, and
+        `run_until_signal` raises `ServerDown` if it fails.
 
-        Raises what ``init`` raised, `ServerDown` if that was `Stop`, `NameInUse` if another actor has the name, and
-        `UsageError` if the actor is running already or the node is not open.
+        An exception from ``init`` is raised here, except that `Stop` becomes `ServerDown`. Raises `NameInUse` if
+        another actor has the name, and `UsageError` if the actor is already running or the node is not open.
         """
         return await self._actors.start(actor, name, link=link)
 
@@ -333,7 +335,7 @@ class Node:
         on_end: Callable[[Process, object], bool] | None = None,
         make: Callable[..., Process] = Process,
     ) -> Process:
-        """Start an actor and return its process at once. For capabilities and supervisors; programs use `start`."""
+        """Start an actor and return its process immediately. For capabilities and supervisors; programs use `start`."""
         process = self._actors.spawn(actor, name, parent, on_end, make)
         if name is not None:
             self.services.actor_starts(name, process.started)
@@ -342,34 +344,35 @@ class Node:
     async def stop(
         self, ref: Ref[Any] | str, reason: object = "normal", *, timeout: float = 5.0, drain: bool = True
     ) -> None:
-        """Stop an actor of this node, given by reference or name, and return when it has ended.
+        """Stop an actor on this node, given by reference or name, and return when it has stopped.
 
-        With ``drain`` it handles its queued messages first; without it their callers get `ServerDown`. New messages,
-        `Down`, `Exit` and timers are not handled any more. After ``timeout`` seconds the actor is cancelled. An actor
-        that stops itself ends after the running handler.
+        With ``drain`` the actor first handles its queued messages. Without it their callers get `ServerDown`. New
+        messages, `Down`, `Exit` and timers are no longer handled. After ``timeout`` seconds the actor is cancelled. An
+        actor that stops itself does so when the running handler returns.
 
-        ``reason`` is given to ``terminate`` and to monitors. A supervisor restarts a permanent child that is stopped
-        here: use `Supervisor.stop_child`. Raises `NoSuchServer`.
+        ``reason`` is passed to ``terminate`` and to monitors. A supervisor restarts a permanent child that is stopped
+        this way, so use `Supervisor.stop_child` for those. Raises `NoSuchServer` if there is no such actor.
         """
         await self._actors.stop(ref, reason, timeout=timeout, drain=drain)
 
     async def suspend(self, ref: Ref[Any] | str, *, timeout: float = 5.0) -> None:
-        """Let an actor handle no more messages until `resume`. They are queued, up to the limit of its mailbox.
+        """Stop an actor from handling messages until `resume`. Messages are queued, up to the limit of its mailbox.
 
-        Returns when the running handler has ended. Raises `TimeoutError` if that takes more than ``timeout`` seconds;
-        the actor is suspended when it ends. Raises `NoSuchServer`.
+        Returns when the running handler has finished. If that takes more than ``timeout`` seconds, it raises
+        `TimeoutError`, and the actor is still suspended once the handler finishes. Raises `NoSuchServer` if there is no
+        such actor.
         """
         await self._actors.hold(ref, timeout, held=True)
 
     async def resume(self, ref: Ref[Any] | str, *, timeout: float = 5.0) -> None:
-        """Let a suspended actor handle messages again. Raises as `suspend` does."""
+        """Let a suspended actor handle messages again. Raises the same errors as `suspend`."""
         await self._actors.hold(ref, timeout, held=False)
 
     def monitor(self, ref: Ref[Any]) -> AbstractAsyncContextManager[Awaitable[Down]]:
-        """Wait for the end of an actor on any node: ``async with node.monitor(ref) as down: print(await down)``.
+        """Wait for an actor on any node to stop: ``async with node.monitor(ref) as down: print(await down)``.
 
-        ``await down`` returns the `Down` of the actor, with the reason. Leaving the block ends the monitor. Inside an
-        actor use `GenServer.monitor`. Raises `UsageError` above 65,536 monitors of actors on one other node.
+        ``await down`` returns a `Down` with the reason. Leaving the block removes the monitor. Inside an actor, use
+        `GenServer.monitor`. Raises `UsageError` if there are more than 65,536 monitors for actors on one other node.
         """
         return self._actors.monitor(ref)
 
@@ -378,7 +381,7 @@ class Node:
         return self._actors.inspect()
 
     def inspect_classes(self) -> dict[str, ClassInfo]:
-        """Sum up the actors of this node and their queues by the name of their class, in a tenth of the time of `inspect`."""
+        """Return totals for this node's actors and their queues by class name. About ten times as fast as `inspect`."""
         return self._actors.inspect_classes()
 
     def ref(self, cls: type[A], name: str, *, on: NodeId | str | None = None) -> Ref[A]:
@@ -394,9 +397,9 @@ class Node:
     @overload
     def whereis(self, name: str, cls: type[A], /) -> Ref[A] | None: ...
     def whereis(self, name: str, cls: type[gen_server.GenServer] = GenServer, /) -> Ref[Any] | None:
-        """Return a reference to the actor that has a name on this node now, or None.
+        """Return a reference to the actor that is currently registered under a name on this node, or None.
 
-        Raises `UsageError` if the actor is not a ``cls``.
+        Raises `UsageError` if the actor is not an instance of ``cls``.
         """
         process = self._actors.get(name)
         cls = get_origin(cls) or cls
@@ -429,10 +432,10 @@ class Node:
     async def multicall(
         self, nodes: Iterable[NodeId | str], name: str, method: Any, /, *args: Any, **kwargs: Any
     ) -> Replies[Any]:
-        """Call the actors of one name on many nodes at once.
+        """Call the actor with a given name on several nodes concurrently.
 
-        Returns when each has answered or failed: ``ok`` has the results and ``failed`` the errors, by node. Raises
-        `UsageError` if ``method`` cannot be called, and no error of a call.
+        Returns when every call has succeeded or failed: ``ok`` holds the results and ``failed`` the errors, by node.
+        The error of a call is never raised. Raises `UsageError` if ``method`` cannot be called.
         """
         check_handler(method, "call")
         return await to_many(self._named(nodes, name), lambda ref: ref.call(method, *args, **kwargs))
@@ -454,9 +457,9 @@ class Node:
     async def abcast(
         self, nodes: Iterable[NodeId | str], name: str, method: Any, /, *args: Any, **kwargs: Any
     ) -> Replies[None]:
-        """Cast to the actors of one name on many nodes at once.
+        """Cast to the actor with a given name on several nodes concurrently.
 
-        Returns `Replies` as `multicall` does; ``ok`` has the nodes for which the message was queued.
+        Returns `Replies` as `multicall` does. ``ok`` holds the nodes for which the message was queued.
         """
         check_handler(method, "cast")
         return await to_many(self._named(nodes, name), lambda ref: ref.cast(method, *args, **kwargs))

@@ -1,10 +1,13 @@
-"""The only access to time, randomness, tasks, threads and name resolution.
+"""The package's only access to time, randomness, tasks, threads and name resolution.
 
-If the running loop has an attribute ``environment``, as the simulation's loop has, that provides all of it. So the same
-program runs on real time or on virtual time, with real or with seeded randomness.
+If the running loop has an ``environment`` attribute, as the simulation's loop does, that object provides these
+services. The same program can therefore run in real or virtual time, with real or seeded randomness.
 
-Rules: time for deadlines is `now` (monotonic seconds of the loop); wall-clock time is only for incarnations and logs;
-every task belongs to a `Tasks`.
+Rules:
+
+- Deadlines use `now`, the loop's monotonic clock.
+- Wall-clock time is only for values that leave the process, such as incarnations, store timestamps, alarms and logs.
+- Every task belongs to a `Tasks`.
 """
 
 import asyncio
@@ -29,9 +32,9 @@ from clusterkit.signals import wait_for_signal  # noqa: F401 - programs import i
 T = TypeVar("T")
 P = ParamSpec("P")
 _CANCELS = 3  # how often a task is cancelled, a second apart
-_MOST_THREADS = 32  # for name resolution, and as many for other work
+_MAX_THREADS = 32  # for name resolution, and as many for other work
 _SUSPENDED: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))  # None on Windows
-_JOIN = 1.0  # seconds to wait for a thread of ours to end
+_JOIN = 1.0  # seconds to wait for one of our threads to exit
 logger = logging.getLogger("clusterkit")
 
 
@@ -102,12 +105,12 @@ def now() -> float:
 
 
 def clock() -> Callable[[], float]:
-    """Return the function behind `now` for code that needs it often: the machine's own where the loop only calls it."""
+    """Return a faster equivalent of `now` for hot paths: `time.monotonic` itself, unless the loop has its own clock."""
     loop = asyncio.get_running_loop()
     return time.monotonic if type(loop).time is asyncio.BaseEventLoop.time else loop.time
 
 
-# The task that a loop runs now, or None. Until Python 3.12 `asyncio.current_task` is not written in C.
+# Returns the task that a loop is running, or None. Before Python 3.12, `asyncio.current_task` is not written in C.
 _CURRENT_TASKS = vars(asyncio.tasks).get("_current_tasks") if sys.version_info < (3, 12) else None
 task_of: Callable[[asyncio.AbstractEventLoop], asyncio.Task[Any] | None] = (
     asyncio.current_task if _CURRENT_TASKS is None else _CURRENT_TASKS.get
@@ -125,7 +128,7 @@ def machine_time() -> float:
 
 
 def waking_time() -> float:
-    """Return seconds that, unlike those of `machine_time`, also count while the machine is suspended."""
+    """Return a monotonic time in seconds that, unlike `machine_time`, advances while the machine is suspended."""
     return time.monotonic() if _SUSPENDED is None else time.clock_gettime(_SUSPENDED)
 
 
@@ -137,14 +140,14 @@ def processor_time() -> float:
 def memory() -> int:
     """Return the resident memory of this process in bytes, or 0 on a system without ``/proc``."""
     try:
-        with open("/proc/self/statm", "rb") as file:  # noqa: PTH123 - a third of the time of a Path
+        with open("/proc/self/statm", "rb") as file:  # noqa: PTH123  # three times as fast as a Path
             return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     except OSError:
         return 0
 
 
 def wall_time() -> float:
-    """Return Unix time in seconds, for incarnations and logs only."""
+    """Return Unix time in seconds. It can jump, so use `now` for deadlines."""
     return environment().wall_time()
 
 
@@ -173,20 +176,20 @@ _Work: TypeAlias = tuple[asyncio.Future[Any], Callable[[], Any]]
 
 
 class Threads:
-    """A pool of at most ``most`` daemon threads for blocking work. It does not delay the exit of the process.
+    """A pool of at most ``limit`` daemon threads for blocking work. It does not delay the exit of the process.
 
-    A thread ends ``idle`` seconds after its last work, or when the owner calls `close`.
+    A thread exits after ``idle`` seconds without work, or when the owner calls `close`.
     """
 
-    def __init__(self, most: int, name: str, *, idle: float = 0.0) -> None:
-        self._most = most
+    def __init__(self, limit: int, name: str, *, idle: float = 0.0) -> None:
+        self._limit = limit
         self._name = name
         self._linger = idle
         self.forget()
 
     def forget(self) -> None:
         """Start with an empty pool in a forked child, which has the parent's queue but none of its threads."""
-        self._news = threading.Condition()  # guards all that follows
+        self._condition = threading.Condition()  # guards the following attributes
         self._waiting: deque[_Work] = deque()
         self._threads: set[threading.Thread] = set()
         self._idle = 0
@@ -196,9 +199,9 @@ class Threads:
         return await (in_thread(work) if is_simulated() else self.run_outside(work))
 
     async def run_outside(self, work: Callable[[], T]) -> T:
-        """Run blocking work outside the loop, in the caller's context, whatever the loop's environment is.
+        """Run blocking work in a real thread, in the caller's context, even in a simulation.
 
-        When cancelled it returns at once, and work that has begun runs to its end.
+        If the caller is cancelled, it stops waiting immediately, but work that has started runs to completion.
         """
         done: asyncio.Future[_Outcome[T]] = asyncio.get_running_loop().create_future()
         self._put((done, partial(contextvars.copy_context().run, work)))
@@ -211,19 +214,19 @@ class Threads:
             del error, done  # they refer to this frame: a reference cycle
 
     def _put(self, work: _Work) -> None:
-        with self._news:
+        with self._condition:
             self._waiting.append(work)
-            if self._idle >= len(self._waiting) or len(self._threads) == self._most:
-                self._news.notify()
+            if self._idle >= len(self._waiting) or len(self._threads) == self._limit:
+                self._condition.notify()
                 return
             thread = threading.Thread(target=self._serve, name=self._name, daemon=True)
             self._threads.add(thread)
         try:
             thread.start()
-        except RuntimeError:  # the system gives no more threads
-            with self._news:
+        except RuntimeError:  # the system allows no more threads
+            with self._condition:
                 self._threads.remove(thread)
-                if not self._threads:  # else one of them takes it
+                if not self._threads:  # otherwise a running thread takes the work
                     self._waiting.remove(work)
                     raise
 
@@ -233,10 +236,10 @@ class Threads:
             del work  # so that an idle thread keeps no reference to it
 
     def _next(self) -> _Work | None:
-        with self._news:
+        with self._condition:
             if not self._waiting and self._linger:
                 self._idle += 1
-                self._news.wait_for(lambda: self._waiting or not self._linger, self._linger)
+                self._condition.wait_for(lambda: self._waiting or not self._linger, self._linger)
                 self._idle -= 1
             if self._waiting:
                 return self._waiting.popleft()
@@ -244,10 +247,10 @@ class Threads:
             return None
 
     def close(self) -> None:
-        """End idle threads now, and busy ones after their work, because a thread cannot be stopped."""
-        with self._news:
+        """Let idle threads exit now, and busy threads after their work, because a thread cannot be stopped."""
+        with self._condition:
             self._linger = 0.0
-            self._news.notify_all()
+            self._condition.notify_all()
 
 
 def _do(done: asyncio.Future[_Outcome[T]], work: Callable[[], T]) -> None:
@@ -271,8 +274,8 @@ def _finish(done: asyncio.Future[T], outcome: T) -> None:
 
 
 # Not asyncio's default executor, because the program may keep its threads busy.
-_LOOK_UPS = Threads(_MOST_THREADS, "clusterkit/look-up")
-_WORK = Threads(_MOST_THREADS, "clusterkit/work")
+_LOOK_UPS = Threads(_MAX_THREADS, "clusterkit/look-up")
+_WORK = Threads(_MAX_THREADS, "clusterkit/work")
 for _threads in (_LOOK_UPS, _WORK):
     run_in_children(_threads.forget)
 
@@ -280,8 +283,8 @@ for _threads in (_LOOK_UPS, _WORK):
 class Daemon:
     """A thread for work that must continue while the loop is blocked.
 
-    ``work`` gets a function ``wait(timeout)``, which returns True when the thread should end. The thread does not keep
-    the process alive.
+    ``work`` is passed a function ``wait(timeout)``, which returns True when the thread should exit. The thread does not
+    keep the process alive.
     """
 
     def __init__(self, name: str, work: Callable[[Callable[[float], bool]], None]) -> None:
@@ -290,16 +293,16 @@ class Daemon:
         self._thread.start()
 
     def stop(self) -> None:
-        """End the thread, and wait up to a second for it."""
+        """Ask the thread to exit, and wait up to a second for it."""
         self._ended.set()
         self._thread.join(_JOIN)
 
 
 class Tasks:
-    """The owner of a set of tasks: starts, watches and ends them.
+    """The owner of a set of tasks, which starts, monitors and cancels them.
 
-    An exception that ends a task is logged at once; an owner that checks the result of each task passes
-    ``logged=False``. A task runs in a copy of the owner's context, or of its ``parent``'s, not of the caller's: a
+    If a task fails, its exception is logged immediately. An owner that checks the result of each task itself passes
+    ``logged=False``. A task runs in a copy of the context of its owner (or of ``parent``), not of the caller, because a
     deadline that the caller has set for itself must not apply to a task that outlives it.
     """
 
@@ -310,7 +313,7 @@ class Tasks:
         self._running: dict[asyncio.Task[Any], None] = {}
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
-        """Start a task, which `aclose` ends."""
+        """Start a task. `aclose` cancels it."""
         context = self.context.copy()
         task = _begin_later(work, f"{self._owner}/{name}", context)
         self._running[task] = None
@@ -332,7 +335,7 @@ class Tasks:
         return task in self._running
 
     async def aclose(self) -> None:
-        """Cancel all tasks but the `callers`, and wait up to 3 s until they have ended."""
+        """Cancel all tasks except the `callers`, and wait up to 3 s for them to finish."""
         for _ in range(_CANCELS):
             waiting = self._others()
             for task in waiting:
@@ -340,7 +343,7 @@ class Tasks:
             if waiting:
                 await asyncio.wait(waiting, timeout=1.0)
         for task in self._others():
-            logger.error("task %s does not end: it swallows its cancellation", task.get_name())
+            logger.error("task %s does not stop: it swallows its cancellation", task.get_name())
 
     def _others(self) -> list[asyncio.Task[Any]]:
         spared = callers()
@@ -348,7 +351,7 @@ class Tasks:
 
 
 def _begin_later(work: Coroutine[Any, Any, T], name: str, context: contextvars.Context) -> asyncio.Task[T]:
-    """Create a task that begins after its owner has stored it, also with an eager task factory."""
+    """Create a task that starts only after its owner has stored it, even with an eager task factory."""
     loop = asyncio.get_running_loop()
     if loop.get_task_factory() is None:
         return loop.create_task(work, name=name, context=context)
@@ -366,7 +369,7 @@ def _begin_later(work: Coroutine[Any, Any, T], name: str, context: contextvars.C
 
 
 class Uninterrupted(Generic[T]):
-    """Work that must not stop halfway, such as releasing resources. It runs in a task of its own, and must end by itself.
+    """Work that must not stop halfway, such as releasing resources. It runs in its own task and must finish by itself.
 
     A ``finally`` block is not enough: a second cancellation interrupts it, and anyio repeats a cancellation at every
     ``await``. `asyncio.shield` is not enough either, because its caller continues while the resources are still held.
@@ -380,10 +383,10 @@ class Uninterrupted(Generic[T]):
         self.task.add_done_callback(lambda _: work.close())  # a task that was cancelled may never have begun
 
     async def wait(self, on_cancel: Callable[[], None] | None = None) -> T:
-        """Wait until the work has ended, and return its result or raise its error.
+        """Wait until the work has finished, and return its result or raise its error.
 
-        If the caller is cancelled, ``on_cancel`` is called, and `asyncio.CancelledError` is raised after the work has
-        ended. An error of the work is logged in that case.
+        If the caller is cancelled, ``on_cancel`` is called, and `asyncio.CancelledError` is raised once the work has
+        finished. In that case an error from the work is only logged.
         """
         cancelled: asyncio.CancelledError | None = None
         self.waiters.append(me := asyncio.current_task())
@@ -411,7 +414,7 @@ _UNINTERRUPTED: dict[asyncio.Task[Any], Uninterrupted[Any]] = {}
 
 
 def uninterrupted(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
-    """Decorate an async function so that each call runs to its end before a cancellation takes effect."""
+    """Decorate an async function so that each call runs to completion before a cancellation takes effect."""
 
     @wraps(function)
     async def run(*args: P.args, **kwargs: P.kwargs) -> T:
@@ -421,7 +424,10 @@ def uninterrupted(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, 
 
 
 def callers() -> list[asyncio.Task[Any] | None]:
-    """Return the current task and, if it is `Uninterrupted`, the tasks that wait for it. It must not wait for them."""
+    """Return the current task and, if it is `Uninterrupted`, the tasks that wait for it.
+
+    The current task must not wait for any of these, because that would deadlock.
+    """
     found = [asyncio.current_task()]
     for task in found:
         if task in _UNINTERRUPTED:

@@ -1,6 +1,7 @@
-"""SIGINT and SIGTERM: the program awaits the first signal, and the second one ends the process at once.
+"""SIGINT and SIGTERM: the program awaits the first signal, and a second one terminates the process immediately.
 
-Linux ignores both signals for process 1 (the first of a container) unless that installs a handler, so it gets one here.
+Linux ignores both signals for process 1 (the first process of a container) unless it installs a handler, so this module
+installs one.
 """
 
 import asyncio
@@ -16,33 +17,33 @@ _BOTH = (signal.SIGINT, signal.SIGTERM)
 
 
 async def wait_for_signal() -> str:
-    """Wait for SIGINT or SIGTERM and return its name; a second one ends the process at once."""
+    """Wait for SIGINT or SIGTERM and return its name. A second signal terminates the process immediately."""
     loop = asyncio.get_running_loop()
     came: asyncio.Future[str] = loop.create_future()
 
     def caught(which: signal.Signals) -> None:
         if not came.done():
             came.set_result(which.name)
-        for each in _BOTH:  # restores the system's default: the next signal ends the process
-            loop.remove_signal_handler(each)
+        for number in _BOTH:  # restores the default action, so the next signal terminates the process
+            loop.remove_signal_handler(number)
         if is_first_process():
             end_at_next_signal()
 
-    for each in _BOTH:
-        loop.add_signal_handler(each, caught, each)
+    for number in _BOTH:
+        loop.add_signal_handler(number, caught, number)
     try:
         return await came
     finally:
-        for each in _BOTH:
-            loop.remove_signal_handler(each)
+        for number in _BOTH:
+            loop.remove_signal_handler(number)
 
 
 @contextmanager
 def also_at_signal(callback: Callable[[], object]) -> Iterator[None]:
-    """Call ``callback`` on the event loop at each SIGINT and SIGTERM, besides the handler that is installed.
+    """Call ``callback`` on the event loop at each SIGINT and SIGTERM, in addition to the installed handler.
 
-    A signal without a handler keeps its default action. Outside of the main thread, which alone gets signals, this does
-    nothing.
+    A signal without a handler keeps its default action. Only the main thread receives signals, so this does nothing in
+    other threads.
     """
     loop = asyncio.get_running_loop()
     former: dict[signal.Signals, Any] = {}
@@ -64,7 +65,7 @@ def also_at_signal(callback: Callable[[], object]) -> Iterator[None]:
 
 
 def end_at_next_signal() -> None:
-    """Let SIGINT and SIGTERM end the process."""
+    """Make the next SIGINT or SIGTERM terminate the process."""
     for which in _BOTH:
         signal.signal(which, _end if is_first_process() else signal.SIG_DFL)
 

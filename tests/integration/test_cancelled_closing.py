@@ -216,7 +216,7 @@ async def test_a_callback_can_close_its_node(caplog):
     node.on(ActorStopped, close)
     await node.stop(await node.start(Worker()))
     await asyncio.wait_for(closed.wait(), 30)
-    assert "does not end" not in caplog.text
+    assert "does not stop" not in caplog.text
 
 
 async def test_an_error_during_a_cancelled_close_is_logged(caplog):

@@ -44,7 +44,7 @@ async def test_a_node_is_opened_once() -> None:
     first, second = await asyncio.gather(node.open(), node.open(), return_exceptions=True)
     assert first is node
     assert "a Node cannot be restarted" in str(second)
-    with pytest.raises(UsageError, match="open already"):
+    with pytest.raises(UsageError, match="already open"):
         await node.open()
     async with asyncio.timeout(20):
         await node.aclose()

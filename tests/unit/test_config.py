@@ -39,8 +39,8 @@ def test_what_is_no_yes_or_no_is_refused_by_name(value: Any) -> None:
 @pytest.mark.parametrize(
     ("given", "says"),
     [
-        ({"voters": "abc"}, "voters is 'abc': it must be a list of names"),
-        ({"voters": ["a", 2, "c"]}, "it must be a list of names"),
+        ({"voters": "abc"}, "voters is 'abc': it must be a list of member names"),
+        ({"voters": ["a", 2, "c"]}, "it must be a list of member names"),
         ({"voters": ["a", "b"]}, "it must have 3, 5 or 7 different names"),
         ({"voters": ["a", "b", "b"]}, "it must have 3, 5 or 7 different names"),
         ({"zone": 5}, "zone is 5: it must be printable text"),
