@@ -262,7 +262,7 @@ class Config:
             whole = setting.type in (int, "int", int | None)
             if isinstance(value, bool) or not isinstance(value, int if whole else int | float) or not 0 < value < inf:
                 raise ConfigError(
-                    f"{setting.name} is {value!r}: it must be a positive {'whole ' if whole else ''}number"
+                    f"{setting.name} is {value!r}: it must be a positive number{' (an int)' if whole else ''}"
                 )
         self._check_sizes()
         self._check_locks()
