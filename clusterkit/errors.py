@@ -157,7 +157,7 @@ class NoQuorum(ClusterError, TimeoutError):
     """A majority of a key's replicas did not answer in time.
 
     ``silent`` lists the members that did not answer. ``executed`` is "maybe" if the write may have been applied, and
-    "no" otherwise. To repeat the write without applying it twice, pass this error as ``retry`` to `put` or `delete`.
+    "no" otherwise. To repeat the write without applying it twice, pass this error as ``retry`` to `put`, `delete` or `increment`.
     """
 
     silent: tuple[str, ...] = ()  # defaults for an error from another node, which is rebuilt without __init__

@@ -1,5 +1,6 @@
 """What a store accepts. A key, value or time outside these limits is an error at the call, and nothing is written."""
 
+from collections.abc import Iterable, Mapping
 from math import isfinite
 from typing import Any
 
@@ -28,6 +29,24 @@ def check_key(key: str) -> str:
     if not 1 <= size <= MAX_KEY:
         raise ConfigError(f"a key has 1 to {MAX_KEY:,} bytes, not {size:,}: {key!r:.80}")
     return key
+
+
+def check_keys(keys: Iterable[str]) -> list[str]:
+    """Return several keys in their order, each once.
+
+    >>> check_keys(["bob", "ada", "bob"])
+    ['bob', 'ada']
+    """
+    if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
+        raise ConfigError(f"keys is {keys!r:.80}: give a list of keys")
+    return list(dict.fromkeys(map(check_key, keys)))
+
+
+def pack_many(values: Mapping[str, Any], maximum: int = MAX_VALUE) -> dict[str, bytes]:
+    """Check the keys of a mapping and pack its values."""
+    if not isinstance(values, Mapping):
+        raise ConfigError(f"values is a {type(values).__name__}: give a dictionary of keys and their values")
+    return {check_key(key): pack(value, maximum) for key, value in values.items()}
 
 
 def check_prefix(prefix: str) -> str:

@@ -8,21 +8,31 @@ import asyncio
 import logging
 import os
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import suppress
 from contextvars import copy_context
 from copy import copy
 from functools import partial
 from inspect import iscoroutinefunction
 from pathlib import Path
-from typing import Any, Self, TypeAlias, TypeVar
+from typing import Any, Self, TypeAlias, TypeVar, overload
 
 from clusterkit.errors import StoreError, UsageError
 from clusterkit.kernel.listeners import EventStream, Listeners
 from clusterkit.runtime import Tasks, Threads, now, uninterrupted, wall_time
 from clusterkit.store.changes import WatchQueue
+from clusterkit.store.counters import check_amount
 from clusterkit.store.file import StoreFile
-from clusterkit.store.limits import check_key, check_prefix, check_ttl, check_version, pack, unpack
+from clusterkit.store.limits import (
+    check_key,
+    check_keys,
+    check_prefix,
+    check_ttl,
+    check_version,
+    pack,
+    pack_many,
+    unpack,
+)
 from clusterkit.store.protocol.fencing import Fencing, NamedToken, check_fence
 from clusterkit.store.table import Batch, Item, Table, TableChange, item_of
 from clusterkit.store.watch import LocalWatch
@@ -122,6 +132,12 @@ class LocalStore:
         record = self._table.get(check_key(key))
         return default if record is None else unpack(record.packed, key)
 
+    async def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
+        """Return the values of several keys, in the order of ``keys``. Missing keys are left out."""
+        self._check()
+        records = {key: self._table.get(key) for key in check_keys(keys)}
+        return {key: unpack(record.packed, key) for key, record in records.items() if record is not None}
+
     async def item(self, key: str) -> Item:
         """Return the value of a key with its version and ttl. For a missing key ``exists`` is False."""
         self._check()
@@ -182,6 +198,13 @@ class LocalStore:
         key, packed, ttl, version = check_key(key), pack(value), check_ttl(ttl), check_version(version)
         return await self._write(lambda batch: batch.put(key, packed, ttl, version), fence)
 
+    async def put_many(
+        self, values: Mapping[str, Any], *, ttl: float | None = None, fence: Fencing | None = None
+    ) -> dict[str, str]:
+        """Write several values as `put` does, all or none of them, and return their versions."""
+        ttl, packed = check_ttl(ttl), pack_many(values)
+        return await self._write(lambda batch: {key: batch.put(key, packed[key], ttl, None) for key in packed}, fence)
+
     def put_now(self, key: str, value: Any) -> None:
         """Write a value in memory, from a function that cannot wait. Raises `UsageError` for a store with a file."""
         self._check()
@@ -207,6 +230,27 @@ class LocalStore:
         return await self._write(
             lambda batch: batch.update(key, lambda value: context.run(function, value), ttl), fence
         )
+
+    @overload
+    async def increment(
+        self, key: str, amount: int = 1, *, ttl: float | None = None, fence: Fencing | None = None
+    ) -> int: ...
+
+    @overload
+    async def increment(
+        self, key: str, amount: float, *, ttl: float | None = None, fence: Fencing | None = None
+    ) -> float: ...
+
+    async def increment(
+        self, key: str, amount: float = 1, *, ttl: float | None = None, fence: Fencing | None = None
+    ) -> float:
+        """Add ``amount``, which may be negative, to a number atomically, and return the new number.
+
+        A missing key counts as 0, and only then does ``ttl`` apply. Raises `UsageError` if the value is not a number.
+        """
+        key, amount, ttl = check_key(key), check_amount(amount), check_ttl(ttl)
+        result: float = await self._write(lambda batch: batch.increment(key, amount, ttl), fence)
+        return result
 
     async def delete(self, key: str, *, version: str | None = None, fence: Fencing | None = None) -> None:
         """Delete a key; a missing one is no error. ``version`` and ``fence`` are as in `put`."""

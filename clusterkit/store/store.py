@@ -1,11 +1,13 @@
 """`Store`: values by key, shared by the members of a ring."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from copy import copy
 from functools import partial
 from inspect import iscoroutinefunction
-from typing import Any
+from typing import Any, overload
 
-from clusterkit.errors import Conflict, NoQuorum, UsageError
+from clusterkit.errors import Conflict, NoQuorum, StoreError, UsageError
 from clusterkit.store.backend import Backend
 from clusterkit.store.changes import KeyDeleted, KeyPut, StoreEvent
 from clusterkit.store.client.pages import KeyUpdate, Scope
@@ -13,7 +15,8 @@ from clusterkit.store.client.places import key_places
 from clusterkit.store.client.status import StoreStatus
 from clusterkit.store.client.watch import RingWatch, Source
 from clusterkit.store.copies_check import CopiesCheck
-from clusterkit.store.limits import check_prefix, check_ttl, check_version, pack, unpack
+from clusterkit.store.counters import Receipt, add, check_amount
+from clusterkit.store.limits import check_keys, check_prefix, check_ttl, check_version, pack, pack_many, unpack
 from clusterkit.store.protocol.entries import from_fields
 from clusterkit.store.protocol.fencing import MARK, Fencing, check_fence, stale_token
 from clusterkit.store.protocol.merging import Merge, merged
@@ -21,9 +24,10 @@ from clusterkit.store.protocol.operations import CONFLICT, OK, STALE, KeyOperati
 from clusterkit.store.protocol.placement import ring_key_of
 from clusterkit.store.protocol.records import unpack_entry
 from clusterkit.store.table import Item
-from clusterkit.store.updates import Access, Updates
+from clusterkit.store.updates import Access, Edit, Updates
 
 _ANY_KEY = "-"  # listings and watches need all partitions
+_MAX_AT_ONCE = 500  # operations of one `get_many` or `put_many`; each such group has the whole timeout
 
 
 class Store:
@@ -92,6 +96,32 @@ class Store:
         operation = from_fields(KeyOperation, ("get", part, whole, None, None, None, b"", None))
         timeout = self._timeout if self._check.has_passed else await self._confirm(key)
         return self._value(key, await self._backend.do(operation, timeout), default)
+
+    async def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
+        """Return the values of several keys, in the order of ``keys``. Missing keys are left out. Raises `NoQuorum`.
+
+        Each key is read as by `get`, with one message for each member or one query. The result is not a snapshot.
+        """
+        reads = {key: self._operation("get", key) for key in check_keys(keys)}
+        outcomes = await self._do_many(list(reads), list(reads.values()), None)
+        found = zip(reads, outcomes, strict=True)
+        return {key: self._value(key, outcome, None) for key, outcome in found if outcome[1] is not None}
+
+    async def _do_many(
+        self, keys: Sequence[str], operations: Sequence[KeyOperation], fence: Fencing | None
+    ) -> list[Outcome]:
+        """Do operations concurrently, so that the back end batches them. Raise the first error when none is running."""
+        outcomes: list[Outcome] = []
+        for start in range(0, len(operations), _MAX_AT_ONCE):
+            timeout = await self._confirm(keys[start])
+            group = operations[start : start + _MAX_AT_ONCE]
+            results = await asyncio.gather(
+                *(self._write(operation, fence, timeout=timeout) for operation in group), return_exceptions=True
+            )
+            outcomes += (result for result in results if not isinstance(result, BaseException))
+            if errors := [result for result in results if isinstance(result, BaseException)]:
+                raise _error_of_many(errors, has_written=bool(outcomes) and group[0].kind != "get")
+        return outcomes
 
     def _value(self, key: str, outcome: Outcome, default: Any) -> Any:
         if outcome[1] is None:
@@ -198,6 +228,21 @@ class Store:
         timeout = self._timeout if self._check.has_passed or _is_repeated(retry) else await self._confirm(key)
         return self._written(key, await self._write(operation, fence, retry, timeout=timeout))
 
+    async def put_many(
+        self, values: Mapping[str, Any], *, ttl: float | None = None, fence: Fencing | None = None
+    ) -> dict[str, str]:
+        """Write several values as `put` does, with one message for each member or one commit. Return their versions.
+
+        An invalid key or value raises before anything is written. It is not a transaction: readers may see some of the values
+        before the others, and after `NoQuorum` or `StaleToken` some may have been written.
+        """
+        ttl, packed = check_ttl(ttl), pack_many(values, self._backend.max_value)
+        if fence is not None:
+            check_fence(fence)
+        writes = [self._operation("put", key, value, ttl, None, self._request(None)) for key, value in packed.items()]
+        outcomes = await self._do_many(list(packed), writes, fence)
+        return {key: outcome[2] for key, outcome in zip(packed, outcomes, strict=True)}
+
     async def delete(
         self, key: str, *, version: str | None = None, retry: NoQuorum | None = None, fence: Fencing | None = None
     ) -> None:
@@ -220,10 +265,69 @@ class Store:
         """
         if iscoroutinefunction(function):
             raise UsageError("update needs a plain function, not an async one: await what it needs before")
-        read, ttl = self._operation("get", key), check_ttl(ttl)
+        return await self._update(key, Edit(lambda item: function(item.value), check_ttl(ttl), fence))
+
+    @overload
+    async def increment(
+        self,
+        key: str,
+        amount: int = 1,
+        *,
+        ttl: float | None = None,
+        retry: NoQuorum | None = None,
+        fence: Fencing | None = None,
+    ) -> int: ...
+
+    @overload
+    async def increment(
+        self,
+        key: str,
+        amount: float,
+        *,
+        ttl: float | None = None,
+        retry: NoQuorum | None = None,
+        fence: Fencing | None = None,
+    ) -> float: ...
+
+    async def increment(
+        self,
+        key: str,
+        amount: float = 1,
+        *,
+        ttl: float | None = None,
+        retry: NoQuorum | None = None,
+        fence: Fencing | None = None,
+    ) -> float:
+        """Add ``amount``, which may be negative, to a number atomically, and return the new number.
+
+        A missing key counts as 0, and only then does ``ttl`` apply: later increments do not move the time of expiry. Raises
+        `UsageError` if the value is not a number. With a `NoQuorum` of this method as ``retry``, the amount is added once,
+        whether or not the first call had added it. ``fence`` is as in `put`.
+        """
+        amount, ttl = check_amount(amount), check_ttl(ttl)
+        if retry is not None and retry.request and (receipt := await self._settle(key, retry, fence)) is not None:
+            settled: float = receipt.result
+            return settled
+        edit = Edit(lambda item: add(key, item.value if item.exists else 0, amount), ttl, fence, is_increment=True)
+        result: float = await self._update(key, edit)
+        return result
+
+    async def _settle(self, key: str, retry: NoQuorum, fence: Fencing | None) -> Receipt | None:
+        """Repeat the write of a failed increment. Return its receipt if it counts, and None if it never will."""
+        receipt = Receipt.from_bytes(retry.request, self._place(key)[0])
+        write = self._operation("put", key, receipt.packed, receipt.ttl, receipt.version, receipt.request)
+        try:
+            outcome = await self._write(write, fence, retry, timeout=self._timeout)
+        except NoQuorum as error:
+            error.executed, error.request = "maybe", retry.request
+            raise
+        return None if outcome[0] == CONFLICT else receipt
+
+    async def _update(self, key: str, edit: Edit) -> Any:
+        read = self._operation("get", key)
         await self._confirm(key)
         access = Access(partial(self._item, key), partial(self._write, timeout=self._timeout), self._timeout)
-        return await self._updates.update(read, access, function, ttl, fence)
+        return await self._updates.update(read, access, edit)
 
     def _write(
         self, operation: KeyOperation, fence: Fencing | None, retry: NoQuorum | None = None, *, timeout: float | None
@@ -272,6 +376,19 @@ def item_of(outcome: Outcome, unpack: Callable[[bytes], Any], merge: Merge | Non
     base = min(bases, key=lambda each: each.stamp, default=None)
     value = merged(merge, values[::-1], unpack(base.packed) if base else None)
     return Item(value, version, left)
+
+
+def _error_of_many(errors: Sequence[BaseException], *, has_written: bool) -> BaseException:
+    """Return the first error of several operations, with ``executed`` for all of them."""
+    if not isinstance(errors[0], NoQuorum | StoreError):
+        return errors[0]
+    error = copy(errors[0])
+    if has_written or any(getattr(other, "executed", "no") == "maybe" for other in errors):
+        error.executed = "maybe"
+        error.args = (f"{error}; other keys of this call may have been written",)
+    if isinstance(error, NoQuorum):
+        error.request = b""  # `put(retry=error)` must not mistake one of these writes for its own
+    return error
 
 
 def _is_repeated(retry: NoQuorum | None) -> bool:

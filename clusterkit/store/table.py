@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 from sortedcontainers import SortedDict, SortedSet
 
 from clusterkit.errors import Conflict
+from clusterkit.store.counters import add
 from clusterkit.store.limits import pack, unpack
 from clusterkit.store.protocol.fencing import stale_token
 
@@ -126,6 +127,12 @@ class Batch:
         expires = record.expires if record else None
         self._put(key, pack(value), expires if ttl is None else self.now + ttl)
         return value
+
+    def increment(self, key: str, amount: float, ttl: float | None) -> Any:
+        """Add to a number and return the sum. A missing key counts as 0, and only it gets the ``ttl``."""
+        if self.get(key) is None:
+            return self.update(key, lambda _: amount, ttl)
+        return self.update(key, lambda value: add(key, value, amount), None)
 
     def delete(self, key: str, version: str | None) -> None:
         """Delete a key if there is one; raises `Conflict` if it has not the given version."""

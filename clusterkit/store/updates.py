@@ -1,4 +1,4 @@
-"""`Store.update` on a busy key.
+"""`Store.update` and `Store.increment` on a busy key.
 
 An update reads a value, calls a function, and writes the result if the version is unchanged. With n concurrent updates that
 takes about n²/2 calls, and a node far from the leader may never succeed. Two mechanisms prevent both:
@@ -24,6 +24,7 @@ from clusterkit.errors import Conflict, NoQuorum, StoreError, UsageError
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks, now, rng
 from clusterkit.store.backend import Backend
+from clusterkit.store.counters import Receipt
 from clusterkit.store.limits import pack
 from clusterkit.store.protocol.fencing import Fencing, NamedToken, check_fence
 from clusterkit.store.protocol.operations import CONFLICT, OK, KeyOperation, Outcome
@@ -50,6 +51,16 @@ class Access(NamedTuple):
     timeout: float | None
 
 
+class Edit(NamedTuple):
+    """What one update does: ``function`` returns the new value for the current item."""
+
+    function: Callable[[Item], Any]
+    ttl: float | None
+    fence: Fencing | None
+    is_increment: bool = False
+    """Then ``ttl`` applies only to a new key, and a `NoQuorum` carries a `Receipt`."""
+
+
 class _Result(NamedTuple):
     """Errors travel as values, because a future rejects some, such as `StopIteration`."""
 
@@ -60,18 +71,14 @@ class _Result(NamedTuple):
 class _Update:
     """One call of `Store.update`. Its future is cancelled together with its caller."""
 
-    def __init__(
-        self, access: Access, function: Callable[[Any], Any], ttl: float | None, fence: Fencing | None, timeout: float
-    ) -> None:
+    def __init__(self, access: Access, edit: Edit, timeout: float) -> None:
         self.access = access
-        self.ttl = ttl
-        self.token = None if fence is None else check_fence(fence)
+        self.edit = edit
+        self.token = None if edit.fence is None else check_fence(edit.fence)
         self.timeout = timeout
         self.deadline = now() + timeout
         self.tries = 0
         self.future: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
-        self._function = function
-        self._fence = fence
         self._context = copy_context()
 
     def apply(self, current: Outcome, limit: int) -> tuple[Any, bytes]:
@@ -80,10 +87,10 @@ class _Update:
         return self._context.run(self._apply, current, limit)
 
     def _apply(self, current: Outcome, limit: int) -> tuple[Any, bytes]:
-        value = self._function(self.access.decode(current).value)
+        value = self.edit.function(self.access.decode(current))
         packed = pack(value, limit)
-        if self._fence is not None:
-            check_fence(self._fence)  # the lock may have been lost while this update waited
+        if self.edit.fence is not None:
+            check_fence(self.edit.fence)  # the lock may have been lost while this update waited
         return value, packed
 
     def finish(self, result: _Result) -> None:
@@ -102,18 +109,11 @@ class Updates:
         self._recent: dict[KeyOperation, float] = {}  # when this node last updated a key
         self._rng = rng(f"updates:{kernel.id.name}")
 
-    async def update(
-        self,
-        read: KeyOperation,
-        access: Access,
-        function: Callable[[Any], Any],
-        ttl: float | None,
-        fence: Fencing | None,
-    ) -> Any:
+    async def update(self, read: KeyOperation, access: Access, edit: Edit) -> Any:
         """Update the key that ``read`` gets, and return what the function returned."""
         self._kernel.check_loop()
         timeout = self._kernel.config.call_timeout if access.timeout is None else access.timeout
-        update = _Update(access, function, ttl, fence, timeout)
+        update = _Update(access, edit, timeout)
         if (queue := self._queues.get(read)) is None:
             queue = self._queues[read] = _KeyQueue(self._backend, read, self._new_backoff)
             self._tasks.spawn(self._drain(read, queue), "key")
@@ -197,7 +197,10 @@ class _KeyQueue:
         except Exception as error:  # noqa: BLE001 - the callers raise it
             for update, result in results.items():
                 own = _not_executed(error) if result.error is not None else copy(error)
-                if isinstance(own, NoQuorum) and len(batch) > 1:
+                if isinstance(own, NoQuorum) and update.edit.is_increment:
+                    receipt = Receipt(write.key, write.packed, write.ttl, write.version, write.request, result.value)
+                    own.request = receipt.to_bytes() if own.executed == "maybe" else b""
+                elif isinstance(own, NoQuorum) and len(batch) > 1:
                     own.request = b""  # `put(retry=error)` must not mistake the shared write for its own
                 update.finish(_Result(error=own))
             return None
@@ -226,8 +229,9 @@ class _KeyQueue:
                     update.finish(_Result(error=error))
             else:
                 results[update] = _Result(value)
+                if update.edit.ttl is not None and (current[1] is None or not update.edit.is_increment):
+                    ttl = update.edit.ttl
                 current, size = (OK, packed, version, None, None), size + len(packed)
-                ttl = ttl if update.ttl is None else update.ttl
         if packed is None:
             return results, None
         _, part, key, *_ = self._read

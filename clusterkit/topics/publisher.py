@@ -17,6 +17,7 @@ from clusterkit.topics.history import TopicHistories
 from clusterkit.topics.interest import Interest
 from clusterkit.topics.outbox import OutgoingMessage
 from clusterkit.topics.peers import Peers
+from clusterkit.topics.subscription import Subscription
 from clusterkit.topics.subscriptions import Subscriptions
 from clusterkit.topics.timeouts import Timeouts
 from clusterkit.wire.payload import encode
@@ -76,21 +77,23 @@ class MessagePublisher:
 
     # -- messages
 
-    def publish_nowait(self, topic: str, value: Any) -> None:
+    def publish_nowait(self, topic: str, value: Any, exclude: Subscription | None = None) -> None:
         """Publish a value."""
-        self._publish(topic, value, None)
+        self._publish(topic, value, None, exclude)
 
-    async def publish(self, topic: str, value: Any, timeout: float | None) -> Sent:
+    async def publish(self, topic: str, value: Any, timeout: float | None, exclude: Subscription | None = None) -> Sent:
         """Publish a value, and wait for the nodes that have subscribers."""
         seconds = self._kernel.config.call_timeout if timeout is None else check_timeout(timeout)
         answers = PendingAnswers()
-        self._publish(topic, value, answers)
+        self._publish(topic, value, answers, exclude)
         if not answers.waiting:
             return answers.sent
         return await answers.wait(self._timeouts, inherited(self._loop.time() + seconds)[0])
 
-    def _publish(self, topic: str, value: Any, answers: PendingAnswers | None) -> None:
+    def _publish(self, topic: str, value: Any, answers: PendingAnswers | None, exclude: Subscription | None) -> None:
         self.check_open()
+        if exclude is not None:
+            self._subscriptions.check_own(exclude)
         packed = encode(value, "value", UNTYPED.result)
         if len(packed) > self._max_value:
             size, most = len(packed), self._max_value
@@ -100,14 +103,23 @@ class MessagePublisher:
         if unknown := self._peers.unknown:
             nodes = (*nodes, *(name for name in unknown if name not in nodes))
         if nodes or topic in self._history.topics:
-            self._send(topic, packed, nodes, answers)
+            self._send(topic, packed, nodes, answers, exclude)
 
-    def _send(self, topic: str, value: bytes, nodes: tuple[str, ...], answers: PendingAnswers | None) -> None:
+    def _send(
+        self,
+        topic: str,
+        value: bytes,
+        nodes: tuple[str, ...],
+        answers: PendingAnswers | None,
+        exclude: Subscription | None,
+    ) -> None:
         me, peers, sender = self._kernel.id, self._peers.by_name, self._peers.sender
         number = self._history.published = self._history.published + 1
         stamp = self._clock.tick(self._wall_time())
         if me.name in nodes or topic in self._history.topics:
-            is_taken = self._subscriptions.deliver(topic, (me.name, me.incarnation), number, stamp, value)
+            is_taken = self._subscriptions.deliver(
+                topic, (me.name, me.incarnation), number, stamp, value, None, exclude
+            )
             if is_taken and answers is not None:
                 answers.reached.append(me.name)
         message: OutgoingMessage | None = None

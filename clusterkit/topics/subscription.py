@@ -92,6 +92,11 @@ class Subscription(EventStream[TopicMessage]):
         return self._messages.missed
 
     @property
+    def has_ended(self) -> bool:
+        """Whether it takes no more messages."""
+        return self._closed
+
+    @property
     def has_history(self) -> bool:
         """Whether the next item comes from the history of the topic."""
         return self._messages.has_history

@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 
 from clusterkit.core.event_queue import Lagged
+from clusterkit.errors import UsageError
 from clusterkit.kernel.events import DeadLetter
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.listeners import EventStream
@@ -56,13 +57,16 @@ class Subscriptions:
         stamp: int,
         value: bytes,
         woken: list[Waiter] | None = None,
+        exclude: Subscription | None = None,
     ) -> bool:
-        """Give a message to all subscribers of its topic. Return whether one of them has it in its queue."""
+        """Give a message to all subscribers of its topic but ``exclude``. Return whether one has it in its queue."""
         subscriptions = self._matching.get(topic) or self._find(topic)
         if topic in self._history.topics:
             self._history.add(topic, KeptMessage(*publisher, number, stamp, value, self._kernel.loop.time()))
             if not subscriptions:
                 self._interrupt([topic])
+        if exclude is not None:
+            subscriptions = tuple(each for each in subscriptions if each is not exclude)
         if not subscriptions:
             return False
         message = self.unpack(topic, publisher, stamp, value)
@@ -75,6 +79,11 @@ class Subscriptions:
             if each.receive(publisher, number, message, woken):
                 is_taken = True
         return is_taken
+
+    def check_own(self, subscription: object) -> None:
+        """Raise `UsageError` unless a subscription is one of this node, or has ended."""
+        if not isinstance(subscription, Subscription) or not (subscription in self._numbers or subscription.has_ended):
+            raise UsageError(f"exclude is {subscription!r:.80}: give a subscription that was entered on this node")
 
     def _find(self, topic: str) -> tuple[Subscription, ...]:
         """Return the subscriptions that get the messages of a topic."""

@@ -15,10 +15,10 @@ from clusterkit.topics.subscription import Subscription, TopicMessage
 class Publisher(Protocol):
     """Publishes the messages of a node."""
 
-    async def publish(self, topic: str, value: Any, timeout: float | None) -> Sent:
+    async def publish(self, topic: str, value: Any, timeout: float | None, exclude: Subscription | None) -> Sent:
         """Publish a value, and wait for the nodes that have subscribers."""
 
-    def publish_nowait(self, topic: str, value: Any) -> None:
+    def publish_nowait(self, topic: str, value: Any, exclude: Subscription | None) -> None:
         """Publish a value."""
 
 
@@ -74,24 +74,26 @@ class Topic:
         if self._history:  # it may have been forgotten, for other topics
             self._topics.keep(self.name, self._history)
 
-    async def publish(self, value: Any, *, timeout: float | None = None) -> Sent:
+    async def publish(self, value: Any, *, timeout: float | None = None, exclude: Subscription | None = None) -> Sent:
         """Send a value to all subscribers, and return which nodes it has reached.
 
         Waits for slow nodes up to ``timeout`` seconds, `Config.call_timeout` by default; the result names those it missed,
         which is no error. Raises `UnsupportedPayload` and `MessageTooLarge`; then nothing is sent.
+
+        ``exclude`` is the sender's own subscription on this node, which then does not get the message.
         """
         if self._is_pattern or self._history:
             self._prepare()
-        return await self._publisher.publish(self.name, value, timeout)
+        return await self._publisher.publish(self.name, value, timeout, exclude)
 
-    def publish_nowait(self, value: Any) -> None:
-        """Send a value to all subscribers without waiting. Raises as `publish` does.
+    def publish_nowait(self, value: Any, *, exclude: Subscription | None = None) -> None:
+        """Send a value to all subscribers without waiting. ``exclude`` and the errors are as in `publish`.
 
         When a node cannot keep up, the oldest messages for it are dropped, and its subscribers get a `Lagged`.
         """
         if self._is_pattern or self._history:
             self._prepare()
-        self._publisher.publish_nowait(self.name, value)
+        self._publisher.publish_nowait(self.name, value, exclude)
 
     def subscribe(
         self, *, name: str | None = None, limit: int = 1_000, on_full: OnFull = "oldest", history: int | None = None

@@ -9,10 +9,12 @@ from clusterkit.store.limits import (
     MAX_KEY,
     MAX_VALUE,
     check_key,
+    check_keys,
     check_prefix,
     check_ttl,
     check_version,
     pack,
+    pack_many,
     unpack,
 )
 
@@ -59,3 +61,14 @@ def test_a_value_has_up_to_1_mib_when_packed() -> None:
 def test_a_value_of_an_unknown_class_cannot_be_read() -> None:
     with pytest.raises(UsageError, match="import its classes first"):
         unpack(b"\xc7\x06\x01\x92\xa3who\x80")
+
+
+def test_several_keys_and_values_are_checked():
+    assert check_keys(iter("bab")) == ["b", "a"]
+    assert pack_many({"a": 1}) == {"a": pack(1)}
+    for keys in ("ab", None, [1]):
+        with pytest.raises(ConfigError):
+            check_keys(keys)
+    for values in ([("a", 1)], {"": 1}):
+        with pytest.raises(ConfigError):
+            pack_many(values)

@@ -128,3 +128,9 @@ def test_a_single_write_is_as_one_in_a_batch() -> None:
     assert table.put("bob", pack(3)) is None
     assert table.next_expiry is None
     assert [record.revision for record in (table.get("ada"), table.get("bob")) if record] == [2, 3]
+
+
+def test_an_increment_sets_the_expiry_of_a_new_key_only():
+    batch = Table().begin(now=1.0)
+    assert [batch.increment("k", 2, 10.0), batch.increment("k", 3, 99.0)] == [2, 5]
+    assert batch.get("k").expires == 11.0
