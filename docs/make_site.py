@@ -80,7 +80,7 @@ REFERENCE = {
     "kernel": "Messages and events",
     "wire": "Types that can be sent",
     "transport": "TLS",
-    "command": "Client",
+    "admin": "Admin client",
     "core": "Names and addresses",
     "hashring": "Hash ring",
     "clocks": "Clocks",

@@ -1,1 +1,13 @@
-"""The command server of a node, and its client."""
+"""The requests that a node answers for the command line, and a client that sends them (docs/command-line.md).
+
+Read `clusterkit.admin.server`, `clusterkit.admin.client` and `clusterkit.admin.status` first.
+"""
+
+from typing import TYPE_CHECKING
+
+from clusterkit.exports import lazy_exports
+
+if TYPE_CHECKING:
+    from clusterkit.admin.client import Client as Client
+else:
+    __getattr__, __dir__ = lazy_exports(__name__)

@@ -1,1 +1,24 @@
-"""The ring of members: membership, failure detection, and gossip by which all members converge."""
+"""Membership of the ring: joining, failure detection and replicated member state (docs/membership.md).
+
+Read `clusterkit.gossip.ring`, `clusterkit.gossip.membership` and `clusterkit.gossip.liveness.detector` first.
+"""
+
+from typing import TYPE_CHECKING
+
+from clusterkit.exports import lazy_exports
+
+if TYPE_CHECKING:
+    from clusterkit.gossip.members import Lagged as Lagged
+    from clusterkit.gossip.members import Member as Member
+    from clusterkit.gossip.members import MemberDown as MemberDown
+    from clusterkit.gossip.members import MemberJoined as MemberJoined
+    from clusterkit.gossip.members import MemberLeft as MemberLeft
+    from clusterkit.gossip.members import MemberRemoved as MemberRemoved
+    from clusterkit.gossip.members import MemberSuspect as MemberSuspect
+    from clusterkit.gossip.members import MemberUp as MemberUp
+    from clusterkit.gossip.members import MemberUpdated as MemberUpdated
+    from clusterkit.gossip.members import RingChanged as RingChanged
+    from clusterkit.gossip.members import State as State
+    from clusterkit.gossip.ring import GossipRing as GossipRing
+else:
+    __getattr__, __dir__ = lazy_exports(__name__)

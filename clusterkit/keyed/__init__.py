@@ -1,1 +1,13 @@
-"""Actors by key: one for each user, room or device, started where the ring says, with its state in the store."""
+"""Actors by key: one actor for each key in the cluster, with saved state and alarms (docs/actors-by-key.md).
+
+Read `clusterkit.keyed.sender`, `clusterkit.keyed.holder` and `clusterkit.keyed.activation` first.
+"""
+
+from typing import TYPE_CHECKING
+
+from clusterkit.exports import lazy_exports
+
+if TYPE_CHECKING:
+    from clusterkit.keyed.actors import Actors as Actors
+else:
+    __getattr__, __dir__ = lazy_exports(__name__)

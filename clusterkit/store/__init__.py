@@ -12,12 +12,14 @@ One put on a ring takes this path:
 5. When a quorum has acknowledged it, the change is committed and the put returns.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
+
+from clusterkit.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.kernel.events import StoreConflict as StoreConflict
     from clusterkit.kernel.events import StoreDataLoss as StoreDataLoss
+    from clusterkit.store.backup.transfer import BackupReport as BackupReport
     from clusterkit.store.changes import KeyDeleted as KeyDeleted
     from clusterkit.store.changes import KeyPut as KeyPut
     from clusterkit.store.changes import Resynced as Resynced
@@ -27,24 +29,5 @@ if TYPE_CHECKING:
     from clusterkit.store.replication.recovery import RecoveryPlan as RecoveryPlan
     from clusterkit.store.store import Store as Store
     from clusterkit.store.table import Item as Item
-
-__all__ = [
-    "Item",
-    "KeyDeleted",
-    "KeyPut",
-    "LocalStore",
-    "RecoveryPlan",
-    "Resynced",
-    "Store",
-    "StoreConflict",
-    "StoreDataLoss",
-    "StoreStatus",
-    "Synced",
-]
-
-
-def __getattr__(name: str) -> Any:
-    """Load an exported name on first use, so that importing one module of the store does not load all of them."""
-    if name not in __all__:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module("clusterkit"), name)
+else:
+    __getattr__, __dir__ = lazy_exports(__name__)

@@ -13,7 +13,9 @@ To read the code, begin with `clusterkit.testing.loop`, then `clusterkit.testing
 `clusterkit.testing.network` and `clusterkit.testing.sim_cluster`.
 """
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
+
+from clusterkit.exports import lazy_exports
 
 if TYPE_CHECKING:
     from clusterkit.testing.history import History as History
@@ -52,36 +54,5 @@ if TYPE_CHECKING:
     from clusterkit.testing.workloads import check_counter as check_counter
     from clusterkit.testing.workloads import check_echo as check_echo
     from clusterkit.testing.workloads import check_unique_ids as check_unique_ids
-
-_HOMES = {
-    "history": ("History", "Operation"),
-    "isolation": ("isolated",),
-    "leaks": ("LeakError",),
-    "linearizability": ("Register", "linearizable"),
-    "local_cluster": ("LocalCluster",),
-    "loop": ("Deadlock", "Livelock", "OutOfTime", "SimulationLoop", "running_simulation", "simulate"),
-    "message_net": ("Delivery", "Door", "Host", "MessageHost", "MessageNet"),
-    "namespaces": ("Namespaces", "why_unavailable"),
-    "network": ("World",),
-    "path": ("Conditions",),
-    "process_cluster": ("ProcessCluster",),
-    "processes": ("Child", "ChildError", "ChildProcess", "Processes"),
-    "proxy": ("ChaosProxy", "Plan"),
-    "sim_cluster": ("Crashed", "NotSettled", "SimCluster"),
-    "workloads": ("check_broadcast", "check_counter", "check_echo", "check_unique_ids"),
-}
-_HOME = {name: f"clusterkit.testing.{module}" for module, names in _HOMES.items() for name in names}
-
-
-def __getattr__(name: str) -> Any:
-    if name not in _HOME:
-        raise AttributeError(f"module 'clusterkit.testing' has no attribute {name!r}")
-    from importlib import import_module  # noqa: PLC0415 - so that a name costs only what it needs
-
-    value = getattr(import_module(_HOME[name]), name)
-    globals()[name] = value
-    return value
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *_HOME})
+else:
+    __getattr__, __dir__ = lazy_exports(__name__)

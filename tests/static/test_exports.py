@@ -1,50 +1,57 @@
 """What `import clusterkit` gives, and what it costs."""
 
-import ast
+import re
+import shutil
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 import clusterkit
+from clusterkit.locks import Lock
+from clusterkit.topics import Topic
 
 HUNG = 240.0  # seconds
-TYPED_WITH_NODE = {"GenServer": "clusterkit.actors.gen_server", "Supervisor": "clusterkit.actors.supervisor"}
-"""Classes that checkers find in `clusterkit.node`, as subclasses whose ``node`` is a `Node`; programs need not load that."""
-SOURCE = ast.parse(Path(clusterkit.__file__).read_text())
+PACKAGE = Path(clusterkit.__file__).parent
+LAZY = sorted(path for path in PACKAGE.rglob("__init__.py") if "lazy_exports(" in path.read_text())
 
 
-def _typed_names() -> dict[str, str]:
-    """What type checkers see: name -> module, from the TYPE_CHECKING block."""
-    block = next(node for node in SOURCE.body if isinstance(node, ast.If))
-    imports = [node for node in block.body if isinstance(node, ast.ImportFrom)]
-    return {alias.asname or alias.name: node.module or "" for node in imports for alias in node.names}
+@pytest.mark.parametrize("path", LAZY, ids=lambda path: path.parent.name)
+def test_programs_get_the_names_that_type_checkers_see(path):
+    package = import_module(".".join(path.parent.relative_to(PACKAGE.parent).parts))
+    names = re.findall(r"import (\w+) as \1$", path.read_text(), re.MULTILINE)
+    assert names
+    assert set(package.__all__) <= set(names) <= set(dir(package))
+    for name in names:
+        assert getattr(package, name) is not None
+    with pytest.raises(AttributeError, match="nonsense"):
+        _ = package.nonsense
 
 
-def test_checkers_and_programs_see_the_same_names() -> None:
-    typed = _typed_names()
-    assert {typed[name] for name in TYPED_WITH_NODE} == {"clusterkit.node"}
-    assert typed | TYPED_WITH_NODE == clusterkit._HOME
+def test_a_feature_exports_the_same_objects_as_the_top_level():
+    assert (Lock, Topic) == (clusterkit.Lock, clusterkit.Topic)
 
 
-def test_every_exported_name_can_be_had() -> None:
-    for name in clusterkit._HOME:
-        assert getattr(clusterkit, name) is not None
-    assert set(clusterkit._HOME) <= set(dir(clusterkit))
-
-
-def test_a_star_import_gives_every_name_that_needs_no_extra() -> None:
-    assert sorted([*clusterkit.__all__, "cache_app"]) == sorted(clusterkit._HOME)
+def test_a_star_import_works_without_extras():
     without_extras = "import sys; sys.modules.update(dict.fromkeys(['starlette', 'click', 'rich', 'uvloop']))"
     program = f"{without_extras}; from clusterkit import *; print(Node, call, ClusterError)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=HUNG, check=False)
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_an_unknown_name_is_an_attribute_error() -> None:
-    with pytest.raises(AttributeError, match="nonsense"):
-        _ = clusterkit.nonsense
+def test_exports_work_in_a_bundle_without_source_files(tmp_path):
+    bundle = tmp_path / "clusterkit"
+    for name in ("hashring", "core"):
+        shutil.copytree(PACKAGE / name, bundle / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for path in PACKAGE.glob("*.py"):
+        shutil.copy(path, bundle)
+    subprocess.run([sys.executable, "-m", "compileall", "-q", "-b", bundle], check=True, timeout=HUNG)
+    for path in bundle.rglob("*.py"):
+        path.unlink()
+    program = "import clusterkit; clusterkit.HashRing; assert clusterkit.__file__.endswith('.pyc')"
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True, timeout=HUNG)
 
 
 @pytest.mark.parametrize(

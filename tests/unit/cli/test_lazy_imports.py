@@ -27,6 +27,7 @@ print(json.dumps(sorted(sys.modules)))
 """
 OF_THE_ROOT = {
     *("cli", "cli.main", "cli.options", "cli.suggestions", "cli.table", "core", "core.text", "errors", "moved"),
+    "exports",
     *("cli.ask", "cli.ask.duration", "cli.ask.failure", "cli.ask.output", "cli.ask.settings"),
 }
 LOCAL = {"cli.commands", "cli.commands.local", "cli.ask.context", "cli.ask.toml_text"}
