@@ -112,7 +112,6 @@ def plot(path: str, ratios: dict[str, list[float]]) -> None:
     figure, panels = importlib.import_module("matplotlib.pyplot").subplots(1, len(ratios), figsize=(13, 3.6))
     for panel, (what, values) in zip(panels, ratios.items(), strict=True):
         panel.bar(range(len(SIZES)), values, color="#4477aa")
-        panel.plot(range(len(SIZES)), TARGETS[what], "k_", markersize=24)
         panel.axhline(1, color="#999999", linewidth=0.8)
         panel.set(title=f"{what}: times as fast", xlabel="nodes", yscale="log" if max(values) > 20 else "linear")
         panel.set_xticks(range(len(SIZES)), SIZES)

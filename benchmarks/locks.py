@@ -23,8 +23,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from benchmarks.servers import COOKIE, etcd_client, process, redis_client
 from benchmarks.side_by_side import machine
-from benchmarks.store import COOKIE, etcd_client, process, redis_client
 from clusterkit import Config, Node
 
 WAITING = 16

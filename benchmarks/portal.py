@@ -23,7 +23,7 @@ from contextlib import ExitStack, contextmanager
 from statistics import median
 from typing import NamedTuple
 
-from benchmarks.cache_rivals import free_port
+from benchmarks.servers import free_port
 from benchmarks.side_by_side import machine
 from clusterkit.portal.messages import pack, proto
 

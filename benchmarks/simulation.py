@@ -1,15 +1,12 @@
 """What a simulation costs: a loop, ten minutes apart, a thousand seeds of calls under faults.
 
-``python benchmarks/simulation.py [seeds]``; times are of the processor, best of three.
+``python -m benchmarks.simulation [seeds]``; times are of the processor, best of three.
 """
 
 import asyncio
 import sys
 import time
 from collections.abc import Callable
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).parent.parent))
 
 from clusterkit.testing import SimCluster, simulate
 from tests.simulation.calls_under_faults import broken_promises, calls_under_faults

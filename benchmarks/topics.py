@@ -28,8 +28,7 @@ from pathlib import Path
 from statistics import median, quantiles
 from typing import Any
 
-from benchmarks.cache_rivals import free_port, library, redis_options, redis_server
-from benchmarks.nats_server import nats_options, nats_server
+from benchmarks.servers import free_port, library, nats_options, nats_server, redis_options, redis_server
 from benchmarks.side_by_side import machine
 from clusterkit import Config, Lagged, Node
 

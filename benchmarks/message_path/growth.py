@@ -1,6 +1,6 @@
 """How the costs of one node grow with its peers, its actors and the messages that it has handled.
 
-    python -m benchmarks.growth [ring] [actors] [messages]
+    python -m benchmarks.message_path.growth [ring] [actors] [messages]
 
 Memory is read from ``/proc``, so it needs Linux. Each curve runs in a new process, which has no freed memory to reuse.
 """
@@ -16,7 +16,7 @@ import time
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
-from benchmarks.calls import COOKIE, Echo, cluster, measure_calls
+from benchmarks.message_path.calls import COOKIE, Echo, cluster, measure_calls
 from benchmarks.side_by_side import machine, markdown
 from clusterkit import Config, Node
 from clusterkit.config import Timers
@@ -34,7 +34,7 @@ CONFIG = Config(
     handshake_timeout=30.0,
     timers=Timers(probe_timeout=10.0, indirect_timeout=12.0, suspicion_least=30.0, suspicion_most=60.0),
 )
-PROGRAM = (sys.executable, "-m", "benchmarks.growth")
+PROGRAM = (sys.executable, "-m", "benchmarks.message_path.growth")
 
 
 # -- peers and members

@@ -1,8 +1,8 @@
 """Calls and casts between two processes on 127.0.0.1.
 
-    python benchmarks/calls.py                 # the whole table, about two minutes
-    python benchmarks/calls.py --quick         # 64 B only
-    python benchmarks/calls.py --rival erlang  # the same against Erlang/OTP, if `erl` is installed
+    python -m benchmarks.message_path.calls                 # the whole table, about two minutes
+    python -m benchmarks.message_path.calls --quick         # 64 B only
+    python -m benchmarks.message_path.calls --rival erlang  # the same against Erlang/OTP, if `erl` is installed
 
 All rivals keep running, and take short turns at each row, so that a machine whose speed drifts slows all alike. Each figure
 is the median of ``--runs`` turns: calls a second, the 50th and 99th percentile of one call in microseconds, and the

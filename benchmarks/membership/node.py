@@ -1,10 +1,10 @@
 """One member of clusterkit for `benchmarks.membership`: it says what its list becomes, and does what it is told.
 
-    python -m benchmarks.membership_node NAME HOST
+    python -m benchmarks.membership.node NAME HOST
 
 On stdin: ``join``, which begins a ring, or ``join HOST:PORT``; ``remove NAME``; ``leave``,
 which ends the program as the end of stdin does. On stdout: the lines of
-`benchmarks.membership_views`, each written at once by the callback that hears of a change.
+`benchmarks.membership.views`, each written at once by the callback that hears of a change.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """What the watchdog of the event loop costs: processor time of an idle node, and of calls.
 
-    python -m benchmarks.watchdog    # about a minute
+    python -m benchmarks.message_path.watchdog    # about a minute
 
 Processor time, not time on the clock: it is about the same on a busy machine.
 Each figure is the median of ``--rounds`` rounds, with and without in turns.

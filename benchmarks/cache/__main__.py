@@ -40,8 +40,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from benchmarks.cache_rivals import Theirs, cache_aside, library, rivals
-from benchmarks.cache_rounds import (
+from benchmarks.cache.rivals import Theirs, cache_aside, rivals
+from benchmarks.cache.rounds import (
     KEYS,
     SIZES,
     Contest,
@@ -54,12 +54,13 @@ from benchmarks.cache_rounds import (
     rows_of,
     show,
 )
+from benchmarks.servers import library
 from benchmarks.side_by_side import machine
 from clusterkit import GenServer, Node, Ref, call
 from clusterkit.cache.group import CacheGroup
 from clusterkit.cache.results import CacheStats
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 COOKIE = "a benchmark's cookie, not a secret"
 PEER_GROUPS, LOCAL_GROUPS = ("peer", "peer-new"), ("local", "local-new")  # for the same keys, and for new ones
 PATIENCE = 2.0  # seconds without a word after which an owner is passed over: the machine may be busy

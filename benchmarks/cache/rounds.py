@@ -9,7 +9,7 @@ from itertools import count
 from statistics import median
 from typing import Any
 
-from benchmarks.membership_counters import cpu_seconds
+from benchmarks.membership.counters import cpu_seconds
 from benchmarks.side_by_side import Turns, per_second, verdict
 
 SIZES = (100, 10 << 10)  # bytes of a value

@@ -9,7 +9,7 @@ Each row is the time from an act until **all** members list what became of it: m
 the longest, and how many rounds took longer than 1.5 s. All members of all systems run
 on hosts of their own (network namespaces, as root; else on the loopback, without the
 rows that need them), and each says when its own list changed: see
-`benchmarks.membership_views`. The systems take turns, one cluster at a time.
+`benchmarks.membership.views`. The systems take turns, one cluster at a time.
 
 serf comes from Debian's package ``serf``, Erlang/OTP from ``erlang-base``.
 """
@@ -25,12 +25,12 @@ from collections.abc import Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from benchmarks.membership_acts import STALL, Acts, Took
-from benchmarks.membership_cluster import Cluster, System
-from benchmarks.membership_clusterkit import Clusterkit
-from benchmarks.membership_erlang import Erlang
-from benchmarks.membership_hosts import hosts_of
-from benchmarks.membership_serf import Serf
+from benchmarks.membership.acts import STALL, Acts, Took
+from benchmarks.membership.cluster import Cluster, System
+from benchmarks.membership.clusterkit_system import Clusterkit
+from benchmarks.membership.erlang_system import Erlang
+from benchmarks.membership.hosts import hosts_of
+from benchmarks.membership.serf_system import Serf
 from benchmarks.side_by_side import machine, verdict
 from clusterkit.testing.namespaces import why_unavailable
 

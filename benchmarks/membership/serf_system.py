@@ -21,8 +21,8 @@ from typing import Any
 
 import msgpack
 
-from benchmarks.membership_cluster import Member
-from benchmarks.membership_views import ALIVE, READY, Change
+from benchmarks.membership.cluster import Member
+from benchmarks.membership.views import ALIVE, READY, Change
 
 _PORT = 7946
 _RPC_PORT = 7373

@@ -4,9 +4,6 @@ The redis-server is a child process of our own that keeps nothing and ends with 
 """
 
 import asyncio
-import importlib
-import shutil
-import socket
 import subprocess
 import sys
 import tempfile
@@ -16,44 +13,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from benchmarks.cache_rounds import KEYS, SIZES, Get, Source, key_of
+from benchmarks.cache.rounds import KEYS, SIZES, Get, Source, key_of
+from benchmarks.servers import free_port, library, redis_options, redis_server
 
 _START = 20.0  # seconds for a process to come up or end
-
-
-def library(name: str) -> Any:
-    """Import what the ``bench`` extra installs."""
-    try:
-        return importlib.import_module(name)
-    except ModuleNotFoundError:
-        sys.exit(f"no {name.partition('.')[0]} in this Python: pip install -e '.[bench]' in the checkout")
-
-
-def redis_server() -> str:
-    """Find the program, or say how to get it."""
-    path = shutil.which("redis-server")
-    if path is None:
-        sys.exit(
-            "no redis-server on this machine: apt-get install redis-server (the daemon that it begins stays unused)"
-        )
-    return path
-
-
-def free_port() -> int:
-    """A port that was free a moment ago."""
-    with socket.socket() as found:
-        found.bind(("127.0.0.1", 0))
-        return int(found.getsockname()[1])
-
-
-def redis_options(port: int, folder: str) -> list[str]:
-    """Options of a server that keeps nothing, listens on the loopback alone, and has a socket for ``--unix``.
-
-    >>> redis_options(6379, "/tmp/x")[:4]
-    ['--bind', '127.0.0.1', '--port', '6379']
-    """
-    quiet = ["--save", "", "--appendonly", "no", "--daemonize", "no", "--logfile", f"{folder}/log"]
-    return ["--bind", "127.0.0.1", "--port", str(port), "--unixsocket", f"{folder}/socket", "--dir", folder, *quiet]
 
 
 @dataclass

@@ -21,8 +21,8 @@ from itertools import count
 from statistics import median
 from typing import Any
 
+from benchmarks.servers import COOKIE, process
 from benchmarks.side_by_side import machine
-from benchmarks.store import COOKIE, process
 from clusterkit import GenServer, Node, call
 
 Call = Callable[[str], Awaitable[int]]
@@ -48,7 +48,7 @@ class Tally(GenServer):
 
 
 class Member:
-    """A member of clusterkit's ring; `benchmarks.actors_per_key_casty` has its twin."""
+    """A member of clusterkit's ring; `benchmarks.actors_per_key.casty_member` has its twin."""
 
     def __init__(self, node: Node) -> None:
         self.address = node.id.address
@@ -73,7 +73,7 @@ async def member(name: str, seeds: Sequence[str]) -> AsyncIterator[Member]:
 
 
 def member_of(system: str) -> Any:
-    return member if system == "clusterkit" else import_module("benchmarks.actors_per_key_casty").member
+    return member if system == "clusterkit" else import_module("benchmarks.actors_per_key.casty_member").member
 
 
 async def serve(system: str, name: str, seed: str) -> None:

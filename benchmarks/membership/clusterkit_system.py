@@ -1,10 +1,10 @@
-"""clusterkit as one of the systems: each member is a process of `benchmarks.membership_node`."""
+"""clusterkit as one of the systems: each member is a process of `benchmarks.membership.node`."""
 
 import sys
 from collections.abc import Sequence
 
-from benchmarks.membership_cluster import Member
-from benchmarks.membership_views import Change, read_change
+from benchmarks.membership.cluster import Member
+from benchmarks.membership.views import Change, read_change
 
 
 class Clusterkit:
@@ -25,7 +25,7 @@ class Clusterkit:
 
     def command(self, name: str, address: str) -> Sequence[str]:
         """The worker, with a port of the system's choice."""
-        return sys.executable, "-m", "benchmarks.membership_node", name, address
+        return sys.executable, "-m", "benchmarks.membership.node", name, address
 
     def read(self, line: str, at: float) -> Change | None:  # noqa: ARG002
         """Its lines have their own time."""

@@ -1,7 +1,7 @@
 """The ring's store beside etcd and Redis: writes and reads a second, and how long they take, in one run.
 
     python -m benchmarks.store                  # four minutes; needs etcd and redis-server, and pip install aetcd redis
-    python -m benchmarks.store --databases      # only the rows of SQLite and PostgreSQL: see benchmarks.store_databases
+    python -m benchmarks.store --databases      # only the rows of SQLite and PostgreSQL: see benchmarks.store.databases
     python -m benchmarks.store --keys 1000000   # instead: memory, time of a join and moved keys of five members
 
 Three members of each cluster run as processes on this machine, and callers in this one write values of 100 bytes. clusterkit
@@ -22,15 +22,14 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from benchmarks import store_databases
-from benchmarks.cache_rivals import free_port
+from benchmarks.servers import COOKIE, etcd_client, process, redis_client
 from benchmarks.side_by_side import machine
+from benchmarks.store import databases
 from clusterkit import Node
 from clusterkit.runtime import memory
 from clusterkit.store.protocol.placement import USUAL_COPIES, parts_of
 from clusterkit.store.ring import RingBackend
 
-COOKIE = "the cookie of a benchmark"
 VALUE = bytes(100)
 KEYS = 2_000
 CALLERS = 64
@@ -50,18 +49,6 @@ async def member(name: str, seed: str, folder: str | None) -> None:
         while True:
             await asyncio.to_thread(sys.stdin.readline)
             print(memory(), flush=True)
-
-
-@asynccontextmanager
-async def process(*command: str, **options: Any) -> AsyncIterator[asyncio.subprocess.Process]:
-    """Run a process, and kill it at the end."""
-    running = await asyncio.create_subprocess_exec(*command, **options)
-    try:
-        yield running
-    finally:
-        if running.returncode is None:
-            running.kill()
-        await running.wait()
 
 
 @asynccontextmanager
@@ -98,64 +85,10 @@ async def etcd(folder: Path) -> AsyncIterator[tuple[Call, Call]]:
 
 
 @asynccontextmanager
-async def etcd_client(folder: Path, members: int = 3) -> AsyncIterator[tuple[Any, int]]:
-    """Run some members of etcd, and return a client of one, and its port."""
-    import aetcd  # noqa: PLC0415 - only for this benchmark
-
-    ports = [(free_port(), free_port()) for _ in range(members)]
-    peers = ",".join(f"e{number}=http://127.0.0.1:{peer}" for number, (_, peer) in enumerate(ports))
-    async with AsyncExitStack() as stack:
-        for number, (client, peer) in enumerate(ports):
-            urls = [f"http://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"]
-            options = {
-                "name": f"e{number}",
-                "data-dir": str(folder / f"e{number}"),
-                "listen-client-urls": urls[0],
-                "advertise-client-urls": urls[0],
-                "listen-peer-urls": urls[1],
-                "initial-advertise-peer-urls": urls[1],
-                "initial-cluster": peers,
-                "log-level": "error",
-            }
-            command = ["etcd", *(part for name, value in options.items() for part in (f"--{name}", value))]
-            await stack.enter_async_context(process(*command, stderr=asyncio.subprocess.DEVNULL))
-        client = aetcd.Client(host="127.0.0.1", port=ports[0][0])
-        async with asyncio.timeout(30):
-            while True:
-                try:
-                    await client.put(b"ready", b"")
-                    break
-                except aetcd.exceptions.ClientError:
-                    await asyncio.sleep(0.1)
-        yield client, ports[0][0]
-        await client.close()
-
-
-@asynccontextmanager
 async def redis() -> AsyncIterator[tuple[Call, Call]]:
     """Run a Redis server, and return functions that set and get."""
     async with redis_client() as client:
         yield lambda key: client.set(key, VALUE), client.get
-
-
-@asynccontextmanager
-async def redis_client() -> AsyncIterator[Any]:
-    """Run a Redis server, and return a client."""
-    from redis.asyncio import Redis  # type: ignore[import-not-found,unused-ignore]  # noqa: PLC0415 - of [bench]
-    from redis.exceptions import ConnectionError as Refused  # type: ignore[import-not-found,unused-ignore]  # noqa: PLC0415
-
-    port = free_port()
-    async with process("redis-server", "--port", str(port), "--save", "", stdout=asyncio.subprocess.DEVNULL):
-        client = Redis(port=port)
-        async with asyncio.timeout(30):
-            while True:
-                try:
-                    await client.ping()
-                    break
-                except Refused:
-                    await asyncio.sleep(0.05)
-        yield client
-        await client.aclose()
 
 
 async def measure(call: Call, callers: int, seconds: float) -> tuple[float, float]:
@@ -275,4 +208,4 @@ if __name__ == "__main__":
         with tempfile.TemporaryDirectory() as made:
             if not options.databases:
                 asyncio.run(compare(Path(made), options.rounds, options.seconds))
-            asyncio.run(store_databases.compare(Path(made), options.rounds, options.seconds))
+            asyncio.run(databases.compare(Path(made), options.rounds, options.seconds))

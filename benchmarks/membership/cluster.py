@@ -15,11 +15,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Protocol, Self
 
-from benchmarks.membership_hosts import Hosts
-from benchmarks.membership_views import ALIVE, READY, Change, Views, believes
+from benchmarks.membership.hosts import Hosts
+from benchmarks.membership.views import ALIVE, READY, Change, Views, believes
 from clusterkit.runtime import Tasks
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 _START = 60.0  # seconds that a process may take until it is ready
 _AT_ONCE = 4  # processes that start at the same time: more take no less time on two cores
 _JOINED = 40.0  # seconds until the seed lists one that joins through it

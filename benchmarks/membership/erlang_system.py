@@ -12,8 +12,8 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.membership_cluster import Member
-from benchmarks.membership_views import Change, read_change
+from benchmarks.membership.cluster import Member
+from benchmarks.membership.views import Change, read_change
 
 _PORT = "4370"
 _PROGRAM = r"""

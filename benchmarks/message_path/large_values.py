@@ -1,6 +1,6 @@
 """Large values between two processes on 127.0.0.1, and what they do to small calls.
 
-    python -m benchmarks.large_values
+    python -m benchmarks.message_path.large_values
 
 One caller sends or fetches a value again and again: first alone, for the rate, then beside a second caller that makes a
 small call to the same actor and pauses for a millisecond.
@@ -12,7 +12,7 @@ import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from benchmarks.calls import Echo, cluster
+from benchmarks.message_path.calls import Echo, cluster
 from benchmarks.side_by_side import machine, markdown
 from clusterkit import Ref
 

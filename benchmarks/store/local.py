@@ -1,7 +1,7 @@
 """`LocalStore` beside plain sqlite3 from the standard library: durable puts and gets a second, in one run.
 
-    python -m benchmarks.local_store                       # half a minute
-    python -m benchmarks.local_store --folder /mnt/disk    # on another disk
+    python -m benchmarks.store.local                       # half a minute
+    python -m benchmarks.store.local --folder /mnt/disk    # on another disk
 
 Both write 100 bytes for each put, in WAL mode with ``synchronous=FULL``, so a put has returned when it is on disk. Plain
 sqlite3 commits each put in the thread that asks for it: it has no more than one caller, and blocks the loop. Rounds

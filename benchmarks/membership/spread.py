@@ -1,6 +1,6 @@
 """How one change spreads over N members, simulated with the machines of the product, beside memberlist's rules.
 
-    python benchmarks/membership_spread.py [--quick] [--plot docs/images/membership-spread.svg]
+    python -m benchmarks.membership.spread [--quick] [--plot docs/images/membership-spread.svg]
 
 Virtual time, messages of 0.2 to 1.2 ms, no loss: what is compared are the rules, not two programs. The
 same change is counted with the same size on both sides, without headers. Members that hang keep
@@ -11,16 +11,12 @@ The picture needs matplotlib.
 import argparse
 import importlib
 import importlib.util
-import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from statistics import median
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).parent.parent))
-
-from benchmarks import memberlist_rules
+from benchmarks.membership import memberlist_rules
 from tests.simulation.change_spread import Spread
 
 SIZES = (10, 30, 100, 300, 1_000)

@@ -1,4 +1,4 @@
-"""All benchmarks of the way of a message, with the rivals that are installed. About four minutes.
+"""All benchmarks of the message path, with the rivals that are installed. About four minutes.
 
 python -m benchmarks.message_path                # print all tables
 python -m benchmarks.message_path --write        # and put them into docs/benchmarks.md
@@ -14,35 +14,29 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from benchmarks import calls, growth, large_values
-from benchmarks.calls import CASTS, LOCAL, Load, Rows
-from benchmarks.side_by_side import machine, markdown, verdict
+from benchmarks.message_path import calls, growth, large_values
+from benchmarks.message_path.calls import CASTS, LOCAL, Load, Rows
+from benchmarks.side_by_side import machine, markdown
 
-PAGE = Path(__file__).parents[1] / "docs" / "benchmarks.md"
+PAGE = Path(__file__).parents[2] / "docs" / "benchmarks.md"
 RUNS, SECONDS = 40, 0.1
-GOALS = {  # the figure that is compared, and its ratio to Erlang's
-    Load(64, 64): ("rate", 3.0),
-    Load(64, 256): ("rate", 6.0),
-    Load(64, CASTS): ("rate", 2.0),
-    Load(64, 1): ("p50", 1.5),
-    Load(1 << 10, 64): ("rate", 2.3),
-    Load(64 << 10, 64): ("rate", 0.45),
-    Load(64, LOCAL): ("rate", 1.0),
-}
+LOADS = [Load(64, callers) for callers in (64, 256, CASTS, 1)] + [
+    Load(1 << 10, 64),
+    Load(64 << 10, 64),
+    Load(64, LOCAL),
+]
 
 
 def row(load: Load, results: dict[str, Rows]) -> list[str]:
-    """Return the cells of one load; those of a missing rival are empty."""
-    key, goal = GOALS[load]
+    """Return the cells of one load; those for a missing rival are empty."""
+    key = "p50" if load == Load(64, 1) else "rate"
     figures = {kind: rows[str(load)] for kind, rows in results.items()}
     ours = figures["asyncio"]
-    cells = [f"{load}: {'per second' if key == 'rate' else 'p50, us'}", f"{ours[key]:,.0f}", "", "", "", ""]
+    cells = [f"{load}: {'per second' if key == 'rate' else 'p50, us'}", f"{ours[key]:,.0f}", "", "", ""]
     if theirs := figures.get("erlang"):
-        ratio = ours[key] / theirs[key]
-        judged = verdict(ratio, least=goal) if key == "rate" else verdict(ratio, most=goal)
-        cells[2:5] = f"{theirs[key]:,.0f}", f"{ratio:.2f}", judged.lower()
+        cells[2:4] = f"{theirs[key]:,.0f}", f"{ours[key] / theirs[key]:.2f}"
     if uvloop := figures.get("uvloop"):
-        cells[5] = f"{uvloop['rate'] / ours['rate']:.2f}"
+        cells[4] = f"{uvloop['rate'] / ours['rate']:.2f}"
     return cells
 
 
@@ -60,9 +54,9 @@ def calls_and_casts() -> str:
             kinds.append(kind)
         else:
             print(f"{kind} is left out; to install it: {command}")
-    results = calls.measure(kinds, list(GOALS), RUNS, SECONDS)
-    head = ("load", "clusterkit", erlang_release() if "erlang" in kinds else "Erlang", "ratio", "goal", "uvloop")
-    return markdown(head, (row(load, results) for load in GOALS))
+    results = calls.measure(kinds, LOADS, RUNS, SECONDS)
+    head = ("load", "clusterkit", erlang_release() if "erlang" in kinds else "Erlang", "ratio", "uvloop")
+    return markdown(head, (row(load, results) for load in LOADS))
 
 
 TABLES: dict[str, Callable[[], str]] = {

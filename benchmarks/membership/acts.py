@@ -10,10 +10,10 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Mapping
 
-from benchmarks.membership_cluster import Cluster, Member
-from benchmarks.membership_counters import measure_idle
-from benchmarks.membership_hosts import heal, split
-from benchmarks.membership_views import ALIVE, believes
+from benchmarks.membership.cluster import Cluster, Member
+from benchmarks.membership.counters import measure_idle
+from benchmarks.membership.hosts import heal, split
+from benchmarks.membership.views import ALIVE, believes
 
 Took = float | None
 """Seconds, or what the row counts; None is "not within the time that was waited"."""

@@ -19,7 +19,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from benchmarks.cache_rivals import free_port
+from benchmarks.servers import free_port
 from benchmarks.side_by_side import machine
 from clusterkit import Config, KeyPut, Node
 from clusterkit.runtime import memory
@@ -151,7 +151,7 @@ async def run_worker(folder: Path) -> AsyncIterator[Ask]:
     """Run a process, and yield a function that gives it a command."""
     pipe, environment = asyncio.subprocess.PIPE, os.environ | {"CLUSTERKIT_LOCAL_DIR": str(folder / "local")}
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "benchmarks.store_databases", stdin=pipe, stdout=pipe, env=environment
+        sys.executable, "-m", "benchmarks.store.databases", stdin=pipe, stdout=pipe, env=environment
     )
     commands, answers = process.stdin, process.stdout
     assert commands is not None
