@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -67,21 +68,19 @@ def waits_for_signals(process: int) -> bool:
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc")
 async def test_the_application_runs_in_two_processes(tmp_path: Path) -> None:
     (path := tmp_path / "app.py").write_text(APP.text)
-    said = re.findall(r"^\$ python app\.py .+\n(.+)$", (ROOT / "docs" / "start.md").read_text(), re.MULTILINE)
-    foo, bar = (f"127.0.0.1:{free_port()}" for _ in range(2))
-    async with asyncio.timeout(120), app(path, f"foo@{foo}") as one:
-        assert one.stdout is not None
-        assert (await one.stdout.readline()).decode().strip() == said[0]
-        async with app(path, f"bar@{bar}", foo) as other:
-            assert other.stdout is not None
-            assert (await other.stdout.readline()).decode().strip() == said[1]
-            await eventually(lambda: waits_for_signals(other.pid))
-            other.send_signal(signal.SIGINT)
-            assert (await other.stdout.readline()).decode() == "ended by SIGINT\n"
-            assert await other.wait() == 0
-        await eventually(lambda: waits_for_signals(one.pid))
-        one.send_signal(signal.SIGTERM)
-        assert await one.wait() == 0
+    expected = re.findall(r"^\$ python app\.py\n(.+)$", (ROOT / "docs" / "start.md").read_text(), re.MULTILINE)
+    environment = os.environ | {"CLUSTERKIT_LOCAL_DIR": str(tmp_path / "local"), "PYTHONPATH": str(ROOT)}
+    start = partial(app, path, environment=environment, cwd=tmp_path)
+    async with asyncio.timeout(120):
+        async with start() as one:
+            assert (await one.stdout.readline()).decode().strip() == expected[0]
+            async with start() as other:
+                assert (await other.stdout.readline()).decode().strip() == expected[1]
+                await eventually(lambda: waits_for_signals(other.pid))
+                other.send_signal(signal.SIGINT)
+                assert await other.wait() == 0
+        async with start() as restarted:  # the first process was killed
+            assert (await restarted.stdout.readline()).split()[-1] == b"3"
 
 
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc")

@@ -1,7 +1,9 @@
 """Every block of README and docs runs, or is checked by the test that is named here: `tests.support.pages` says how."""
 
+import os
 import re
 import shlex
+import sys
 from pathlib import Path
 
 import click
@@ -12,13 +14,13 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.main import cli
 from tests.certificates import Authority
 from tests.conftest import COOKIE
+from tests.support import forked
 from tests.support.pages import PAGES, ROOT, Block, blocks_of, run
 
 BLOCKS = [block for page in PAGES for block in blocks_of(page)]
 
 # Blocks that another test runs, by words that stand in them.
 ELSEWHERE = {
-    "sys.argv": "integration/test_actor_pages.py",
     "await node.run_until_signal()": "integration/test_actor_pages.py",
     "async def test_": "unit/testing/test_examples_of_testing.py",
     "Namespaces(": "integration/test_namespaces.py",
@@ -58,6 +60,23 @@ def test_the_python_of_a_page_runs(page: Path, tmp_path: Path, monkeypatch: pyte
             if block.page == page and block.kind == "python" and not any(words in block.text for words in ELSEWHERE)
         ]
     )
+
+
+GUIDES = ["start", "actors-by-key", "locks", "web"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("guide", GUIDES)
+def test_the_first_program_of_a_guide_runs_as_a_plain_file(guide, tmp_path):
+    """A reader who pastes it has no cookie, no seed and no top-level await."""
+    block = next(block for block in blocks_of(ROOT / "docs" / f"{guide}.md") if block.kind == "python")
+    (tmp_path / "program.py").write_text(block.text, encoding="utf-8")
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("CLUSTERKIT_")}
+    environment |= {"CLUSTERKIT_LOCAL_DIR": str(tmp_path / "local"), "PYTHONPATH": str(ROOT)}
+    command = [sys.executable, "program.py"]
+    done = forked.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 0, done.stderr
+    assert re.fullmatch(re.escape(block.prints or "").replace(r"\.\.\.", ".*"), done.stdout)
 
 
 def test_every_block_says_what_it_is() -> None:

@@ -44,7 +44,7 @@ from pathlib import Path
 from clusterkit import Fence, Lock, LockLost
 async def collect(): return ""
 async def work(*_): await sleep(0)
-send_invoice = train = schedule = work
+train = schedule = work
 async def make_report(): await work()
 Path("reports").mkdir(exist_ok=True)
 """,
