@@ -244,7 +244,7 @@ class Config:
         object.__setattr__(self, "_given", frozenset(values) if _given is None else _given)
         return self
 
-    def __post_init__(self, _given: object = None) -> None:
+    def __post_init__(self, _given: object = None) -> None:  # noqa: RUF033 - subclasses call it without one
         for setting in fields(self):
             value = getattr(self, setting.name)
             if value is None and setting.name in ("auto_remove_after", "watchdog", "value_limit"):
