@@ -170,6 +170,7 @@ async def check_rest(node: Node, actor: Busy) -> None:
     assert len(process.handlers.open) < 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overflow", ["reject", "block", "drop_oldest"])
 @pytest.mark.parametrize("cls", [Busy, BusyBeside])
 @pytest.mark.parametrize("seed", SEEDS)
@@ -223,6 +224,7 @@ class Slow(GenServer):
 CASTS = 3_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overflow", ["reject", "block", "drop_oldest", "drop_newest"])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_cast_is_handled_or_told_of_through_breaks_of_the_connection(seed: int, overflow: Any) -> None:

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.integration.test_cli import without_stalls
 
 ROOT = Path(__file__).parents[2]
@@ -28,6 +30,7 @@ LINES = [
 ]
 
 
+@pytest.mark.slow
 def test_scores_are_loaded_once_and_survive_a_server() -> None:
     kept = {name: value for name, value in os.environ.items() if not name.startswith("CLUSTERKIT_")}
     done = subprocess.run(

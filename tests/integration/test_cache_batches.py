@@ -30,6 +30,7 @@ async def crowd(group: Any, keys: list[str]) -> list[Any]:
     return await asyncio.gather(*(group.get(key) for key in keys), return_exceptions=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 1_000, 30_000, 200_000])
 @pytest.mark.parametrize("are_held", [True, False], ids=["held", "not held"])
 async def test_each_key_has_its_own_value_and_is_loaded_once(size: int, are_held: bool) -> None:

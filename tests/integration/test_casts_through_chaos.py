@@ -114,6 +114,7 @@ def shares(of: int, whole: Load = WHOLE) -> pytest.MarkDecorator:
     )
 
 
+@pytest.mark.slow
 @shares(25)
 async def test_through_resets_in_the_middle_of_records_all_arrives_once_and_in_order(
     seeds: range, load: Load, deadline: float
@@ -130,6 +131,7 @@ async def test_a_flipped_bit_ends_its_connection_and_costs_no_message(
         assert a["forged"] + b["forged"] >= load.breaks
 
 
+@pytest.mark.slow
 @shares(10, WHOLE.share(10))  # more of it takes minutes, in which a call waits behind all the casts
 async def test_connections_that_carry_a_few_messages_each_get_on_all_the_same(
     seeds: range, load: Load, deadline: float

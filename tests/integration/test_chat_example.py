@@ -115,6 +115,7 @@ async def talk_in_browsers(server: WebServer, folder: Path) -> None:
         assert (code, "Traceback" in log) == (0, False), log
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(5 * PATIENCE)
 async def test_people_on_different_workers_talk(tmp_path: Path) -> None:
     async with serve("uvicorn", "--port", "0", *WORKERS, "tests.integration.chat_app:app") as server:

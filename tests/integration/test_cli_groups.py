@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from clusterkit import Node
 from clusterkit.cli.ask.follow import CONNECTED, DISCONNECTED, MISSED, Event, Wire, follow
 from clusterkit.cli.ask.session import client_of
@@ -37,6 +39,7 @@ async def end(workers: Mapping[str, Process]) -> None:
         await process.wait()
 
 
+@pytest.mark.slow
 async def test_any_worker_answers_while_one_hangs_and_after_it_was_killed(folder: Path) -> None:
     workers = {name: process for process, name in await asyncio.gather(*(worker() for _ in range(3)))}
     try:

@@ -185,6 +185,7 @@ def test_no_cookie_is_exit_5(terminal: bool) -> None:
     assert len(set(said.values())) == 1
 
 
+@pytest.mark.slow
 @BOTH
 def test_a_program_that_says_nothing_is_exit_4(terminal: bool) -> None:
     with socket.create_server(("127.0.0.1", 0), backlog=512) as server:  # connected by the kernel, and never accepted
@@ -292,6 +293,7 @@ def _hung(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Started]:
         node.end()
 
 
+@pytest.mark.slow
 @BOTH
 def test_a_node_that_hangs_is_exit_4_in_time(hung: Started, terminal: bool) -> None:
     stopped = Situation(hung.port, options=("-t", "1"))

@@ -70,6 +70,7 @@ def test_the_commands_are_those_of_the_page() -> None:
     assert {"ping", "members", "services", "ask", "check", "through", "events"} < set(COMMANDS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", COMMANDS)
 async def test_a_command_answers_whatever_it_is_given(command: str, start_node: NodeFactory) -> None:
     """Each value in each place, alone and behind good ones; then the node still answers."""
@@ -107,6 +108,7 @@ async def test_a_command_answers_whatever_it_is_given(command: str, start_node: 
         assert (await client.call("ping"))["name"] == "b"
 
 
+@pytest.mark.slow
 async def test_ten_megabytes_of_names_are_refused_at_once(start_node: NodeFactory) -> None:
     a = await start_node("a", config=LARGE)
     many = [f"{n:05}{'x' * 160}@{DEAD}" for n in range(60_000)]

@@ -111,6 +111,7 @@ def pods(port: int) -> list[dict[str, Any]]:
     return list(yaml.safe_load_all((FILES / "kubernetes.yaml").read_text().replace("7022", str(port))))
 
 
+@pytest.mark.slow
 async def test_the_image_runs_as_kubernetes_starts_it(tmp_path: Path, port: int, cookies: str) -> None:
     """The steps of the image in an environment of its own, then its command with the variables of a pod."""
     service, pod_set = pods(port)

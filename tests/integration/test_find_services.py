@@ -144,6 +144,7 @@ STORY = [
 ]
 
 
+@pytest.mark.slow
 def test_the_whole_story_is_told_to_its_end() -> None:
     order = ["manager", "gate2", "data", "gate1", "contact"]
     done = subprocess.run(

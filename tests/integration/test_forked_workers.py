@@ -45,6 +45,7 @@ async def test_a_worker_keeps_no_port_and_no_connection_of_a_killed_parent(start
                 assert again.id.port == said["port"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loop", LOOPS)
 @pytest.mark.parametrize("story", STORIES)
 async def test_a_program_that_forks_beside_its_node(story: str, loop: str) -> None:

@@ -78,6 +78,7 @@ async def test_nothing_is_said_when_no_key_is_lost(workers, caplog, state_dir):
     assert not warnings(caplog)
 
 
+@pytest.mark.slow
 async def test_a_member_that_was_removed_automatically_rejoins(workers):
     node, _ = await workers.node(None, auto_remove_after=0.1), await workers.node(None)
     paused = await workers.process(None)

@@ -72,6 +72,7 @@ async def test_forty_users_lose_nothing_while_the_processes_are_killed_in_turn()
         await node.aclose(drain=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [2_000, pytest.param(100_000, marks=[pytest.mark.long, pytest.mark.timeout(3600)])])
 async def test_many_keys_while_members_join_leave_hang_are_killed_and_cut_off(count: int) -> None:
     keys, ledger, chance = [f"key-{number}" for number in range(count)], Ledger(), Random(1)
@@ -168,6 +169,7 @@ async def test_the_command_line_lists_the_keys_of_all_members(start_node: NodeFa
     assert "members hold Cart" in unknown.err
 
 
+@pytest.mark.slow
 def test_the_jobs_of_a_killed_worker_are_finished_by_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path / "local"))
     command = [sys.executable, "-m", "examples.jobs.run"]

@@ -315,6 +315,7 @@ def check_losses(told: Told, life: Life, *, resumed: bool) -> None:
     assert least <= sum(lost) <= letters + len(calls)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "kills",
     [pytest.param(6, id="six"), pytest.param(ALL, id="all", marks=[pytest.mark.long, pytest.mark.timeout(600)])],

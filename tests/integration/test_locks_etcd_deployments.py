@@ -38,6 +38,7 @@ async def token_with(**settings):
         return await token(node)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "stopped"])
 async def test_locks_go_on_when_the_leader_that_they_use_fails(tmp_path, fault):
     async with run_members(tmp_path, 3) as members:

@@ -100,6 +100,7 @@ async def test_it_goes_on_when_the_node_restarts_and_says_so(tmp_path: Path, thr
         await told.until("MemberDown", "bravo")
 
 
+@pytest.mark.slow
 async def test_a_hung_node_is_lost_and_found_again(tmp_path: Path, three: ProcessCluster) -> None:
     async with monitor(tmp_path, three, "-t", "3", "monitor") as told:  # it also limits the first connection
         await told.until("Connected", "alpha")

@@ -26,6 +26,7 @@ async def run(folder: Path, *command: str) -> subprocess.CompletedProcess[str]:
     return await in_thread(lambda: work(command))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compiler", COMPILE)
 async def test_a_client_in_another_language(compiler: str, tmp_path: Path) -> None:
     if shutil.which(compiler) is None:

@@ -6,9 +6,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 README = Path(__file__).parents[2] / "README.md"
 
 
+@pytest.mark.slow
 def test_each_way_to_install_it_works(tmp_path: Path) -> None:
     """As printed, in an environment of its own; what it depends on is there already."""
     lines = re.findall(r"^\$ (pip .*?) *(?:#.*)?$", README.read_text(encoding="utf-8"), re.MULTILINE)

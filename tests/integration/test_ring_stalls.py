@@ -28,6 +28,7 @@ async def stall(ring: RealRing, names: str, sleepers: list[str]) -> None:
         assert [each for each in accused if at - STALL <= each["at"] <= at + QUIET] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sleepers", ["a", "bd"])
 async def test_a_loop_that_is_blocked_is_not_down_and_accuses_nobody(sleepers: str) -> None:
     async with asyncio.timeout(60.0), RealRing() as ring:

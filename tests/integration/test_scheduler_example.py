@@ -51,6 +51,7 @@ async def watch(mark: str, seen: list[str]) -> None:
         await asyncio.sleep(0.25)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(6 * PATIENCE)
 async def test_the_desired_number_runs_whatever_is_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

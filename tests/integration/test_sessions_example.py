@@ -25,6 +25,7 @@ async def visit(client: httpx.AsyncClient) -> int:
         return visits
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(3 * PATIENCE)
 async def test_a_session_survives_the_death_of_a_worker() -> None:
     async with serve("uvicorn", "--port", "0", *WORKERS, "tests.integration.sessions_app:app") as server:

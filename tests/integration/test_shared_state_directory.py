@@ -71,6 +71,7 @@ async def test_the_directory_passes_from_worker_to_worker_under_writes(workers):
     assert not (await last.store.status()).losses
 
 
+@pytest.mark.slow
 async def test_a_paused_holder_keeps_the_directory_and_is_named(workers):
     holder = await workers.process()
     node, _ = await workers.node(auto_remove_after=0.1, call_timeout=2.0), await workers.node()

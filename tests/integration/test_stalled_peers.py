@@ -137,6 +137,7 @@ async def check_arrival(them: Cluster) -> None:
     print("links", facts["downs"])
 
 
+@pytest.mark.slow
 async def test_a_peer_that_stands_still_costs_others_nothing_and_loses_nothing() -> None:
     async with asyncio.timeout(200):
         await stand_still(SHORT, 1000, before=2, during=8, seconds=0.75)

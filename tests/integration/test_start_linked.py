@@ -28,6 +28,7 @@ async def tree(node):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("app", "why"),
     [

@@ -102,6 +102,7 @@ def test_of_many_that_start_at_once_one_gets_it(tmp_path: Path) -> None:
 # -- the crash
 
 
+@pytest.mark.slow
 def test_a_kill_in_the_middle_of_a_save_leaves_the_one_before_or_the_new_one(tmp_path: Path) -> None:
     directory, rng = tmp_path / "state", random.Random(6)
     boots, saved, amid = [0], Saved("", 0, content(0)), 0

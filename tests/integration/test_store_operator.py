@@ -153,6 +153,7 @@ async def operate(folder, seed, actions):
     print(f"operations that failed: {len(errors)}, and {len(quorate)} of them while a quorum was running")
 
 
+@pytest.mark.slow
 async def test_a_crash_loop_and_a_restart_of_all_lose_nothing(tmp_path):
     await operate(tmp_path, 0, lambda _: (Operator.crash_loop, Operator.stop_all))
 

@@ -27,6 +27,7 @@ async def start_in_turn(members, names, **options):
         await members.start(name, **options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "kind", "how"),
     [
@@ -148,6 +149,7 @@ async def test_both_releases_share_watches_fences_expiry_and_the_command_line(tm
         assert members.events() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "order"),
     [

@@ -70,6 +70,7 @@ async def visit(port: int, data: bytes, *, wait: bool) -> None:
         writer.transport.abort()
 
 
+@pytest.mark.slow
 async def test_2000_garbage_connections_leave_nothing_behind(
     start_node: NodeFactory, caplog: pytest.LogCaptureFixture
 ) -> None:

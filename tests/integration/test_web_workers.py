@@ -74,6 +74,7 @@ async def until(condition: Callable[[], Awaitable[bool]]) -> None:
             await asyncio.sleep(0.05)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(5 * PATIENCE)
 @pytest.mark.parametrize(
     "server",

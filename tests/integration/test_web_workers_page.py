@@ -46,6 +46,7 @@ async def test_a_worker_answers_with_the_names_of_all(program: Path) -> None:
         assert (await client.get("/workers")).json() == ["web-1"]
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(5 * PATIENCE)
 async def test_a_killed_worker_is_replaced_under_its_name() -> None:
     async with Node("web") as node, serving("uvicorn", "", "web:app") as server:

@@ -65,6 +65,7 @@ async def test_one_seed_to_replay(scenario: Scenario) -> None:
     assert VERDICTS[scenario](await scenario()) == []
 
 
+@pytest.mark.slow
 @each_scenario
 def test_some_seeds(scenario: Scenario) -> None:
     assert broken_under(range(3), partial(broken, scenario)) == {}
@@ -77,6 +78,7 @@ def test_thousands_of_seeds(scenario: Scenario) -> None:
     assert broken_under(range(3_000), partial(broken, scenario)) == {}
 
 
+@pytest.mark.slow
 @each_scenario
 def test_a_seed_replays_its_trace(scenario: Scenario) -> None:
     traces = [simulate(scenario, seed=seed).trace for seed in (1, 2, 1)]
@@ -322,6 +324,7 @@ LIKELY: dict[Plant, int] = {calls_go_first: 21}
 """Seeds under which a rare fault is known to show."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("plant", "scenario", "sentence"), FAULTS, ids=[fault[0].__name__ for fault in FAULTS])
 def test_a_planted_fault_is_found(
     monkeypatch: pytest.MonkeyPatch, plant: Plant, scenario: Scenario, sentence: str

@@ -32,6 +32,7 @@ def broken(seed: int) -> list[str]:
     return broken_promises(simulate(calls_under_faults, seed=seed))
 
 
+@pytest.mark.slow
 def test_some_seeds() -> None:
     assert broken_under(range(EVERY_RUN), broken) == {}
 
@@ -71,6 +72,7 @@ def keeps_its_deadline(self: Call, outcome: tuple[bool, bool, Any]) -> None:
         self.wake()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "fault", "sentence"),
     [

@@ -27,11 +27,13 @@ def assert_spreads_past_dead_relays(members: int, seed: int, share: float = 0.05
     assert max(told.at.values()) <= 1.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("members", [2, 17, 100, 140])
 def test_one_change_takes_few_hops_and_messages(members: int) -> None:
     assert_spreads(members)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("members", "seed"), [(100, 1), (140, 2)])
 def test_relays_that_hang_cost_less_than_a_second(members: int, seed: int) -> None:
     assert_spreads_past_dead_relays(members, seed)

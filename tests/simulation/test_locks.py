@@ -33,6 +33,7 @@ def check(seeds: range, place: Any) -> Counter[str]:
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("place", "seeds", "faults"),
     [
@@ -53,6 +54,7 @@ def test_nor_with_any_seed(place: Any, first: int) -> None:
     print(check(range(first, first + 100), place))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "name",
     [pytest.param(name, marks=() if number < 5 else pytest.mark.long) for number, name in enumerate(MISTAKES)],

@@ -20,6 +20,7 @@ CHECKS: dict[str, Check] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.simulation(seeds=2)  # `--seeds 1000` plays more
 @pytest.mark.parametrize("workload", CHECKS)
 async def test_the_workload_is_served_right(workload: str) -> None:

@@ -52,6 +52,7 @@ def assert_all(seeds: Iterable[int]) -> None:
         assert not wrong, "\n".join([f"seed {seed}; play it again: {replay(seed)}", *wrong[:10]])
 
 
+@pytest.mark.slow
 def test_members_under_faults() -> None:
     assert_all(range(EVERY_RUN))
 
@@ -163,6 +164,7 @@ def removals_are_not_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RingState, "__init__", lambda self, me: init(self, me, safeguards=ring_state._SAFE))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "scenario", "sentence"),
     [
@@ -216,6 +218,7 @@ def test_a_killed_member_is_down_at_once(count: int) -> None:
     assert until_all_believe(world, State.DOWN, {killed.me.name}) <= 0.05
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("silent", [False, True])
 @pytest.mark.parametrize("count", [8, 16])
 def test_all_are_alive_again_two_seconds_after_a_split_of_a_minute(count: int, silent: bool) -> None:

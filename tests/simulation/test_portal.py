@@ -151,6 +151,7 @@ def broken_under(seeds: Iterable[int]) -> dict[int, list[str]]:
     return {seed: found for seed in seeds if (found := simulate(portals_under_faults, seed=seed).wrong)}
 
 
+@pytest.mark.slow
 def test_clients_go_on_whichever_portal_dies() -> None:
     assert broken_under(range(SEEDS)) == {}
 

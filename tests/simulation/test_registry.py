@@ -69,6 +69,7 @@ def test_a_seed_replays_its_trace() -> None:
 # -- the tests can see ----------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_the_scenario_has_all_faults_and_looks_at_much() -> None:
     evidences = [played(seed) for seed in range(20)]
     assert {fault.kind for evidence in evidences for fault in evidence.faults} >= {*FAULTS} - {"kill", "one way"}
@@ -191,6 +192,7 @@ PLANTED: list[tuple[Plant, str]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("plant", "sentence"), PLANTED, ids=[plant.__name__ for plant, _ in PLANTED])
 def test_a_planted_fault_is_found(monkeypatch: pytest.MonkeyPatch, plant: Plant, sentence: str) -> None:
     plant(monkeypatch)

@@ -22,6 +22,7 @@ CHUNK = 125
 NOW = 1_760_000_000.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
 def test_nothing_is_lost_and_nothing_comes_back(first: int) -> None:
     assert wrong_under(range(first, first + CHUNK)) == {}
@@ -194,6 +195,7 @@ def test_all_is_well_when(scene: Callable[[Safeguards], bool]) -> None:
 # -- each rule is needed, and the model can see
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mistake", [each for each in MISTAKES if each not in SCENES], ids=lambda each: each.__name__)
 def test_the_model_finds(mistake: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
     safeguards = mistake(monkeypatch)

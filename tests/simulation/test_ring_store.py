@@ -47,12 +47,14 @@ def broken_under(scenario: Scenario, seeds: Iterable[int]) -> dict[int, list[str
     return {seed: found for seed in seeds if (found := broken_promises(simulate(scenario, seed=seed)))}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS)
 @pytest.mark.simulation
 async def test_one_seed_to_replay(scenario: Scenario) -> None:
     assert broken_promises(await scenario()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_some_seeds(scenario: Scenario) -> None:
     assert broken_under(scenario, range(1, 3)) == {}
@@ -252,6 +254,7 @@ def a_repeated_write_happens_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Replica, "requests", property(lambda _: {}, lambda *_: None), raising=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "plant",
     [

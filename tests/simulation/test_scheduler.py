@@ -189,6 +189,7 @@ async def run_jobs(seed: int) -> None:
         assert {name for name, state in states.items() if state == "done"} <= set(hosts.starts)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_job_runs_at_most_once_whatever_fails(seed: int) -> None:
     simulate(run_jobs, seed, seed=seed)
@@ -208,6 +209,7 @@ def test_a_portal_that_hangs_costs_no_lease_if_there_is_another() -> None:
     simulate(hang)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_every_worker_runs_once_whatever_fails(seed: int) -> None:
     simulate(play, seed, seed=seed)

@@ -48,6 +48,7 @@ async def test_connections_break_and_nothing_is_lost_doubled_or_out_of_order() -
     assert verdict(await sessions_under_faults()) == []
 
 
+@pytest.mark.slow
 def test_connections_break() -> None:
     assert broken_under(range(EVERY_RUN), partial(broken, sessions_under_faults)) == {}
 
@@ -66,6 +67,7 @@ async def test_nodes_restart_and_every_message_is_accounted_for() -> None:
     assert verdict_on_restarts(await restarts_under_faults()) == []
 
 
+@pytest.mark.slow
 def test_nodes_restart() -> None:
     assert broken_under(range(EVERY_RUN), partial(broken, restarts_under_faults)) == {}
 
@@ -76,6 +78,7 @@ def test_nodes_restart_under_two_thousand_seeds() -> None:
     assert broken_under(range(2_000), partial(broken, restarts_under_faults)) == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", [sessions_under_faults, restarts_under_faults])
 def test_a_seed_replays_its_trace(scenario: Scenario) -> None:
     traces = [simulate(scenario, seed=seed).trace for seed in (1, 2, 1)]
@@ -155,6 +158,7 @@ def abandoned_and_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "sentence", "likely"),
     [
@@ -238,6 +242,7 @@ def any_incarnation_will_do(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Kernel, "link_to", any_link_to)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "sentence", "likely"),
     [

@@ -201,6 +201,7 @@ print(*(simulate(calls_under_faults, seed=seed).trace for seed in (1, 2)))
 """
 
 
+@pytest.mark.slow
 def test_one_seed_is_one_trace_of_a_whole_cluster_in_processes_with_different_hash_seeds() -> None:
     def run(hash_seed: str) -> str:
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": os.pathsep.join(sys.path)}

@@ -6,6 +6,7 @@ from clusterkit.store.client import pages
 from clusterkit.testing import SimCluster, simulate
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page_keys", [1, 3, 1_000])
 def test_each_fence_is_listed_once_with_its_highest_token(monkeypatch, page_keys):
     monkeypatch.setattr(pages, "PAGE_KEYS", page_keys)

@@ -47,6 +47,7 @@ def no_errors(caplog):
     assert [record.getMessage() for record in caplog.get_records("call") if record.levelno >= logging.ERROR] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_rings_that_meet_keep_all_keys(seed):
     simulate(rings_meet, seed=seed)

@@ -38,6 +38,7 @@ async def test_one_seed_to_replay():
     assert any(operation.ok for operation in operator.evidence.history)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["disk", "memory", "mixed"])
 def test_some_seeds(kind):
     assert {seed: found for seed in (1, 2) if (found := violations(seed, kind))} == {}
@@ -85,6 +86,7 @@ def memory_votes_next_to_disks(monkeypatch):
     return "mixed", [Operator.run_script, Operator.shrink]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "remove_rule",
     [gossip_says_who_is_gone, any_member_creates_a_partition, a_joining_node_answers_alone, memory_votes_next_to_disks],

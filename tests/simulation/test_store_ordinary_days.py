@@ -47,6 +47,7 @@ async def test_a_script_never_takes_the_data_from_the_only_disk():
             assert await read(sim, "a") == [1] * len(KEYS)
 
 
+@pytest.mark.slow
 async def test_the_last_member_to_leave_is_awaited_for_an_hour():
     with disks_for("abc"):
         async with SimCluster("abc") as sim:
@@ -62,6 +63,7 @@ async def test_the_last_member_to_leave_is_awaited_for_an_hour():
             assert await read(sim, "a") == [2] * len(KEYS)
 
 
+@pytest.mark.slow
 async def test_members_that_have_just_joined_do_not_found_a_store_when_they_are_cut_off():
     async with SimCluster("abc") as sim:
         await fill(sim, "a", 1)
@@ -84,6 +86,7 @@ async def test_a_removed_member_refuses_even_the_keys_of_which_it_has_the_only_r
                 await sim.run("b", store.get(key, stale=True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("drain_timeout", "is_enough"), [(10.0, True), (1.0, False)])
 async def test_a_hand_over_has_the_whole_drain_timeout_and_reports_what_is_left(drain_timeout, is_enough, caplog):
     keys = [f"key {number}" for number in range(60)]

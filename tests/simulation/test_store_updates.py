@@ -28,6 +28,7 @@ async def outcomes(*updates):
     return await asyncio.gather(*updates, return_exceptions=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("members", "spread"), [(3, 0.0), (3, 0.3), (6, 0.0)])
 def test_a_thousand_updates_succeed_with_few_calls(members, spread):
     calls = []

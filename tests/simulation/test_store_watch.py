@@ -228,10 +228,12 @@ def broken_under(seeds: Iterable[int]) -> dict[int, list[str]]:
     return {seed: found for seed in seeds if (found := simulate(a_store_under_faults, seed=seed).wrong)}
 
 
+@pytest.mark.slow
 def test_watchers_and_iterations_see_every_write() -> None:
     assert broken_under(range(SEEDS)) == {}
 
 
+@pytest.mark.slow
 def test_a_rolling_restart_that_waits_for_the_status_loses_nothing() -> None:
     assert simulate(a_rolling_restart) == 100
     assert simulate(partial(a_rolling_restart, waits=False)) < 100

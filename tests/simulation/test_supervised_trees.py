@@ -189,6 +189,7 @@ class Chaos:
             return
 
 
+@pytest.mark.slow
 @pytest.mark.simulation(seeds=8)
 async def test_trees_leave_nobody_behind_and_tell_each_end_once() -> None:
     chance = rng("trees")

@@ -52,6 +52,7 @@ async def test_one_seed_to_replay() -> None:
     assert broken_promises(await topics_under_faults()) == []
 
 
+@pytest.mark.slow
 def test_some_seeds() -> None:
     assert broken_under(range(SEEDS), broken) == {}
 
@@ -81,6 +82,7 @@ def answers_get_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(BatchSender, "replied", lose_some)
 
 
+@pytest.mark.slow
 def test_lost_answers_do_no_harm(monkeypatch: pytest.MonkeyPatch) -> None:
     answers_get_lost(monkeypatch)
     assert not any(broken_promises(simulate(topics_under_faults, seed=seed)) for seed in range(5))
@@ -153,6 +155,7 @@ def who_has_left_a_topic_still_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Interest, "remove", lambda *_: False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "plant",
     [

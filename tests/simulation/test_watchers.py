@@ -49,6 +49,7 @@ def assert_quick(times: list[float]) -> None:
     assert sorted(times)[int(0.99 * len(times)) - 1] <= 6.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "runs"), [(2, 50), (3, 100), (8, 40), (32, 8), (100, 2)])
 def test_a_process_that_hangs_is_found(count: int, runs: int) -> None:
     assert_quick([time_to_hang(count, seed) for seed in range(runs)])
@@ -111,6 +112,7 @@ def test_one_that_restarts_elsewhere_is_alive_at_once(seed: int) -> None:
 # -- who is well is not ------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_at_rest_each_sends_two_probes_a_second_and_accuses_nobody() -> None:
     for count in (2, 8, 32, 100):
         watchers = settled(count, 4)
@@ -134,6 +136,7 @@ def stalls(
     return watchers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.5, 1.0, 1.5, 2.0, 2.5, 3.0])
 @pytest.mark.parametrize(("count", "share"), [(2, 0.5), (3, 0.3), (8, 0.1), (8, 0.3), (32, 0.1)])
 def test_a_loop_that_stands_still_for_up_to_three_seconds_is_never_down(
@@ -166,6 +169,7 @@ def awoken(seed: int, guards: LivenessSafeguards = ALL_ON, seconds: float = 1.2,
     return [f"{each.target} accused by the stalled one" for each in watchers.accused_by("n000")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.2, 0.5, 0.9, 1.5, 2.5, 5.0])
 @pytest.mark.parametrize("backlog", [0.0, 0.8])
 def test_a_stalled_one_accuses_nobody_on_waking(seconds: float, backlog: float) -> None:
@@ -194,6 +198,7 @@ def dead_link(seed: int, guards: LivenessSafeguards = ALL_ON) -> list[str]:
     return [*verdict(watchers), *(f"accused: {each}" for each in watchers.accusations)]
 
 
+@pytest.mark.slow
 def test_a_dead_link_accuses_nobody() -> None:
     for seed in range(10):
         assert dead_link(seed) == []
@@ -209,6 +214,7 @@ def lossy(count: int, loss: float, seed: int, guards: LivenessSafeguards = ALL_O
     return [*verdict(watchers), *([] if watchers.all_alive() else [f"at last: {watchers.beliefs()}"])]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", [0.05, 0.2, 0.5])
 @pytest.mark.parametrize("count", [3, 8, 32])
 def test_loss_one_way_is_no_death(count: int, loss: float) -> None:
@@ -253,6 +259,7 @@ def slow_prober(seed: int, guards: LivenessSafeguards = ALL_ON, delay: float = 1
     return watchers
 
 
+@pytest.mark.slow
 def test_a_slow_prober_harms_nobody_and_soon_holds_its_tongue() -> None:
     for seed in range(2):
         watchers = slow_prober(seed)
@@ -373,6 +380,7 @@ ABLATIONS: list[tuple[str, Scenario]] = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("safeguard", "scenario"), ABLATIONS, ids=[f"{name}{number}" for number, (name, _) in enumerate(ABLATIONS)]
 )

@@ -32,6 +32,7 @@ def unit_tests(part: Path) -> list[str]:
     return [str(path) for path in folder.parent.glob(f"test_{part.name}*.py")]
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(2 * HUNG + 10)
 def test_the_unit_tests_of_the_pure_parts_take_every_branch_of_them(tmp_path: Path) -> None:
     environment = os.environ | {"COVERAGE_FILE": str(tmp_path / "coverage"), "PYTHONPATH": str(ROOT)}

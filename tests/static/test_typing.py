@@ -17,6 +17,8 @@ import pytest
 
 from tests.support.pages import PAGES, blocks_of
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 HUNG = 1800.0  # seconds: the first run has no caches, and other tests run beside it
 CASES = (ROOT / "tests" / "static" / "typing_cases.py").read_text()

@@ -63,6 +63,7 @@ class Workers:
             await process.wait()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rounds", [1, pytest.param(6, marks=pytest.mark.long)])
 async def test_histories_are_linearizable(storage, rounds, request):
     workers = Workers(storage)

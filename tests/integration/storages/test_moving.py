@@ -12,6 +12,7 @@ DEFAULT = [("disk", "sqlite"), ("sqlite", "postgresql"), ("postgresql", "memory"
 OTHERS = [pair for pair in permutations(("memory", "disk", "sqlite", "postgresql"), 2) if pair not in DEFAULT]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("former", "new"), [*DEFAULT, *(pytest.param(*pair, marks=pytest.mark.long) for pair in OTHERS)]
 )

@@ -81,6 +81,7 @@ async def run_shop(server, storage, workers):
             await shop.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["memory", "disk", "sqlite", "postgresql"])
 async def test_a_customer_buys_and_a_browser_sees_the_stock_fall(make_storage, kind):
     async with run_shop("uvicorn", make_storage(kind), 1) as shop, shop.client() as client:

@@ -40,6 +40,7 @@ RESTARTS = st.sampled_from(["permanent", "transient", "temporary"])
 REASONS = st.sampled_from(["normal", "shutdown", "killed", "ValueError: boom"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batch", range(4))
 def test_random_scripts_leave_nothing_behind(batch: int) -> None:
     """What is always true is asserted by the rehearsal at each effect; every script ends with a shutdown."""
@@ -204,5 +205,5 @@ class Supervising(RuleBasedStateMachine):
         self.nothing_outlives_it()
 
 
-TestSupervising = Supervising.TestCase
+TestSupervising = pytest.mark.slow(Supervising.TestCase)
 TestSupervising.settings = settings(max_examples=300, stateful_step_count=40)

@@ -1,5 +1,6 @@
 """Whatever is done to it, the map holds what a plain list would that is cut at its bound."""
 
+import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
@@ -73,4 +74,4 @@ class LruMachine(RuleBasedStateMachine):
         assert self.lru.evicted == self.pushed_out
 
 
-TestLru = LruMachine.TestCase
+TestLru = pytest.mark.slow(LruMachine.TestCase)

@@ -4,6 +4,7 @@ import tempfile
 import tomllib
 from pathlib import Path
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -40,6 +41,7 @@ def contexts(draw: st.DrawFn) -> Contexts:
     return Contexts(by_name, current)
 
 
+@pytest.mark.slow
 @given(contexts())
 def test_what_is_written_is_read_again(written: Contexts) -> None:
     with tempfile.TemporaryDirectory() as folder:
@@ -51,6 +53,7 @@ def test_what_is_written_is_read_again(written: Contexts) -> None:
         assert [each.name for each in Path(path.parent).iterdir()] == [path.name]
 
 
+@pytest.mark.slow
 @given(contexts())
 def test_the_file_is_toml_and_says_the_same_to_anybody(written: Contexts) -> None:
     found = tomllib.loads(dump(written))

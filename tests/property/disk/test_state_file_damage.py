@@ -58,6 +58,7 @@ def wounds(draw: st.DrawFn) -> Wound:
     return Wound(at, kind, draw(st.binary(min_size=1, max_size=1 if kind == "flip" else 600)))
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(wounded=st.lists(wounds(), min_size=1, max_size=3))
 def test_a_damaged_file_is_read_as_it_was_or_refused(wounded: list[Wound]) -> None:

@@ -1,5 +1,6 @@
 """Three members over links that lose, break and come back: in the end they agree, and nothing was lost or came back."""
 
+import pytest
 from hypothesis import Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -125,7 +126,7 @@ class Members(RuleBasedStateMachine):
         assert self.mesh["a"].digests == digests  # and rest is rest
 
 
-TestMembers = Members.TestCase
+TestMembers = pytest.mark.slow(Members.TestCase)
 TestMembers.settings = settings(
     max_examples=40, stateful_step_count=25, phases=(Phase.explicit, Phase.reuse, Phase.generate)
 )

@@ -2,6 +2,7 @@
 
 from random import Random
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -44,6 +45,7 @@ def test_messages_of_any_values_are_refused_by_one_error(kind: int, body: list[o
     is_read_or_refused(encode([kind, *body]))
 
 
+@pytest.mark.slow
 @given(messages, st.randoms(use_true_random=False))
 def test_good_messages_with_something_changed_are_refused_by_one_error(message: RingMessage, rng: Random) -> None:
     raw = bytearray(pack(message))

@@ -70,6 +70,7 @@ def test_1_the_owner_is_that_of_the_first_token_above_the_key(
                 ring.find(key)
 
 
+@pytest.mark.slow
 @given(populated, schemes, st.data())
 def test_2_the_state_is_a_function_of_the_members_alone(
     members: dict[str, int], scheme: TokenScheme, data: st.DataObject
@@ -118,6 +119,7 @@ def test_3_update_replaces_the_address(old_port: int, new_port: int) -> None:
     assert {node.port for _, node in ring if node.name == "a"} == {new_port}
 
 
+@pytest.mark.slow
 @given(populated, names, weights, schemes)
 def test_4_a_change_moves_only_the_keys_of_the_node_that_changed(
     members: dict[str, int], name: str, weight: int, scheme: TokenScheme
@@ -151,6 +153,7 @@ def test_5_replicas(members: dict[str, int], name: str, n: int, scheme: TokenSch
             assert survivors == list(before[: len(survivors)])
 
 
+@pytest.mark.slow
 @given(populated, st.integers(1, 9), schemes)
 def test_6_neighbours(members: dict[str, int], n: int, scheme: TokenScheme) -> None:
     ring = HashRing(members, tokens=scheme)

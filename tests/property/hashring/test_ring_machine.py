@@ -8,6 +8,7 @@ keeps, so that anything not dropped in time would show.
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -127,6 +128,6 @@ class WiderRingMachine(RingMachine):
     bits = 12
 
 
-TestRingOf8Bits = RingMachine.TestCase
-TestRingOf12Bits = WiderRingMachine.TestCase
+TestRingOf8Bits = pytest.mark.slow(RingMachine.TestCase)
+TestRingOf12Bits = pytest.mark.slow(WiderRingMachine.TestCase)
 TestRingOf8Bits.settings = TestRingOf12Bits.settings = settings(max_examples=40, stateful_step_count=30)

@@ -1,5 +1,6 @@
 """Whatever is seen of the members, services come and go in turns; and so they do for a reader who is slow."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -92,6 +93,7 @@ def look(catalogue: Catalogue, seen: Member | str) -> list[ServiceEvent]:
     return catalogue.look(seen.name, seen, "gone")
 
 
+@pytest.mark.slow
 @given(st.lists(looks, max_size=20))
 def test_services_come_and_go_in_turns_and_who_listens_knows_what_there_is(seen: list[Member | str]) -> None:
     catalogue, turns = Catalogue(), Turns()
@@ -107,6 +109,7 @@ def test_services_come_and_go_in_turns_and_who_listens_knows_what_there_is(seen:
     assert set(catalogue.lacking(["r", "s", "t"])) == {"r", "s", "t"} - by_resource.keys()
 
 
+@pytest.mark.slow
 @given(st.lists(looks, max_size=20))
 def test_what_is_online_is_what_the_last_views_say(seen: list[Member | str]) -> None:
     catalogue = Catalogue()
@@ -121,6 +124,7 @@ def test_what_is_online_is_what_the_last_views_say(seen: list[Member | str]) -> 
 reads = st.lists(st.tuples(looks, st.integers(0, 4)), max_size=25)
 
 
+@pytest.mark.slow
 @given(reads, st.integers(1, 4), st.lists(looks, max_size=4))
 def test_a_slow_reader_sees_turns_too_and_in_the_end_what_there_is(
     steps: list[tuple[Member | str, int]], most: int, before: list[Member | str]
@@ -157,6 +161,7 @@ def test_a_slow_reader_sees_turns_too_and_in_the_end_what_there_is(
     assert heard <= happened
 
 
+@pytest.mark.slow
 @given(reads)
 def test_a_reader_who_keeps_up_misses_nothing(steps: list[tuple[Member | str, int]]) -> None:
     catalogue = Catalogue()
@@ -172,6 +177,7 @@ def test_a_reader_who_keeps_up_misses_nothing(steps: list[tuple[Member | str, in
     assert [event for event in heard if event is not None] == told
 
 
+@pytest.mark.slow
 @given(anything | malformed | announced)
 def test_reading_an_announcement_never_raises_and_gives_only_what_could_be_registered(told: object) -> None:
     node = NodeId("a", "10.0.0.1", 7022, 5)

@@ -86,11 +86,13 @@ STARTS = creation, stable, election, joint, release, outdated, tombstone
 each_start = pytest.mark.parametrize("start", STARTS)
 
 
+@pytest.mark.slow
 @each_start
 def test_the_invariants_hold_after_any_two_steps(start):
     assert every_order(start(), steps=2).states > 300
 
 
+@pytest.mark.slow
 @each_start
 def test_the_invariants_hold_in_every_run_with_one_surprise(start):
     assert every_surprise(start(), surprises=1).depth > 5
@@ -194,6 +196,7 @@ def a_follower_ignores_its_promise(patch):
     patch.setattr(Replica, "follows", lambda self, number, leader: self.term.ballot == (number, leader))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "start", "invariant"),
     [

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
@@ -124,4 +125,4 @@ class StoreMachine(RuleBasedStateMachine):
             assert view == {key: item[:2] for key, item in self.model.items() if key.startswith(prefix)}
 
 
-TestStoreTable = StoreMachine.TestCase
+TestStoreTable = pytest.mark.slow(StoreMachine.TestCase)

@@ -179,6 +179,7 @@ def test_there_are_a_hundred_thousand() -> None:
     assert sum(count for *_, count in TARGETS.values()) == 100_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TARGETS)
 def test_only_the_documented_errors_come_out(name: str) -> None:
     parse, seeds, documented, count = TARGETS[name]

@@ -132,6 +132,7 @@ def typed(value: Any) -> Any:
     return type(value), value
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_an_object_of_any_marked_class_arrives(data: st.DataObject) -> None:
     cls, fields = data.draw(marked_classes())
@@ -162,6 +163,7 @@ anything = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_the_sender_refuses_whatever_the_receiver_would(data: st.DataObject) -> None:
     cls, fields = data.draw(marked_classes())
@@ -207,6 +209,7 @@ def test_any_values_in_a_message_are_read_or_refused(value: Any) -> None:
     decoded_or_refused(msgpack.packb(value))
 
 
+@pytest.mark.slow
 @given(trees, st.data())
 def test_a_message_with_bytes_changed_is_read_or_refused(tree: Tree, data: st.DataObject) -> None:
     raw = bytearray(encode([tree]))

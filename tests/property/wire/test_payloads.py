@@ -53,6 +53,7 @@ def typed(value: Any) -> Any:
     return type(value), value
 
 
+@pytest.mark.slow
 @given(values)
 @example([2**64 - 1, -(2**63)])
 def test_what_is_encoded_arrives(value: Any) -> None:
@@ -108,6 +109,7 @@ anything = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(anything)
 def test_the_sender_refuses_whatever_the_receiver_would(value: Any) -> None:
     try:

@@ -13,6 +13,7 @@ async def test_a_supervisor_does_as_the_table_says(row: Row) -> None:
     assert await perform(row) == row.seen
 
 
+@pytest.mark.slow
 @pytest.mark.simulation
 async def test_a_supervisor_does_as_the_machine_with_random_scripts() -> None:
     for seed in range(100):

@@ -96,6 +96,7 @@ async def test_a_cursor_of_another_run_is_answered_at_once_when_this_run_has_not
     assert page == {"cursor": FIRST, "missed": UNKNOWN, "events": []}
 
 
+@pytest.mark.slow
 def test_cursors_are_exact_in_json() -> None:
     assert numbered(1_000_000).read(None)["cursor"] < 1 << 53
 

@@ -36,6 +36,7 @@ def test_help_lists_every_command_with_its_line(capsys: pytest.CaptureFixture[st
     assert max(len(f"  {name:<10}  {line.help}") for name, line in TABLE.items()) <= 80
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("typed", [["--help"], ["--version"], ["membres"], ["-p", "0", "ping"], []])
 def test_what_asks_no_node_loads_nothing_that_does(typed: list[str]) -> None:
     program = (

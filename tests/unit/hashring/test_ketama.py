@@ -30,6 +30,7 @@ def test_the_reference_continuum_of_two_servers() -> None:
     assert ring.find("test") == "127.0.0.1:11211"
 
 
+@pytest.mark.slow
 def test_a_million_keys_as_the_reference_prints_them() -> None:
     """libketama's test.sh prints hash, point and server of the keys 0 to 999999 and checks the MD5 of it all."""
     points = list(ketama_ring(SERVERS))

@@ -193,6 +193,7 @@ def slow_match(seconds: float) -> Callable[[], object]:
     raise AssertionError("this machine is too fast")
 
 
+@pytest.mark.slow
 async def test_what_keeps_the_gil_is_named_though_it_stops_the_watchdog_too(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watchdog, "_IDLE", 0.02)  # a busy machine gives no process a quarter of a processor
     work = slow_match(0.3)

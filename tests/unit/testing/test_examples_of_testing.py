@@ -23,6 +23,7 @@ def assert_passes(example: str, *options: str) -> None:
     assert "skipped" not in done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("example", EXAMPLES)
 def test_example(example: str) -> None:
     has_many = "seeds=" in EXAMPLES[example]  # each costs two seconds of processor time

@@ -219,9 +219,10 @@ class AnyOrder(RuleBasedStateMachine):
 
 
 AnyOrder.TestCase.settings = settings(max_examples=150, stateful_step_count=60)
-TestAnyOrder = AnyOrder.TestCase
+TestAnyOrder = pytest.mark.slow(AnyOrder.TestCase)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("safeguard", ["suspicion", "refutation_raises", "stall_protection", "second_observer"])
 def test_the_machine_without_it_is_found(safeguard: str) -> None:
     off = type("Off", (AnyOrder,), {"guards": replace(LivenessSafeguards(), **{safeguard: False})})

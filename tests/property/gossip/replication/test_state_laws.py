@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 import msgpack
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -102,6 +103,7 @@ def test_a_merge_is_commutative_associative_and_idempotent(history: list[tuple[i
     assert digests(joined(a, b, c)) == digests(joined(c, b, a))
 
 
+@pytest.mark.slow
 @given(steps)
 def test_a_delta_does_what_a_merge_does(history: list[tuple[int, int, int, set[int]]]) -> None:
     for one in (states := replicas(history)):
@@ -191,6 +193,7 @@ def test_any_object_is_read_or_refused(body: Any) -> None:
             continue
 
 
+@pytest.mark.slow
 @given(steps, st.data())
 def test_a_frame_with_one_thing_changed_is_read_or_refused(
     history: list[tuple[int, int, int, set[int]]], data: st.DataObject

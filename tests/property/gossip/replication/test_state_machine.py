@@ -6,6 +6,7 @@ invariants after every step; here every choice is hypothesis' own, so that a fai
 
 from random import Random
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
@@ -48,5 +49,5 @@ class RingMachine(RuleBasedStateMachine):
             check_rest(self.world)
 
 
-TestRing = RingMachine.TestCase
+TestRing = pytest.mark.slow(RingMachine.TestCase)
 TestRing.settings = settings(max_examples=100, stateful_step_count=30)

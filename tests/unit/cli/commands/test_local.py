@@ -226,6 +226,7 @@ def test_another_shell_is_a_slip(capsys: pytest.CaptureFixture[str]) -> None:
     assert Typed("completion tcsh", capsys).code == 2
 
 
+@pytest.mark.slow
 def test_a_bash_completes_by_it(capsys: pytest.CaptureFixture[str], home: Path) -> None:
     """The script in a real bash, with a `clusterkit` in the path."""
     if (bash := shutil.which("bash")) is None:

@@ -71,6 +71,7 @@ def test_changes_wait_for_what_they_depend_on() -> None:
     assert list(its.map.names()) == ["a", "b"]
 
 
+@pytest.mark.slow
 def test_a_long_row_of_parked_changes_is_taken_at_once() -> None:
     its, row = replica(), [change(A, n, "a", after={}) for n in range(1, PARKED + 1)]
     for each in reversed(row):
