@@ -1,9 +1,12 @@
-"""Batches the questions to one owner: several keys in one message.
+"""Batches the requests to one owner, so that one message asks for several keys.
 
-A question alone costs both ends a whole call, but thirty more in the same message cost little. So the first question is
-sent at once and alone, and those that come while it is answered are collected. A batch is sent when the current turn of
-the event loop ends, or earlier if it is full; while two batches are on their way, when one of these is answered. The
-owner answers a batch at once, from what it holds. It is asked for any other key alone, and then loads it.
+A single request costs both sides a whole call, but thirty more keys in the same message cost little. So the first
+request is sent immediately and alone, and requests that arrive while it is in flight are collected. A batch is sent at
+the end of the current iteration of the event loop, or earlier if it is full. While two batches are in flight, the next
+one waits until one of them is answered.
+
+The owner answers a batch immediately, with the values that it holds. Each remaining key is then requested alone, which
+makes the owner load it.
 """
 
 import asyncio
@@ -15,14 +18,14 @@ from clusterkit.core.identity import NodeId
 from clusterkit.runtime import Tasks
 
 _MAX_IN_FLIGHT = 2  # batches: the owner works on one while the answer to the other is read
-_MIN_KEYS = 3  # if fewer values fit into an answer, each key is asked for alone
+_MIN_KEYS = 3  # if fewer values fit into an answer, each key is requested alone
 
 Waiting = list[asyncio.Future[Any]]
 Batch = dict[str, Waiting]
 
 
 class Batches:
-    """The questions of one node to one owner.
+    """The requests of one node to one owner.
 
     ``send`` asks for the keys of a batch. It returns their values in order, with None for keys to ask for alone, or None
     if the owner gave no answer. ``done`` gets each batch with that result, and resolves its futures.
@@ -46,9 +49,9 @@ class Batches:
         self._limit = MAX_KEYS
 
     def join(self, key: str) -> Waiting | None:
-        """Add a key to the next batch and return its futures, or return None: ask for it alone."""
+        """Add a key to the next batch and return its futures, or return None if it must be requested alone."""
         if self._limit < _MIN_KEYS:
-            self._limit += 1  # so the sizes of values are measured again after some questions
+            self._limit += 1  # so the sizes of values are measured again after some requests
             return None
         if not (self._in_flight or self._in_turn):
             self._end_turn_later()
@@ -90,11 +93,11 @@ class Batches:
             self._end_turn_later()
 
     def give_up(self) -> None:
-        """Drop the next batch: the owner does not answer, or the group closes."""
+        """Drop the next batch, because the owner does not answer or the group is closing."""
         batch, self._next = self._next, {}
         self._done(batch, None)
 
     def _adjust_limit(self, answers: Answers) -> None:
         """Estimate from the last answer how many values fit into one."""
-        size = sum(len(each.entry.body) for each in answers if each is not None)
+        size = sum(len(answer.entry.body) for answer in answers if answer is not None)
         self._limit = min(MAX_KEYS, max(1, MAX_BATCH * len(answers) // max(1, size)))

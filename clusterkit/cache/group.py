@@ -1,14 +1,14 @@
 """`CacheGroup`: a read-through cache, distributed over the members of a ring.
 
-Each key has one owner: the first node in its preference order among those that serve the group. A node that lacks a key
-asks the owner, which loads it: once, however many nodes ask.
+Each key has one owner: the first node in the key's preference order that serves the group. A node that lacks a key
+asks the owner, which loads it only once, however many nodes ask.
 
-- A question takes one hop: the asked node answers even if it thinks that another node is the owner.
-- An owner that does not answer for ``patience`` seconds is passed over. The key is then loaded here, and kept for
+- A request takes one hop: the node that receives it answers even if it considers another node the owner.
+- An owner that does not answer for ``owner_timeout`` seconds is skipped. The key is then loaded locally, and kept for
   ``hot_ttl`` seconds.
-- Nodes that often ask for a key keep a copy for ``hot_ttl`` seconds, if the owner asks for it.
+- Nodes that often request a key keep a copy for ``hot_ttl`` seconds, if the owner tells them to.
 - `CacheGroup.invalidate` notifies every node of the group, and returns which nodes it could not reach.
-- A new owner asks the former one before the source.
+- A new owner asks the former owner before it asks the source.
 
 A cache is not a store: docs/cache.md lists what it promises, and what it does not.
 """
@@ -24,7 +24,7 @@ from clusterkit.cache.invalidations import ALL, KEY, PREFIX, Invalidation, Inval
 from clusterkit.cache.loads import Loaded, Loader, LoadFailure, Loads, Outcome
 from clusterkit.cache.peers import CachePeers, PeerPicker
 from clusterkit.cache.propagation import Messenger, Propagation
-from clusterkit.cache.questions import Questions
+from clusterkit.cache.requests import Requests
 from clusterkit.cache.results import CacheStats, Fetched, Found, Invalidated
 from clusterkit.cache.server import CacheServer, Parts
 from clusterkit.cache.store import CacheEntry, CacheStore, Limits, checked_key, checked_seconds
@@ -38,11 +38,12 @@ from clusterkit.errors import (
 )
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.turns import AMBIENT, inherited
+from clusterkit.moved import former_arguments
 from clusterkit.runtime import until
 from clusterkit.wire.payload import PayloadError
 
 _MAX_PARALLEL = 256  # keys that `get_many` fetches at the same time
-_MARGIN = 1_024  # bytes of a message beside the value
+_MARGIN = 1_024  # bytes of a message in addition to the value
 _MAX_VALUES, _MAX_INVALIDATIONS = 256 << 10, 64 << 10  # bytes in one message
 
 T = TypeVar("T")
@@ -51,24 +52,26 @@ T = TypeVar("T")
 class CacheGroup:
     """This node's part of a distributed cache. It lives until `aclose`, or until the node closes.
 
-    Give a group the same loader and times on all nodes. ``loader`` takes a key; it is a coroutine function, or a plain
-    function, which runs in a thread. It returns bytes or any value that can be sent, up to `Config.message_limit`, and
-    raises `KeyError` or `UnknownKey` for a missing key. With ``owns=False`` this node only asks others, and needs no loader.
+    Give a group the same loader and durations on all nodes. ``loader`` takes a key. It is a coroutine function, or a
+    plain function that is run in a thread. It returns bytes or any value that can be sent, up to
+    `Config.message_limit`, and raises `KeyError` or `UnknownKey` for a missing key. With ``owns=False`` this node only
+    asks other nodes, and needs no loader.
 
-    - ``max_bytes``: the maximum size of the values on this node; ``hot_fraction`` of it is for copies
-    - ``ttl``: how long a value is kept; None: until it is invalidated or evicted
+    - ``max_bytes``: the maximum size of the values on this node; ``hot_fraction`` of it is for copies of hot keys
+    - ``ttl``: how long a value is kept; with None, until it is invalidated or evicted
     - ``negative_ttl``: how long a missing key is remembered
     - ``stale_if_error``: how long after its ttl a value is still served if the source fails
     - ``hot_ttl``: how long a copy is kept
-    - ``hot_rate``: from this many questions a second, other nodes keep a copy of a key
-    - ``load_limit``, ``load_timeout``: the maximum number of loads at once, and the maximum time of each
-    - ``patience``: how long to wait for a sign of life of an owner
-    - ``picker``: chooses the owners of keys in place of the ring
+    - ``hot_rate``: the requests per second at which other nodes start to keep a copy of a key
+    - ``load_limit``, ``load_timeout``: the maximum number of concurrent loads, and the maximum duration of each
+    - ``owner_timeout``: how long to wait for a sign of life from an owner
+    - ``picker``: chooses the owners of keys instead of the ring
 
     Durations are in seconds. Raises `ConfigError` for invalid values, `UsageError` if the node is not running, and
-    `NameInUse` if the node has a group of this name.
+    `NameInUse` if the node already has a group of this name.
     """
 
+    @former_arguments(patience="owner_timeout")
     def __init__(  # noqa: PLR0913 - options, with defaults
         self,
         node: Host,
@@ -84,7 +87,7 @@ class CacheGroup:
         hot_rate: float = 10.0,
         load_limit: int = 64,
         load_timeout: float = 30.0,
-        patience: float = 0.5,
+        owner_timeout: float = 0.5,
         picker: PeerPicker | None = None,
         owns: bool = True,
     ) -> None:
@@ -102,7 +105,7 @@ class CacheGroup:
             raise UsageError(f"node {me.name} is closing or closed, and cannot join a cache")
         self._time = self._kernel.loop.time
         self._server = f"clusterkit.cache.{name}"
-        checked_seconds("patience", patience)
+        checked_seconds("owner_timeout", owner_timeout)
         self._owns = owns
         self._addresses: dict[str, Address] = {}
         self._hits = self._hot_hits = 0
@@ -122,7 +125,7 @@ class CacheGroup:
             limit=load_limit,
             timeout=load_timeout,
             max_value=limit - _MARGIN,
-            slow_after=patience / 2,
+            slow_after=owner_timeout / 2,
         )
         parts = Parts(
             self._store,
@@ -140,19 +143,19 @@ class CacheGroup:
         self._peers = CachePeers(self._ring, me.name, name, self._kernel.new_number())
         self._picker = picker or self._peers
         self._propagation = Propagation(
-            name, log, Messenger(self._call, self._apply, self._store), self._peers, patience=patience / 2
+            name, log, Messenger(self._call, self._apply, self._store), self._peers, timeout=owner_timeout / 2
         )
-        self._questions = Questions(
+        self._requests = Requests(
             name,
             self._store,
             self._propagation,
             self._call,
-            patience=patience,
+            timeout=owner_timeout,
             time=self._time,
             is_over=lambda: self._kernel.closed,
         )
         self._handover = Handover(
-            self._store, self._peers, self._propagation, self._call, patience=patience, max_message=max_message
+            self._store, self._peers, self._propagation, self._call, timeout=owner_timeout, max_message=max_message
         )
         self._peers.follow(self._changed)
         self._unsubscribe = self._ring.presence.before_leave(self._hand_over)
@@ -213,7 +216,7 @@ class CacheGroup:
             raise LoadFailed(f"this node cannot read the value of {key!r} of cache {self.name!r}: {error}") from None
 
     async def get_many(self, keys: Iterable[str], *, timeout: float = 5.0) -> Found:
-        """Return the values of many keys as a dict, whose ``failed`` has the error of each other key.
+        """Return the values of many keys as a dict. Its ``failed`` attribute has the errors of the remaining keys.
 
         ``timeout`` is for all keys together. Raises `ConfigError` for an invalid key, and `UsageError` after `aclose`.
         """
@@ -244,19 +247,19 @@ class CacheGroup:
             with suppress(TimeoutError):
                 await until(deadline, self._propagation.informed.wait())
         while (owner := self._owner(key)) is not None:
-            outcome = await self._questions.ask(key, owner, deadline)
+            outcome = await self._requests.ask(key, owner, deadline)
             if outcome is not None:
                 return self._settle(outcome)
         loading = self._loads.wait(key, brief=not self.is_owner(key))
-        return self._settle(await self._questions.in_time(key, loading, deadline))
+        return self._settle(await self._requests.in_time(key, loading, deadline))
 
     def _owner(self, key: str) -> NodeId | None:
         """Return the node to ask for a key, or None to load it here."""
         self._check_open()
         owner = self._pick(key)
-        if owner is None or not self._questions.is_silent(owner.name):
+        if owner is None or not self._requests.is_silent(owner.name):
             return owner
-        return None if self._loads.has_loader else self._peers.next_owner(key, self._questions.is_silent)
+        return None if self._loads.has_loader else self._peers.next_owner(key, self._requests.is_silent)
 
     def is_owner(self, key: str) -> bool:
         """Return whether this node owns a key. Other nodes may see it differently while the ring changes."""
@@ -292,10 +295,12 @@ class CacheGroup:
         all: bool = False,  # noqa: A002 - the natural name
         timeout: float = 5.0,
     ) -> Invalidated:
-        """Remove a key, all keys with a prefix, or all keys, on every node of the group. Return which nodes were reached.
+        """Remove a key, all keys with a prefix, or all keys, on every node of the group.
 
-        A reached node serves no value that was loaded before. The others are notified as soon as they can be reached;
-        until then they may serve their old values, and copies for ``hot_ttl`` seconds. Waits at most ``timeout`` seconds.
+        Returns which nodes were reached within ``timeout`` seconds. A node that was reached serves no value loaded
+        before the call. The other nodes are notified as soon as they can be reached. Until then they may serve their
+        old values, and their copies for ``hot_ttl`` seconds.
+
         Raises `UsageError` unless exactly one of ``key``, ``prefix`` and ``all`` is given.
         """
         kind, text = _scope(key, prefix, everything=all)
@@ -320,10 +325,10 @@ class CacheGroup:
     def _forget(self, invalidation: Invalidation) -> None:
         self._store.forget(invalidation, self._time())
         self._loads.forget(invalidation)
-        self._questions.forget(invalidation)
+        self._requests.forget(invalidation)
 
     async def _relay(self, name: str, invalidations: list[Invalidation]) -> bool:
-        """Send invalidations to a node for another one; return whether they arrived."""
+        """Forward invalidations to a node on behalf of another one. Return whether they arrived."""
         self._apply(invalidations)
         return await self._propagation.relay(name, invalidations)
 
@@ -336,7 +341,7 @@ class CacheGroup:
     async def _ask_former(self, key: str) -> CacheEntry | None:
         if self._picker is not self._peers:
             return None
-        return await self._handover.ask_former(key, self._questions.is_silent, self._questions.pass_over)
+        return await self._handover.ask_former(key, self._requests.is_silent, self._requests.pass_over)
 
     async def _hand_over(self, deadline: float) -> None:
         """Stop owning keys, and offer the values of this node to the new owners."""
@@ -347,7 +352,7 @@ class CacheGroup:
                 await self._handover.offer_all(deadline)
 
     async def _fetch_from(self, giver: NodeId, keys: list[str]) -> int:
-        """Fetch the values of some keys from a node that leaves; return how many were stored."""
+        """Fetch the values of some keys from a leaving node. Return how many were stored."""
         return await self._handover.fetch(giver, keys)
 
     def _changed(self, name: str) -> None:
@@ -356,11 +361,11 @@ class CacheGroup:
         if (self._ring.id, self._kernel.id.incarnation) != self._run:
             self._ring_changed()
         self._propagation.member_changed(name)
-        self._questions.changed(name)
+        self._requests.changed(name)
         self._addresses.pop(name, None)
 
     def _ring_changed(self) -> None:
-        """Forget all values, in another ring or in none: this node may have missed invalidations there."""
+        """Forget all values after this node has changed or left its ring, since it may have missed invalidations."""
         self._run = self._ring.id, self._kernel.id.incarnation
         self._store.forget_all(self._time())
         self._propagation.ring_changed()
@@ -372,19 +377,19 @@ class CacheGroup:
 
     @property
     def stats(self) -> CacheStats:
-        """The counters of this node, and what it holds now."""
+        """This node's counters, and the number and size of its entries."""
         counts, store = self._loads.counts, self._store
         return CacheStats(
             hits=self._hits,
             hot_hits=self._hot_hits,
-            peer_hits=self._questions.hits,
-            peer_loads=self._questions.loads,
+            peer_hits=self._requests.hits,
+            peer_loads=self._requests.loads,
             loads=counts.loads,
             load_errors=counts.errors,
             unknown=counts.unknown,
             handed_over=counts.handed_over,
             stale=counts.stale,
-            passed_over=self._questions.passed_over,
+            passed_over=self._requests.passed_over,
             served=self._actor.served,
             evicted=store.own.evicted + store.copies.evicted,
             entries=len(store.own),
@@ -406,13 +411,13 @@ class CacheGroup:
                     await self._node.stop(self._process.ref)
 
     async def _close(self) -> None:
-        """Close at once. The actor calls this when it ends."""
+        """Close immediately. The actor calls this when it stops."""
         self._closed = True
         self._unsubscribe()
         self._peers.announce(None)
         self._peers.close()
         await self._propagation.aclose()
-        await self._questions.aclose()
+        await self._requests.aclose()
         await self._loads.aclose()
         for room in (self._store.own, self._store.copies):
             room.clear()

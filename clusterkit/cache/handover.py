@@ -1,11 +1,11 @@
-"""Moves values to the new owners of their keys, so the source is not asked for what a node has already.
+"""Moves values to the new owners of their keys, so that the source is not asked for a value that a node still has.
 
-- A new owner that misses a key first asks the nodes that owned it before.
-- A node that leaves stops owning keys, and offers its values to their new owners, the most recently used first. They
-  fetch what they lack. Until then, the first rule finds the values.
+- A new owner that lacks a key first asks the key's former owners.
+- A leaving node stops owning keys, and offers its values to their new owners, the most recently used first. They
+  fetch the values that they lack. Until then, the first rule finds the values.
 
-Values are always fetched by the node that will hold them, never pushed. So that node knows which invalidations came
-while it fetched (`clusterkit.cache.invalidations`).
+Values are never pushed, but always fetched by the node that will hold them. That node therefore knows which
+invalidations arrived during the fetch (`clusterkit.cache.invalidations`).
 """
 
 import asyncio
@@ -24,12 +24,12 @@ from clusterkit.runtime import now
 
 logger = logging.getLogger("clusterkit.cache")
 
-_COST = 5  # bytes of a key in a message, beside its text
+_COST = 5  # bytes that a key takes in a message, in addition to its text
 _TIMEOUT = 2.0  # seconds for one message of values
 
 
 class Handover:
-    """Fetches the values of one group from former owners, and offers those of this node to new ones.
+    """Fetches the values of one group from former owners, and offers this node's values to new owners.
 
     ``ask`` calls the group's actor on another node. ``max_message`` limits the bytes of one message.
     """
@@ -41,7 +41,7 @@ class Handover:
         propagation: Propagation,
         ask: Call,
         *,
-        patience: float,
+        timeout: float,
         max_message: int,
     ) -> None:
         self._store = store
@@ -49,19 +49,19 @@ class Handover:
         self._propagation = propagation
         self._peers = peers
         self._ask = ask
-        self._patience = patience
+        self._timeout = timeout
 
     async def ask_former(
         self, key: str, skip: Callable[[str], bool], pass_over: Callable[[NodeId, Exception], None]
     ) -> CacheEntry | None:
-        """Return the value that a former owner still holds, or None. Former owners that do not answer are passed over."""
+        """Return the value that a former owner still holds, or None. Former owners that do not answer are skipped."""
         for node in self._peers.former(key):
             if skip(node.name):
                 continue
             invalidations = self._store.log.about(key, now(), self._propagation.behind(node.name))
-            question = key, pack_invalidations(invalidations)
+            request = key, pack_invalidations(invalidations)
             try:
-                _, found, _ = read_reply(await self._ask(node, "peek", question, self._patience / 2), now)
+                _, found, _ = read_reply(await self._ask(node, "peek", request, self._timeout / 2), now)
             except Exception as error:  # noqa: BLE001 - ask the next one, and finally the source
                 pass_over(node, error)
                 continue
@@ -115,7 +115,7 @@ class Handover:
         return stored
 
     def _invalidations_for(self, giver: NodeId) -> list[Invalidation] | None:
-        """Return the invalidations to send with a question about many keys; None if they do not fit into a message."""
+        """Return the invalidations to send with a request about many keys; None if they do not fit into a message."""
         log, behind = self._store.log, self._propagation.behind(giver.name)
         invalidations = log.recent(now())
         if behind is not None:

@@ -6,14 +6,14 @@ Two rules keep old values out:
 - A node that asks another for a value sends the invalidations of the key that it knows (`about`). The other node applies
   them before it answers.
 
-So a node that knows an invalidation holds no value from before it, whichever way a value travels.
+So a node that knows an invalidation holds no older value, whichever way a value travels.
 
-The newest invalidation of each key and prefix by each node is remembered, for an hour and up to 50,000 in all. A node
-that may have missed forgotten ones gets an invalidation of everything (`after`). A value whose fetch began before a
-forgotten one counts as stale.
+The log remembers each node's newest invalidation of each key and prefix, for an hour and up to 50,000 in total. A node
+that may have missed forgotten invalidations gets an invalidation of everything (`after`). A value whose fetch began
+before a forgotten invalidation counts as stale.
 
-What does not work: a version for each key at its owner, since owners change and lose their memory; wall-clock times;
-sending everything twice, since an old value can still travel over three nodes.
+Three simpler designs do not work: a version per key at its owner (owners change and lose their memory), wall-clock
+times, and sending everything twice (an old value can still travel over three nodes).
 """
 
 from bisect import bisect_left
@@ -28,12 +28,12 @@ from sortedcontainers import SortedDict
 KEEP = 3_600.0
 MAX_COUNT = 50_000
 RECENT = 600.0
-"""Seconds for which an invalidation is sent with questions about its key, and to new nodes."""
+"""Seconds for which an invalidation is sent with requests about its key, and to new nodes."""
 KEY, PREFIX, ALL = 0, 1, 2
-_NEW = 60.0  # seconds for which it is sent with questions about many keys: longer than any message travels
+_NEW = 60.0  # seconds for which it is sent with requests about many keys: longer than any message travels
 _PARTS = 5
 _MAX_TEXT = 1_024
-_COST = 320  # bytes of an invalidation beside its text: the name of a node, and three numbers
+_COST = 320  # bytes that an invalidation takes in addition to its text: a node name and three numbers
 
 
 class Invalidation(NamedTuple):
@@ -133,7 +133,7 @@ class InvalidationLog:
         return True
 
     def start_again(self) -> None:
-        """Start again, in another ring: make all current fetches stale, and forget that invalidations were forgotten."""
+        """Reset for another ring: make all current fetches stale, and clear the record of forgotten invalidations."""
         self.seq += 1
         self._overtaken = self.seq
         self._forgotten_at = self._own_forgotten_at = -inf
@@ -176,10 +176,10 @@ class InvalidationLog:
     # -- checking
 
     def is_stale(self, key: str, began: int) -> bool:
-        """Return whether a key may have been invalidated since a fetch began at the `seq` ``began``. O(length of the key)."""
+        """Return whether a key may have been invalidated since the `seq` ``began``. O(length of the key)."""
         if began == self.seq:
             return False
-        return began < self._overtaken or any(each.seq > began for each in self._covering(key))
+        return began < self._overtaken or any(record.seq > began for record in self._covering(key))
 
     def _covering(self, key: str) -> Iterator[_Record]:
         keys, prefixes, everything = self._places
@@ -192,12 +192,15 @@ class InvalidationLog:
     # -- sending
 
     def about(self, key: str, now: float, behind: int | None = None) -> list[Invalidation]:
-        """Return those to send with a question about a key: the recent ones, and all after ``behind``. O(length of the key)."""
+        """Return the invalidations to send with a request for a key: recent ones, and all after ``behind``.
+
+        O(length of the key).
+        """
         if not self._by_seq:
             return []
         after = self.seq if behind is None else behind
         invalidations = [
-            each.invalidation for each in self._covering(key) if each.at > now - RECENT or each.seq > after
+            record.invalidation for record in self._covering(key) if record.at > now - RECENT or record.seq > after
         ]
         return [*invalidations, self._all()] if after < self._forgotten else invalidations
 
@@ -208,11 +211,11 @@ class InvalidationLog:
         return self._replacement
 
     def recent(self, now: float) -> list[Invalidation]:
-        """Return all that arrived in the last minute, the oldest first."""
+        """Return the invalidations that arrived in the last minute, the oldest first."""
         return [self._by_seq[seq].invalidation for seq in self._by_seq.irange(self.before(now - _NEW) + 1)]
 
     def before(self, at: float, *, own: bool = False) -> int:
-        """Return the `seq` after which are all that arrived from a time on; with ``own`` only those made here count."""
+        """Return the last `seq` before the time ``at``. With ``own``, only this node's invalidations count."""
         seqs = self._by_seq.keys()
         if earlier := bisect_left(seqs, at, key=lambda seq: self._by_seq[seq].at):
             return seqs[earlier - 1]
@@ -222,23 +225,24 @@ class InvalidationLog:
 
     @property
     def oldest(self) -> int:
-        """The `seq` after which are all remembered ones."""
+        """The `seq` just before the oldest remembered invalidation."""
         return self._forgotten
 
     def lately(self, now: float) -> int:
-        """Return the `seq` after which are the recent ones that are still remembered."""
+        """Return the `seq` just before the oldest recent invalidation that is still remembered."""
         return max(self.before(now - RECENT), self._forgotten)
 
     def lately_by(self, name: str, now: float) -> int | None:
-        """Return the `seq` after which are the recent ones by a node, or None if there are none. O(recent ones)."""
+        """Return the `seq` just before a node's oldest recent invalidation, or None. O(recent invalidations)."""
         lately = self.lately(now)
         recent = self._by_seq.irange(lately + 1) if self._last_by.get(name, 0) > lately else ()
         return next((seq - 1 for seq in recent if self._by_seq[seq].invalidation.name == name), None)
 
     def after(self, seq: int, *, own: bool = False) -> tuple[list[Invalidation], int]:
-        """Return those after a `seq` that fit into one message, and the `seq` to continue from; with ``own`` only those made here.
+        """Return as many invalidations after ``seq`` as fit into one message, and the `seq` to continue from.
 
-        If some of them are forgotten, return one that invalidates everything.
+        With ``own``, only this node's invalidations are returned. If some have been forgotten, the result is a single
+        invalidation of everything.
         """
         if seq < (self._own_forgotten if own else self._forgotten):
             return [self._all()], self._forgotten
@@ -266,7 +270,7 @@ def pack_invalidations(invalidations: Iterable[Invalidation]) -> list[Any]:
     >>> unpack_invalidations(pack_invalidations([Invalidation("a", 7, 1, KEY, "x")]))
     [Invalidation(name='a', boot=7, number=1, kind=0, text='x')]
     """
-    return [part for each in invalidations for part in each]
+    return [part for invalidation in invalidations for part in invalidation]
 
 
 def unpack_invalidations(invalidations: object) -> list[Invalidation]:

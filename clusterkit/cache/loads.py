@@ -1,7 +1,7 @@
-"""Loads values from the source: one load at a time for each key, and a limited number together.
+"""Loads values from the source: one load at a time for each key, and a limited number of loads in total.
 
-All callers that want a key, on this node and others, share its load. If one gives up, the load continues for the others.
-Nodes that owned the key before are asked first, then the source. If the key is invalidated during a load, the current
+All callers that want a key, on this node and others, share its load. If one gives up, the load continues for the
+others. The key's former owners are asked first, then the source. If the key is invalidated during a load, the current
 callers still get its value, but new callers start a new load.
 """
 
@@ -36,7 +36,7 @@ class LoadFailure(NamedTuple):
 
 @dataclass(slots=True)
 class Loaded:
-    """The result of a load: an entry, also for a missing key, and its source ("hit": a stale one held here)."""
+    """The result of a load: an entry (even for a missing key) and its source. "hit" means a stale local entry."""
 
     entry: CacheEntry
     source: Source
@@ -44,14 +44,14 @@ class Loaded:
 
 Outcome = Loaded | LoadFailure
 _MAX_TEXT = 1_000  # characters of an error's text
-_IDLE = 5.0  # seconds until an idle thread ends
-_CLOSED = LoadFailure("the cache group was closed")  # other nodes get no reply: they see that the actor ended
+_IDLE = 5.0  # seconds until an idle thread exits
+_CLOSED = LoadFailure("the cache group was closed")  # other nodes get no reply: they see that the actor stopped
 Callback = Callable[[Outcome | None], object]
 
 
 @dataclass(slots=True)
 class Load:
-    """One load, the callers here that wait for it, and callbacks for other nodes. These get None if it takes long."""
+    """One load, its local callers, and callbacks for other nodes. The callbacks get None if the load is slow."""
 
     waiting: list[asyncio.Future[Outcome]] = field(default_factory=list)
     callbacks: list[Callback] = field(default_factory=list)
@@ -72,8 +72,9 @@ class LoadCounts:
 class Loads:
     """The loads of one node for one group.
 
-    ``ask_former`` returns the entry of a former owner, or None. ``limit`` loads run at once, each for ``timeout`` seconds.
-    A packed value has at most ``max_value`` bytes. After ``slow_after`` seconds, waiting nodes learn that a load continues.
+    ``ask_former`` returns the entry of a former owner, or None. Up to ``limit`` loads run concurrently, each for up to
+    ``timeout`` seconds. A packed value has at most ``max_value`` bytes. After ``slow_after`` seconds, waiting nodes are
+    notified that a load is still running.
     """
 
     def __init__(
@@ -108,7 +109,7 @@ class Loads:
         self._tasks = Tasks(f"cache/{group}")
 
     def wait(self, key: str, *, brief: bool) -> asyncio.Future[Outcome]:
-        """Load a key, or join its load. ``brief``: this node is not the owner, and keeps the value for `Limits.hot_ttl`."""
+        """Load a key, or join its load. With ``brief``, a node that is not the owner keeps it only for ``hot_ttl``."""
         future: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         self._load(key, brief=brief).waiting.append(future)
         return future
@@ -177,9 +178,8 @@ class Loads:
             except BaseException as error:
                 if is_cancelled() or isinstance(error, KeyboardInterrupt):
                     raise
-                return self._failed(
-                    key, RemoteError(type(error).__name__, str(error))
-                )  # a loader's `SystemExit` must not end the node
+                # A loader's `SystemExit` must not stop the node.
+                return self._failed(key, RemoteError(type(error).__name__, str(error)))
         self._store.keep(key, entry, began, now(), max_age=max_age)
         return Loaded(entry, "load")
 

@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 
 V = TypeVar("V")
 OVERHEAD = 350
-"""Bytes of an entry beside its key and value."""
+"""Bytes that an entry takes in addition to its key and value."""
 
 
 class Lru(Generic[V]):
@@ -54,7 +54,7 @@ class Lru(Generic[V]):
         return found[0]
 
     def put(self, key: str, value: V, size: int) -> bool:
-        """Store a value of ``size`` bytes, in place of the former one; return False if it is larger than the maximum."""
+        """Store or replace a value of ``size`` bytes. Return False if it is larger than the maximum."""
         self.drop(key)
         size += (len(key) if key.isascii() else 4 * len(key)) + OVERHEAD
         if size > self.max_bytes:

@@ -4,7 +4,7 @@ Each node announces its groups in its ring entry. The owner of a key is the firs
 that serves the group and is up and ready. So every node computes the owners itself, and updates them when the ring changes.
 
 After a change, the former owner of a key may still hold its value. Former owners are computed from the rings of the last
-ten minutes. While this node is new in the group, they are the next nodes in the key's order: they owned it without this one.
+ten minutes. While this node is new in the group, they are the next nodes in the key's order, which owned it before.
 """
 
 from collections import deque
@@ -29,30 +29,30 @@ class PeerPicker(Protocol):
     """Chooses the owners of keys. Give a `CacheGroup` your own picker to replace the hash ring."""
 
     def pick(self, key: str) -> NodeId | None:
-        """Return the node that owns a key, or None for this node. Called for each key that this node lacks: it must not block."""
+        """Return the node that owns a key, or None for this node. It is called on each miss, and must not block."""
 
 
 class CachePeers:
-    """The nodes of one group, as the node named ``me`` sees them. ``life`` is a new number for each `CacheGroup` there."""
+    """The nodes of one group, as the node ``me`` sees them. ``instance`` is unique to each `CacheGroup` on that node."""
 
-    def __init__(self, ring: GossipRing, me: str, group: str, life: int) -> None:
+    def __init__(self, ring: GossipRing, me: str, group: str, instance: int) -> None:
         self._ring = ring
         self._me = me
         self._group = group
-        self._life = life
+        self._instance = instance
         self._owners: HashRing[NodeId] = HashRing()
         self._pending: dict[str, None] = {}
         self._former: deque[tuple[float, HashRing[NodeId]]] = deque(maxlen=_RINGS)
         self._new_since = now()
         self.members: dict[str, NodeId] = {}
-        """All other nodes of the group by name, also those that are down or only ask."""
-        self.lives: dict[str, tuple[int, int]] = {}
-        """The incarnation and the ``life`` of each member."""
+        """All other nodes of the group by name, including nodes that are down or own no keys."""
+        self.instances: dict[str, tuple[int, int]] = {}
+        """The incarnation and the ``instance`` of each member."""
         self._callback: Callable[[str], None] = lambda _name: None
         self._unsubscribe = ring.presence.follow(self._update_member)
 
     def follow(self, callback: Callable[[str], None]) -> None:
-        """Call ``callback`` with the name of each node of the ring, and again whenever one comes, leaves or changes."""
+        """Call ``callback`` with the name of each node of the ring, and again whenever one joins, leaves or changes."""
         self._callback = callback
         for member in self._ring.members:
             self._update_member(member.name)
@@ -66,7 +66,7 @@ class CachePeers:
         groups = dict(self._ring.presence.meta.get(META, {}))
         groups.pop(self._group, None)
         if owns is not None:
-            groups[self._group] = [owns, self._life]
+            groups[self._group] = [owns, self._instance]
         self._ring.presence.put(META, groups or None)
 
     # -- ring changes
@@ -77,18 +77,18 @@ class CachePeers:
         role = self._role(member)
         if member is None or role is None:
             self.members.pop(name, None)
-            self.lives.pop(name, None)
+            self.instances.pop(name, None)
         elif name != self._me:
             self.members[name] = member.node
-            self.lives[name] = member.node.incarnation, role[1]
+            self.instances[name] = member.node.incarnation, role[1]
         self._callback(name)
 
     def _role(self, member: Member | None) -> tuple[bool, int] | None:
-        """Return whether a member owns keys of the group, and its ``life``; None if it is not in the group."""
+        """Return whether a member owns keys of the group, and its ``instance``; None if it is not in the group."""
         groups = None if member is None else member.meta.get(META)
         match groups.get(self._group) if isinstance(groups, dict) else None:
-            case [bool(owns), int(life)]:
-                return owns, life
+            case [bool(owns), int(instance)]:
+                return owns, instance
         return None
 
     @property
@@ -145,7 +145,7 @@ class CachePeers:
         return [node for name in islice(found, _MAX_FORMER) if (node := self._up(name)) is not None]
 
     def _up(self, name: str) -> NodeId | None:
-        """Return the node of this name if it is up, else None."""
+        """Return the node of this name if it is up, or None."""
         member = self._ring.member(name)
         return None if member is None or member.is_out else member.node
 

@@ -1,12 +1,13 @@
 """Sends invalidations to the other nodes of a cache group, and retries until each node has them.
 
-One task for each node that lacks some: it sends them directly or through another node, and pauses while the node is
-down. So:
+Each node that lacks invalidations has one task, which sends them directly or through another node, and pauses while
+that node is down. As a result:
 
-- A node that was unreachable gets what it missed from every other node, once it can be reached.
-- A new node is sent the recent invalidations of this node, and asked for its own since this cache began: either may come
-  from another ring, with old values. The first two nodes are also asked for the recent invalidations of all nodes.
-- If the node that made an invalidation is down, the others send it on.
+- A node that was unreachable gets the invalidations that it missed from every other node, once it can be reached.
+- A new node is sent this node's recent invalidations, and is asked for its own since this cache began, because either
+  node may come from another ring with old values. The first two nodes are also asked for the recent invalidations of
+  all nodes.
+- If the node that made an invalidation is down, the others forward it.
 """
 
 import asyncio
@@ -23,7 +24,7 @@ from clusterkit.errors import CallError, NoSuchServer
 from clusterkit.runtime import Tasks, now
 
 Call = Callable[[NodeId, str, tuple[Any, ...], float], Awaitable[Any]]
-Life = tuple[int, int]  # incarnation, and number of the group there
+Instance = tuple[int, int]  # the node's incarnation, and the number of its `CacheGroup`
 _TIMEOUT = 2.0  # seconds for one message
 _PAUSE = 0.2  # seconds between two attempts
 _ENOUGH = 2  # nodes to ask for the recent invalidations of all
@@ -49,7 +50,7 @@ class Messenger:
         return bool(await self._call(via, "relay", (name, pack_invalidations(invalidations)), _TIMEOUT))
 
     async def catch_up(self, node: NodeId, *, lately: bool) -> None:
-        """Fetch the invalidations that a node made since this cache began; with ``lately`` also all recent ones it knows."""
+        """Fetch the invalidations that a node made since this cache began. With ``lately``, also all recent ones."""
         if lately:
             await self._fetch(lambda after: self._call(node, "lately", (after,), _TIMEOUT))
         await self._fetch(lambda after: self._call(node, "missed", (after, now() - self._store.since), _TIMEOUT))
@@ -66,23 +67,23 @@ class Propagation:
     """Knows which invalidations each other node may lack, and sends them."""
 
     def __init__(
-        self, group: str, log: InvalidationLog, messenger: Messenger, peers: CachePeers, *, patience: float
+        self, group: str, log: InvalidationLog, messenger: Messenger, peers: CachePeers, *, timeout: float
     ) -> None:
         self.informed = asyncio.Event()
-        """Set when this node has the invalidations from before it came, or ``patience`` seconds after it asked for them."""
+        """Set when this node has the invalidations from before it joined, or ``timeout`` seconds after it asked."""
         self.informed.set()
         self._log = log
         self._messenger = messenger
         self._peers = peers
-        self._patience = patience
+        self._timeout = timeout
         self._timer: asyncio.TimerHandle | None = None
         self._asked = 0  # nodes that were asked for all recent invalidations
         self._answered = 0  # how many of them answered
         self._behind: dict[str, int] = {}  # by node: the `seq` after which it may lack invalidations
         self._sending: dict[str, None] = {}  # nodes that have a task which sends to them
         self._waiting: dict[str, list[tuple[int, asyncio.Future[bool]]]] = {}
-        self._up: dict[str, Life] = {}
-        self._known: dict[str, Life] = {}  # every life that was ever up
+        self._up: dict[str, Instance] = {}
+        self._known: dict[str, Instance] = {}  # every instance that was ever up
         self._unsynced: dict[str, None] = {}  # known nodes that have not asked for this node's invalidations yet
         self._caught_up: dict[str, int] = {}  # nodes that have asked, with their incarnation
         self._turns = count()
@@ -102,41 +103,41 @@ class Propagation:
         return self._log.oldest if name in self._unsynced else self._behind.get(name)
 
     def member_changed(self, name: str) -> None:
-        """Handle a node that came, left, went down or came up again."""
-        life = self._peers.lives.get(name)
-        if life is None:
+        """Handle a node that joined, left, went down or came up again."""
+        instance = self._peers.instances.get(name)
+        if instance is None:
             self._lose(name)
-            for each in (self._behind, self._known, self._unsynced, self._caught_up):
-                each.pop(name, None)
+            for table in (self._behind, self._known, self._unsynced, self._caught_up):
+                table.pop(name, None)
         elif self._peers.is_out(name):
             self._lose(name)
             self._put_behind(name, self._log.lately(now()))
         else:
-            if self._up.get(name) != life:
+            if self._up.get(name) != instance:
                 self._lose(name)
-                self._meet(name, life)
+                self._meet(name, instance)
             self._start_sending(name)
 
     def _lose(self, name: str) -> None:
-        """Stop waiting for a node, and send its recent invalidations on."""
+        """Stop waiting for a node, and forward its recent invalidations."""
         self._resolve(name, -1)
         if self._up.pop(name, None) is not None:
             self._take_over(name)
 
-    def _meet(self, name: str, life: Life) -> None:
-        self._up[name] = life
-        if self._known.get(name) == life:
+    def _meet(self, name: str, instance: Instance) -> None:
+        self._up[name] = instance
+        if self._known.get(name) == instance:
             return
-        self._known[name] = life
+        self._known[name] = instance
         if not self._asked and self.informed.is_set():
             self.informed.clear()
-            self._timer = asyncio.get_running_loop().call_later(self._patience, self.informed.set)
-        if self._caught_up.get(name) != life[0]:
+            self._timer = asyncio.get_running_loop().call_later(self._timeout, self.informed.set)
+        if self._caught_up.get(name) != instance[0]:
             self._unsynced[name] = None
-        self._tasks.spawn(self._exchange(name, life), f"meet {name}")
+        self._tasks.spawn(self._exchange(name, instance), f"meet {name}")
 
     async def relay(self, name: str, invalidations: list[Invalidation]) -> bool:
-        """Send invalidations to a node for another one; return whether they arrived."""
+        """Forward invalidations to a node on behalf of another one. Return whether they arrived."""
         node = self._peers.members.get(name)
         if node is not None:
             with suppress(CallError):
@@ -157,19 +158,19 @@ class Propagation:
         self._asked = self._answered = 0
 
     def received(self, invalidation: Invalidation) -> None:
-        """Send on an invalidation that came from another node, if the node that made it is down."""
+        """Forward an invalidation from another node, if the node that made it is down."""
         if self._peers.is_out(invalidation.name):
             self._send_to_all(self._log.seq - 1)
 
     def _take_over(self, name: str) -> None:
-        """Send on the recent invalidations of a node that is gone: it may have reached only some nodes."""
+        """Forward the recent invalidations of a node that is gone, since it may have reached only some nodes."""
         if (seq := self._log.lately_by(name, now())) is not None:
             self._send_to_all(seq)
 
     def _send_to_all(self, after: int) -> None:
-        for each in self._up:
-            self._put_behind(each, after)
-            self._start_sending(each)
+        for name in self._up:
+            self._put_behind(name, after)
+            self._start_sending(name)
 
     def _put_behind(self, name: str, after: int) -> None:
         self._behind[name] = min(after, self._behind.get(name, after))
@@ -177,7 +178,7 @@ class Propagation:
     def send(self, name: str, after: int) -> asyncio.Future[bool]:
         """Send a node the invalidations after a `seq`.
 
-        The future is True once the node has all that exist now, and False if it goes down before.
+        The future resolves to True once the node has all current invalidations, and to False if it goes down first.
         """
         arrived: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._put_behind(name, after)
@@ -219,7 +220,7 @@ class Propagation:
         return True
 
     async def _deliver_through_another(self, name: str, invalidations: list[Invalidation]) -> bool:
-        others = [node for each in self._up if each != name and (node := self._peers.members.get(each)) is not None]
+        others = [node for other in self._up if other != name and (node := self._peers.members.get(other)) is not None]
         if not others:
             return False
         try:
@@ -227,21 +228,21 @@ class Propagation:
         except CallError:
             return False
 
-    async def _exchange(self, name: str, life: Life) -> None:
-        """Send a new node what it may lack, and ask it for what this node may lack."""
+    async def _exchange(self, name: str, instance: Instance) -> None:
+        """Exchange with a new node the invalidations that either side may lack."""
         lately = self._asked < _ENOUGH
         self._asked += lately
         try:
-            await self._until_done(name, life, self._send_own)
-            await self._until_done(name, life, lambda node: self._messenger.catch_up(node, lately=lately))
+            await self._until_done(name, instance, self._send_own)
+            await self._until_done(name, instance, lambda node: self._messenger.catch_up(node, lately=lately))
         finally:
             self._answered += lately
             if self._answered >= min(_ENOUGH, len(self._up)):
                 self.informed.set()
 
-    async def _until_done(self, name: str, life: Life, work: Callable[[NodeId], Awaitable[None]]) -> None:
-        """Retry work with a node until it succeeds, or until that life of the node is over."""
-        while self._up.get(name) == life and (node := self._peers.members.get(name)) is not None:
+    async def _until_done(self, name: str, instance: Instance, work: Callable[[NodeId], Awaitable[None]]) -> None:
+        """Retry work with a node until it succeeds, or until that instance of the group is gone."""
+        while self._up.get(name) == instance and (node := self._peers.members.get(name)) is not None:
             try:
                 await work(node)
             except NoSuchServer:
@@ -259,7 +260,7 @@ class Propagation:
             invalidations, after = self._log.after(after, own=True)
 
     def _resolve(self, name: str, seq: int) -> None:
-        """End the waiting for a node that has all up to ``seq``, or that cannot be reached (-1)."""
+        """Resolve the waiters of a node that has everything up to ``seq``, or that cannot be reached (-1)."""
         waiting = self._waiting.pop(name, [])
         for upto, arrived in waiting:
             if 0 <= seq < upto:

@@ -1,8 +1,8 @@
-"""The replies of one node of a cache group to another (`clusterkit.cache.server`), as the asker reads them.
+"""The replies between the nodes of a cache group (`clusterkit.cache.server`), and how the requester reads them.
 
 A reply is ``[code, kind, body, left, hot]``. ``code`` is one of the constants below. ``kind`` and ``body`` are the value
 (`clusterkit.cache.store.ValueKind`), ``left`` is its time to live in seconds, None for no limit, and ``hot`` is True if
-the asker should keep a copy. With FAILED, ``body`` is the error's text.
+the requester should keep a copy. With FAILED, ``body`` is the error's text.
 """
 
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from clusterkit.errors import UnsupportedPayload
 
 HIT, LOADED, LOADING, FAILED, ABSENT = range(5)
 UNFIT = 1  # the kind of a failure: the value cannot be sent
-MAX_KEYS = 32  # in one question
+MAX_KEYS = 32  # in one request
 MAX_BATCH = 64 << 10  # bytes of the values in one answer to several keys: as many as one record carries
 MAX_OFFERED = 1_000  # keys in one message of a handover
 Reply = tuple[int, int, Any, float | None, bool]
@@ -52,7 +52,7 @@ def read_entry(kind: Any, body: Any, left: Any, time: Callable[[], float]) -> Ca
 
 
 def read_many(reply: Any, keys: int, time: Callable[[], float]) -> tuple[Answers, list[Any]]:
-    """Read the reply about several keys: their values, None for those not held, and which are hot; raises `ValueError`."""
+    """Read the reply to a batch: the values (None for a key not held) and the hot flags. Raises `ValueError`."""
     if type(reply) is not list or len(reply) != 4 * keys:
         raise ValueError("not the reply of a cache")
     parts = zip(reply[0::4], reply[1::4], reply[2::4], strict=True)

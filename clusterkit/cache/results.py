@@ -16,7 +16,7 @@ class Fetched(NamedTuple):
 
 
 class Found(dict[str, Any]):
-    """The values found by `CacheGroup.get_many`. ``failed`` has the errors of the other keys, `UnknownKey` for missing ones."""
+    """The values found by `CacheGroup.get_many`. ``failed`` has the errors of the other keys, such as `UnknownKey`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -24,7 +24,7 @@ class Found(dict[str, Any]):
 
 
 class Invalidated(NamedTuple):
-    """The other nodes that have an invalidation, and those that do not have it yet."""
+    """The other nodes that have received an invalidation, and the nodes that have not yet."""
 
     reached: tuple[NodeId, ...]
     missed: tuple[NodeId, ...]
@@ -32,7 +32,7 @@ class Invalidated(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CacheStats:
-    """The counters of one node of a group since it began, and what it holds now."""
+    """One node's counters since its group was created, and the number and size of its entries."""
 
     hits: int
     """Values for callers on this node, from its own entries."""
@@ -53,9 +53,9 @@ class CacheStats:
     stale: int
     """Stale values served because the source failed."""
     passed_over: int
-    """Questions to owners that could not be reached or did not answer in time."""
+    """Requests to owners that could not be reached or did not answer in time."""
     served: int
-    """Questions from other nodes."""
+    """Requests from other nodes."""
     evicted: int
     """Entries evicted for lack of space."""
     entries: int

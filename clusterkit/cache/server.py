@@ -1,7 +1,7 @@
 """Answers the other nodes of a cache group, as an actor named ``clusterkit.cache.<group>``.
 
-A node answers every question itself, even if another node owns the key by now. So questions never travel further than
-one hop, and nodes that disagree about an owner cannot wait for each other. A question carries the invalidations of the
+A node answers every request itself, even if another node owns the key by now. So requests never travel further than
+one hop, and nodes that disagree about an owner cannot wait for each other. A request carries the invalidations of the
 key that its sender knows, and they are applied first.
 
 ::
@@ -58,7 +58,7 @@ class Parts:
 
 
 class CacheServer(GenServer):
-    """Answers for its node. ``served`` counts the questions."""
+    """Answers for its node. ``served`` counts the requests."""
 
     mailbox = Mailbox(65_536)
 
@@ -109,12 +109,12 @@ class CacheServer(GenServer):
     @call
     async def many(self, *keys: str) -> list[Any]:
         """Return kind, body, left and hot of each held key, without loading any; kind -1: ask for this key alone."""
-        at, size, most = now(), 0, min(MAX_BATCH, self._parts.max_message)
+        at, size, limit = now(), 0, min(MAX_BATCH, self._parts.max_message)
         values: list[Any] = []
         self.served += len(keys)
         for key in keys:
             entry = self._store.find(key, at)
-            if entry is None or size + len(entry.body) > most:  # a large value is sent alone
+            if entry is None or size + len(entry.body) > limit:  # a large value is sent alone
                 values += _NOT_HELD
             else:
                 size += len(entry.body)
@@ -140,12 +140,12 @@ class CacheServer(GenServer):
 
     @call
     async def relay(self, name: str, invalidations: Any) -> bool:
-        """Apply invalidations, and send them to a node that the sender cannot reach; return whether they arrived."""
+        """Apply invalidations, and forward them to a node that the sender cannot reach. Return whether they arrived."""
         return self.defer(self.caller, self._parts.relay(name, unpack_invalidations(invalidations)))
 
     @call
     async def missed(self, after: int, age: float) -> list[Any]:
-        """Return the invalidations made here after a number, or in the last ``age`` seconds; first the next number to ask."""
+        """Return the next cursor, then this node's invalidations since ``after`` or in the last ``age`` seconds."""
         log = self._store.log
         invalidations, after = log.after(after if after >= 0 else log.before(now() - age, own=True), own=True)
         if not invalidations:
@@ -154,14 +154,14 @@ class CacheServer(GenServer):
 
     @call
     async def lately(self, after: int) -> list[Any]:
-        """Return the recent invalidations of all nodes after a number; first the next number to ask."""
+        """Return the next cursor, then the recent invalidations of all nodes since ``after``."""
         log = self._store.log
         invalidations, after = log.after(max(after, log.lately(now())))
         return [after, *pack_invalidations(invalidations)]
 
     @call(timeout=30.0)
     async def offer(self, keys: list[str]) -> int:
-        """Fetch the values of some keys from a node that leaves; return how many."""
+        """Fetch the values of some keys from a leaving node, and return how many were stored."""
         frm = self.caller
         return self.defer(frm, self._fetch(frm, keys))
 

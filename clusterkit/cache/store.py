@@ -2,10 +2,10 @@
 
 - An entry is *fresh* until its time to live has passed. After that it is *stale*, and served only if the source fails.
 - A key that the source does not have can be remembered as *missing*.
-- A *copy* of a key that another node owns lives for seconds. Copies have their own space, so they never evict own entries.
+- A *copy* of a key that another node owns lives for seconds. Copies have separate space, and never evict owned entries.
 - A value is not stored if its key was invalidated while it was fetched (`clusterkit.cache.invalidations`).
-- The owner measures how often other nodes ask for a key. From `Limits.hot_rate` on, the key is *hot*, and the owner
-  asks them to keep a copy. With each question they report how often they served their copy, so the key stays hot.
+- The owner measures how often other nodes ask for a key. At `Limits.hot_rate` or above, the key is *hot*, and the owner
+  tells them to keep a copy. With each request they report how often they served their copy, so the key stays hot.
 
 Durations are in seconds, times are monotonic, sizes are in bytes.
 """
@@ -38,7 +38,7 @@ _PACKED, _BYTES, _MISSING = map(int, ValueKind)  # reading an enum's attribute t
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """How much a node holds, and for how long. `CacheGroup` describes each."""
+    """How much a node holds, and for how long. `CacheGroup` describes each field."""
 
     max_bytes: int = 64 << 20
     ttl: float | None = None
@@ -56,7 +56,7 @@ class Limits:
         for name in ("negative_ttl", "stale_if_error", "hot_ttl"):
             checked_seconds(name, getattr(self, name), or_none=True)
         if not (_is_number(self.hot_fraction) and 0 <= self.hot_fraction < 1):
-            raise ConfigError(f"hot_fraction is {self.hot_fraction!r}: it must be from 0 to under 1")
+            raise ConfigError(f"hot_fraction is {self.hot_fraction!r}: it must be at least 0 and less than 1")
         if not (_is_number(self.hot_rate) and self.hot_rate > 0):
             raise ConfigError(f"hot_rate is {self.hot_rate!r}: it must be a positive number")
 
@@ -107,8 +107,8 @@ class CacheEntry:
         self.is_missing = kind == _MISSING
         self.body = body
         self.until = until
-        self.served = 0  # of a copy: how often, since the last report to its owner
-        self.asked = 0  # by other nodes, in this window
+        self.served = 0  # for a copy: how often it was served since the last report to its owner
+        self.asked = 0  # requests from other nodes in the current window
         self.asked_since = -_FOREVER
         self.rate = 0.0
 
@@ -151,7 +151,7 @@ class CacheStore:
     # -- reading
 
     def find(self, key: str, now: float) -> CacheEntry | None:
-        """Return a fresh own entry, or None."""
+        """Return the fresh entry of an owned key, or None."""
         entry = self.own.get(key)
         return entry if entry is not None and entry.until > now else None
 
@@ -165,15 +165,18 @@ class CacheStore:
 
     def find_stale(self, key: str, now: float) -> CacheEntry | None:
         """Return a stale entry or copy that may be served while the source fails, or None."""
-        for each in (self.own.peek(key), self.copies.peek(key)):
-            if each is not None and not each.is_missing and each.until + self.limits.stale_if_error > now:
-                return each
+        for entry in (self.own.peek(key), self.copies.peek(key)):
+            if entry is not None and not entry.is_missing and entry.until + self.limits.stale_if_error > now:
+                return entry
         return None
 
     # -- storing
 
     def keep(self, key: str, entry: CacheEntry, began: int, now: float, *, max_age: float | None = None) -> bool:
-        """Store an own entry, for at most ``max_age`` seconds, unless it was invalidated since ``began``; return whether stored."""
+        """Store an owned entry for at most ``max_age`` seconds, unless it was invalidated since ``began``.
+
+        Return whether it was stored.
+        """
         ttl = self.limits.negative_ttl if entry.is_missing else self.limits.ttl
         for limit in (ttl, max_age):
             if limit is not None:
@@ -217,14 +220,14 @@ class CacheStore:
     # -- invalidations
 
     def forget_all(self, now: float) -> None:
-        """Start again, in another ring: held values, and those being fetched, may have been invalidated there."""
+        """Reset for another ring, where held values and values being fetched may have been invalidated."""
         self.log.start_again()
         self.since = now
         self.own.clear()
         self.copies.clear()
 
     def forget(self, invalidation: Invalidation, now: float) -> None:
-        """Remove the invalidated keys. O(1) for a single key, else O(entries)."""
+        """Remove the invalidated keys. O(1) for a single key, otherwise O(entries)."""
         if invalidation.kind == ALL:
             self.since = now
         for room in (self.own, self.copies):

@@ -1,10 +1,10 @@
 """Caches over HTTP: an ASGI app that reads from `CacheGroup`s. It needs the extra ``web``.
 
-``GET /api/<group>?key=<key>``, with a single group ``GET /api?key=<key>`` too, and for other clients
-``GET /_geecache/<group>/<key>``; HEAD as GET. docs/cache.md has the statuses and the types of values.
+The routes are ``GET /api/<group>?key=<key>``, ``GET /api?key=<key>`` if there is a single group, and
+``GET /_geecache/<group>/<key>`` for geecache clients. HEAD works too. docs/cache.md lists the statuses and value types.
 
-Rules: group and key are parsed from the raw path and query, so an escaped slash is part of a name. Ambiguous requests are
-refused. An error is a small JSON object with what the client may know; the log has the rest.
+Rules: group and key are parsed from the raw path and query, so an escaped slash is part of a name. Ambiguous requests
+are refused. An error response is a small JSON object without internal details, which go to the log.
 """
 
 import asyncio
@@ -62,9 +62,8 @@ def cache_app(*groups: CacheGroup, timeout: float = 5.0) -> Starlette:
         raise ConfigError(f"timeout is {timeout!r}: it must be a positive number of seconds")
     app = Starlette()
     app.router.redirect_slashes = False
-    app.router.default = _Front(
-        by_name, timeout
-    )  # routes match the unescaped path, which loses escaped slashes of a key
+    # Ordinary routes match the unescaped path, which would lose the escaped slashes of a key.
+    app.router.default = _Front(by_name, timeout)
     return app
 
 
@@ -162,7 +161,7 @@ def _refusal(error: ClusterError, group: str) -> _HttpError:
         case ConfigError():
             return _HttpError(HTTPStatus.BAD_REQUEST, "bad-key", str(error))
         case CallTimeout():
-            return _HttpError(HTTPStatus.GATEWAY_TIMEOUT, "timeout", "no value came in time")
+            return _HttpError(HTTPStatus.GATEWAY_TIMEOUT, "timeout", "the value did not arrive in time")
         case UsageError():
             return _closing()
     logger.warning("group %s: a request over HTTP failed: %s: %s", group, type(error).__name__, error)
@@ -185,8 +184,8 @@ def _steps(scope: Scope) -> list[bytes]:
     steps = raw.split(b"/")
     root = scope.get("root_path", "").rstrip("/").encode()
     mounted = (at for at in range(1, len(steps)) if unquote_to_bytes(b"/".join(steps[:at])) == root)
-    first = next(mounted, 1)  # else a proxy has removed the prefix
-    return [unquote_to_bytes(each) for each in steps[first : first + 1]] + steps[first + 1 :]
+    first = next(mounted, 1)  # if there is none, a proxy has removed the prefix
+    return [unquote_to_bytes(step) for step in steps[first : first + 1]] + steps[first + 1 :]
 
 
 def _keys_in_query(scope: Scope) -> list[bytes]:

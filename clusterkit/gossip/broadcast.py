@@ -9,13 +9,13 @@ from clusterkit.gossip.replication.frames import Change
 
 
 class Broadcast:
-    """The news of one run of one node.
+    """Collects the news that one incarnation of a node sends to the other members.
 
-    >>> desk = Broadcast("a", 1)
-    >>> desk.add_refusal("b", 7)
-    >>> [(name, news.refusals[0].name) for name, news in desk.take(["a", "c"], ["c", "d"])]
+    >>> broadcast = Broadcast("a", 1)
+    >>> broadcast.add_refusal("b", 7)
+    >>> [(name, news.refusals[0].name) for name, news in broadcast.take(["a", "c"], ["c", "d"])]
     [('c', 'b'), ('d', 'b')]
-    >>> list(desk.take(["a", "c"], ["c"]))
+    >>> list(broadcast.take(["a", "c"], ["c"]))
     []
     """
 
@@ -26,7 +26,7 @@ class Broadcast:
         self._accusations: list[Accusation] = []
         self._refusals: list[Refusal] = []
 
-    # -- gathering
+    # -- collecting
 
     def add_change(self, change: Change) -> None:
         """Add a change of the ring."""
@@ -37,15 +37,15 @@ class Broadcast:
         self._accusations.append(Accusation(name, claim, by or self._me))
 
     def add_refusal(self, name: str, boot: int) -> None:
-        """Add a refused dial of this node."""
+        """Add a report that a member's address refused this node's connection."""
         self._refusals.append(Refusal(name, boot, self._me))
 
-    # -- telling
+    # -- sending
 
     def take(self, members: Sequence[str], linked: Collection[str]) -> Iterable[tuple[str, News]]:
-        """Take out all that was added, as messages with their recipients.
+        """Remove the collected news, and return it as pairs of recipient and message.
 
-        ``members`` are the sorted names of the members that pass news on, including this node. Linked
+        ``members`` are the sorted names of the members that forward news, including this node. Linked
         nodes that are not among them (removed, down, not introduced yet) get the news directly.
         """
         if not (self._changes or self._accusations or self._refusals):
@@ -53,9 +53,8 @@ class Broadcast:
         contents = tuple(self._changes), tuple(self._accusations), tuple(self._refusals)
         self._changes, self._accusations, self._refusals = [], [], []
         number = self._spread.next_number()
-        news = [
-            News(self._me, number, tree, False, *contents) for tree in range(TREES)
-        ]  # one object per tree, so that it is packed once
+        # One object per tree, so that each is packed only once.
+        news = [News(self._me, number, tree, False, *contents) for tree in range(TREES)]
         others = sorted(set(linked).difference(members))
         targets = [*self._spread.targets(members, number), *((name, 0) for name in others)]
         return [(name, news[tree]) for name, tree in targets]
@@ -65,9 +64,9 @@ class Broadcast:
         return News(self._me, self._spread.next_number(), 0, True, (leave,))
 
     def accusation(self, name: str, claim: Claim) -> News:
-        """Return the news for one member that it is accused."""
+        """Return the news that tells one member that it is suspected or declared down."""
         return News(self._me, self._spread.next_number(), 0, False, (), (Accusation(name, claim, self._me),))
 
     def pass_on(self, members: Sequence[str], news: News) -> list[str] | None:
-        """Return the members to pass news on to; None if this node has seen it before."""
+        """Return the members to forward the news to, or None if this node has seen it before."""
         return self._spread.pass_on(members, news.origin, news.number, news.tree)

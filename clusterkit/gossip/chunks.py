@@ -1,9 +1,9 @@
-"""Large ring messages in pieces: the state of thousands of members does not fit into an outbox at once.
+"""Splits large ring messages into pieces, because the state of thousands of members does not fit into an outbox.
 
-A message of more than 32 KiB is split. Four pieces are sent; each acknowledgement
-lets the next one go. The next large message to the same peer waits until this one is complete. When
-four are waiting, further ones are dropped, and anti-entropy repairs that. Pieces arrive in order, unless the
-link is lost; then both ends start again.
+A message of more than 32 KiB is split. Four pieces are sent first, and each acknowledgement releases the next one.
+The next large message to the same peer waits until this one is complete. When four messages are waiting, further
+ones are dropped, and anti-entropy repairs the loss. Pieces arrive in order. If the link is lost, both sides start
+again.
 
 A state is merged only when it is complete: a part has no clock of its own, so names missing from it
 would count as removed.
@@ -14,8 +14,8 @@ from dataclasses import dataclass
 
 _SIZE = 32 << 10
 _AHEAD = 4
-_MOST = 128  # pieces of one message: 4 MiB, the state of 40,000 names
-_WAITING = 4  # messages that wait
+_MAX_PIECES = 128  # pieces of one message: 4 MiB, the state of 40,000 names
+_WAITING = 4  # messages that may wait for the one being sent
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,9 +59,9 @@ class LargeMessages:
         return len(packed) <= _SIZE
 
     def split(self, packed: bytes) -> list[Piece]:
-        """Split a message; return the pieces to send now, none if another message is on its way."""
+        """Split a message and return the pieces to send now: none while another message is being sent."""
         bodies = [packed[at : at + _SIZE] for at in range(0, len(packed), _SIZE)]
-        if len(bodies) > _MOST or len(self._sending) > _WAITING:
+        if len(bodies) > _MAX_PIECES or len(self._sending) > _WAITING:
             return []
         self._sending.append([Piece(index, len(bodies), body) for index, body in enumerate(bodies)])
         return self._sending[0][:_AHEAD] if len(self._sending) == 1 else []
@@ -81,7 +81,7 @@ class LargeMessages:
         if piece.index == 0:
             self._came, self._count = [], piece.count
         follows = piece.index == len(self._came) and piece.count == self._count
-        if not follows or not 1 <= piece.count <= _MOST or len(piece.body) > _SIZE:
+        if not follows or not 1 <= piece.count <= _MAX_PIECES or len(piece.body) > _SIZE:
             self._came, self._count = [], 0
             return None
         self._came.append(piece.body)

@@ -14,7 +14,7 @@ from clusterkit.gossip.sync import AntiEntropy
 
 
 class Detection:
-    """The failure detector of one node at work. ``refute`` is called with the number for the refutation."""
+    """Runs the failure detector of one node. ``refute`` is called with the claim number that a refutation must use."""
 
     def __init__(
         self,
@@ -27,7 +27,7 @@ class Detection:
         refute: Callable[[int], None],
     ) -> None:
         self.liveness = FailureDetector(ring.me.name, ring, rng, timers)
-        self.patience = timers.probe_timeout + timers.indirect_timeout
+        self.answer_timeout = timers.probe_timeout + timers.indirect_timeout
         """Seconds after which a live member would have answered, directly or through others."""
         self._ring = ring
         self._sync = sync
@@ -57,7 +57,7 @@ class Detection:
                     self._refute(effect.inc)
 
     def probe(self, name: str, number: int) -> None:
-        """Probe a member. If it is accused, tell it so first: then its refutation arrives before its answer."""
+        """Probe a member. Any accusation is sent first, so that the member's refutation arrives before its answer."""
         claim = self._ring.claim(name)
         if claim.rank is not Rank.ALIVE:
             self._send(name, self._news.accusation(name, claim))

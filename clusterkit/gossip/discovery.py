@@ -9,7 +9,7 @@
 Seeds are a sequence of these, or a sync or async callable that returns one. Callables are called, and host
 names resolved, again in each round. A sync callable runs on the event loop and must not block.
 
-A malformed seed is an error at once (`check_seeds`). A failure during a round (a callable that raises, a
+A malformed seed raises an error immediately (`check_seeds`). A failure during a round (a callable that raises, a
 name that does not resolve) is reported for that seed, and does not affect the others (`find_addresses`).
 """
 
@@ -27,7 +27,7 @@ from clusterkit.errors import AddressError, ConfigError
 NodeLike: TypeAlias = NodeId | str
 Seeds: TypeAlias = Iterable[str] | Callable[[], Iterable[str] | Awaitable[Iterable[str]]]
 
-MOST_PLACES = 256  # a full mesh has no more members, and one that answers is enough
+MAX_SEED_ADDRESSES = 256  # a full mesh has no more members, and one that answers is enough
 _SCHEME = "dns+tcp://"
 _CALLABLE = "seeds()"  # the key under which its failures are reported
 
@@ -133,23 +133,23 @@ def _listed(seeds: object) -> list[str]:
     return list(seeds)
 
 
-# -- looking
+# -- resolving
 
 
 async def find_addresses(seeds: Seeds, timeout: float = 5.0) -> FoundSeeds:
     """Return the addresses to dial now, each once, in the order of the seeds; raises nothing.
 
     The callable, and then the resolver, get up to ``timeout`` seconds each. Returns at most
-    `MOST_PLACES` addresses; the rest is reported as failed.
+    `MAX_SEED_ADDRESSES` addresses; the rest is reported as failed.
     """
     failed: dict[str, str] = {}
     parsed = _parsed(await _asked(seeds, timeout, failed), failed)
     found: dict[tuple[str | None, str, int], SeedAddress] = {}
     for address in await _resolved(parsed, timeout, failed):
-        if len(found) < MOST_PLACES or address[1:] in found:
+        if len(found) < MAX_SEED_ADDRESSES or address[1:] in found:
             found.setdefault(address[1:], address)
         else:
-            failed.setdefault(address.text, f"more than {MOST_PLACES} addresses: the rest is not dialled")
+            failed.setdefault(address.text, f"more than {MAX_SEED_ADDRESSES} addresses: the rest is not dialled")
     return FoundSeeds(tuple(found.values()), failed)
 
 
@@ -161,7 +161,7 @@ async def _asked(seeds: Seeds, timeout: float, failed: dict[str, str]) -> list[s
         if _is_cancelled():
             raise
         failed[_CALLABLE] = "it awaited something that was cancelled"
-    except Exception as error:  # noqa: BLE001 - the user's own code, and a try that failed is no end
+    except Exception as error:  # noqa: BLE001 - the user's code may raise anything, and the next round tries again
         late = isinstance(error, TimeoutError) and limit.expired()
         failed[_CALLABLE] = f"no answer in {timeout:g} s" if late else _said(error)
     return []
@@ -184,9 +184,9 @@ def _said(error: Exception) -> str:
     return f"raised {type(error).__name__}: {error}" if str(error) else f"raised {type(error).__name__}"
 
 
-def _parsed(texts: list[str], failed: dict[str, str]) -> list[Seed]:
+def _parsed(written: list[str], failed: dict[str, str]) -> list[Seed]:
     seeds: dict[str, Seed] = {}
-    for text in texts:
+    for text in written:
         try:
             seed = parse_seed(text)
             seeds.setdefault(seed.text, seed)
@@ -231,7 +231,7 @@ class DiscoverySettings:
     address: str | None = None
     """CLUSTERKIT_ADDRESS, ``name@host:port``: the address that others dial."""
     listen: str | None = None
-    """CLUSTERKIT_LISTEN, ``host:port``: the address to listen at, if it is another one."""
+    """CLUSTERKIT_LISTEN, ``host:port``: the address to listen on, if it differs from ``address``."""
     ring: str | None = None
     """CLUSTERKIT_RING: the id of the ring to join."""
     seeds: tuple[str, ...] = ()

@@ -1,6 +1,6 @@
-"""Drives `Membership`: puts its messages on links, its verdicts into effect, and its state into a file.
+"""Drives `Membership`: sends its messages, applies its verdicts to the links, and saves its state to a file.
 
-The driver decides nothing. Effects that concern users' calls and events go to ``upward``.
+The driver makes no decisions. Effects that concern users' calls and events go to ``upward``.
 """
 
 import asyncio
@@ -59,7 +59,7 @@ _ASK_AGAIN = 0.2  # seconds until members that differ are asked again
 
 
 class Driver:
-    """Drives one run in one ring; ``upward`` is called with the effects that are not for links."""
+    """Drives one incarnation in one ring. ``upward`` is called with the effects that do not concern links."""
 
     def __init__(
         self, kernel: Kernel, membership: Membership, state_directory: StateDirectory, upward: Callable[[Effect], None]
@@ -147,9 +147,8 @@ class Driver:
         else:
             await links.drop(name, now() + self._kernel.config.drain_timeout)
         member = self.membership.members.get(name)
-        if (
-            member is not None and not self._stepper.is_closed and self.membership.stopped is None
-        ):  # it was inserted again
+        # It may have been inserted again in the meantime.
+        if member is not None and not self._stepper.is_closed and self.membership.stopped is None:
             links.link_to(member.node).judge(member.verdict)
 
     def _tick(self) -> None:
@@ -171,7 +170,7 @@ class Driver:
         await self._state_directory.save(ring_id, boot, self.membership.ring.full())
 
     async def aclose(self, *, save: bool) -> None:
-        """Take no more events; with ``save`` write unsaved state to the file."""
+        """Stop handling events. With ``save``, write unsaved state to the file."""
         self._stepper.close()
         await self._tasks.aclose()
         if save and self._saved != self.membership.digests[0]:
@@ -184,7 +183,7 @@ class Driver:
         self.step(LinkOpened(link.peer.name))
 
     def link_lost(self, link: Link) -> None:
-        """Handle a link that ended."""
+        """Handle a link that closed."""
         self._pieces.pop(link.peer.name, None)
         self.step(LinkLost(link.peer.name))
 
@@ -225,7 +224,7 @@ class Driver:
         self.step(ConnectFailed(dialled, why_unreached(error), refused))
 
     def link_parted(self, link: Link, reason: Reason) -> None:
-        """Handle a goodbye. ``DROP`` says that this node is not a member there, and nothing about the peer."""
+        """Handle a goodbye. ``DROP`` only means that the peer no longer counts this node as a member."""
         if reason is Reason.DROP:
             return
         self.step(GoodbyeReceived(link.peer.name, link.peer.incarnation, reason is Reason.LEAVE))
@@ -236,8 +235,8 @@ class Driver:
 
 
 def why_unreached(error: OSError | ClusterError) -> str:
-    """Return a short reason for people; for errors of the operating system its own words, without Python's."""
-    is_of_the_system = type(error).__module__ == "builtins"  # TLS errors have numbers of their own
-    if isinstance(error, OSError) and is_of_the_system and error.errno is not None and error.errno > 0:
+    """Return a short, readable reason. For an operating system error, this is its text without Python's prefix."""
+    is_builtin = type(error).__module__ == "builtins"  # TLS errors have numbers of their own
+    if isinstance(error, OSError) and is_builtin and error.errno is not None and error.errno > 0:
         return os.strerror(error.errno).lower()
     return str(error) or type(error).__name__

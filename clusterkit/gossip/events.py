@@ -17,9 +17,9 @@ from clusterkit.gossip.replication.frames import Full, Verdict
 
 @dataclass(frozen=True, slots=True)
 class Started:
-    """The node entered a ring, as its only member for now. ``saved`` is the state of an earlier run.
+    """The node entered a ring, as its only member for now. ``saved`` is the state of an earlier incarnation.
 
-    With ``seeds`` the run counts as accepted only when a member confirms its boot.
+    With ``seeds``, the node counts as accepted only when a member confirms its incarnation.
     """
 
     saved: Full | None = None
@@ -51,7 +51,7 @@ class GoodbyeReceived:
 
 @dataclass(frozen=True, slots=True)
 class MessageReceived:
-    """A message arrived from a run of a node."""
+    """A message arrived from the incarnation ``boot`` of a node."""
 
     name: str
     boot: int
@@ -152,14 +152,14 @@ class SetVerdict:
 
 @dataclass(frozen=True, slots=True)
 class DialNow:
-    """Dial this member now: another member on its side has come back."""
+    """Dial this member now: another member is reachable again, so a network split may have healed."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
 class EndLink:
-    """End the link to a node that is not a member any more; ``gone`` if it has said goodbye itself."""
+    """Close the link to a node that is no longer a member. ``gone`` is true if it has said goodbye itself."""
 
     name: str
     gone: bool
@@ -181,14 +181,14 @@ class Accepted:
 
 @dataclass(frozen=True, slots=True)
 class StartAgain:
-    """Start again under an incarnation above ``after``: a later run of this name is known."""
+    """Start again with an incarnation above ``after``, because a later incarnation of this name is known."""
 
     after: int
 
 
 @dataclass(frozen=True, slots=True)
 class Stopped:
-    """This run is over: it was removed, or superseded by a later one."""
+    """This incarnation is no longer a member: it was removed, or superseded by a later one."""
 
     verdict: Verdict
     is_automatic: bool = False
@@ -197,7 +197,7 @@ class Stopped:
 
 @dataclass(frozen=True, slots=True)
 class ReasonChanged:
-    """A member is still down, but for another reason. Users get no event; the node's own services look at it again."""
+    """A member is still down, but for another reason. The node's own services are notified; users get no event."""
 
     name: str
 
@@ -252,7 +252,7 @@ class Effects:
         self._effects += effects
 
     def add_last(self, effect: Effect) -> None:
-        """Add an effect that must come after the news of this step: it may end the link that carries them."""
+        """Add an effect that must come after the news of this step, because it may close the link that carries it."""
         self._last.append(effect)
 
     def send(self, name: str, message: RingMessage) -> None:
@@ -261,7 +261,7 @@ class Effects:
             self._effects.append(Send(name, message))
 
     def take(self) -> list[Effect]:
-        """Take out all effects."""
+        """Remove and return all effects."""
         effects = [*self._effects, *self._last]
         self._effects, self._last = [], []
         return effects

@@ -1,14 +1,13 @@
 """Fanout: which members get a piece of news from this node.
 
-Up to 128 members, the origin sends its news to each of them: one hop, one message per
-member. Above that it sends the news to the first members of two trees, and they pass it on. No
-tree is stored: the sorted names of the members, rotated by a hash of the news, are
-read as a 16-ary heap with the origin on top. The second tree is rotated by half a
-circle more, so that inner nodes of one tree are leaves of the other. 1,000 members take
-three hops and two messages each; a member that fails to pass news on costs its part of one tree.
+With up to 128 members, the origin sends its news directly to each of them: one hop, one message per member. In a
+larger ring it sends the news to the first members of two trees, and they forward it. No tree is stored: the sorted
+names of the members, rotated by a hash of the news, are read as a 16-ary heap with the origin on top. The second tree
+is rotated by a further half circle, so that inner nodes of one tree are leaves of the other. 1,000 members take three
+hops and two messages each. If a member fails to forward the news, only its subtree in one tree misses it.
 
-Rules: a member passes on each piece of news once per tree. Members may have different views of the
-ring; anti-entropy repairs what a tree then misses. Sources: the heap layout is Williams's;
+Rules: a member forwards each piece of news once per tree. Members may have different views of the ring, and
+anti-entropy repairs any resulting gaps. Sources: the heap layout is Williams's;
 trees over a membership list as in Cassandra's and Riak's broadcast, without their state.
 """
 
@@ -16,40 +15,40 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from hashlib import blake2b
 
-DIRECT = 128  # members, including this one, up to which the origin sends to each
+DIRECT = 128  # the largest ring, including this node, in which the origin sends directly to each member
 ARITY = 16
-TREES = 3  # directly from the origin, and two that pass on
+TREES = 3  # tree 0 is a direct send; trees 1 and 2 are forwarded
 _SEEN = 4_096  # pieces of news that are remembered
 
 
 class Fanout:
-    """The news that one node has sent and passed on.
+    """Tracks the news that one node has sent and forwarded.
 
-    >>> spread = Fanout("a", 1)
-    >>> number = spread.next_number()
-    >>> sorted(spread.targets(["a", "b", "c"], number))
+    >>> fanout = Fanout("a", 1)
+    >>> number = fanout.next_number()
+    >>> sorted(fanout.targets(["a", "b", "c"], number))
     [('b', 0), ('c', 0)]
     """
 
     def __init__(self, me: str, boot: int, direct: int = DIRECT) -> None:
         self._me = me
-        self._number = boot  # so that the numbers of two runs differ
+        self._number = boot  # so that two incarnations use different numbers
         self._direct = direct
         self._seen: dict[tuple[str, int, int], None] = {}
 
     def next_number(self) -> int:
-        """Return the number for a piece of news; it differs from those of other runs of this name."""
+        """Return the number for a piece of news. Other incarnations of this node use different numbers."""
         self._number = (self._number + 1) % (1 << 64)
         return self._number
 
     def targets(self, members: Sequence[str], number: int) -> list[tuple[str, int]]:
-        """Return the recipients of this node's news, each with the number of its tree; ``members`` are sorted names."""
+        """Return the recipients of this node's news, each with its tree number. ``members`` are sorted names."""
         if len(members) <= self._direct:
             return [(name, 0) for name in members if name != self._me]
         return [(name, tree) for tree in (1, 2) for name in children(members, self._me, number, tree, self._me)]
 
     def pass_on(self, members: Sequence[str], origin: str, number: int, tree: int) -> list[str] | None:
-        """Return the members to pass news on to; None if this node has seen it in this tree before."""
+        """Return the members to forward the news to, or None if this node has seen it in this tree before."""
         key = (origin, number, tree)
         if key in self._seen or origin == self._me:
             return None

@@ -1,8 +1,8 @@
 """Nodes that know only the name of their group: ``Node("chat")``.
 
-Such a node takes a free port and a free name (chat-1, chat-2, ...), and finds the others by itself: on this machine by the
-files of `clusterkit.disk.local_group`, on other machines by seeds. With seeds its name contains that of the machine, and
-the first node of each machine listens on port 7022, so a seed needs no port.
+Such a node takes a free port and a free name (chat-1, chat-2, ...). It finds the other nodes on this machine through
+the files of `clusterkit.disk.local_group`, and nodes on other machines through seeds. With seeds, its name includes
+the machine's name, and the first node of each machine listens on port 7022, so a seed needs no port.
 """
 
 import os
@@ -10,20 +10,21 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Protocol, Self
+from typing import Self
 
 from clusterkit.core.identity import NodeId, check_name, format_host_port
 from clusterkit.disk.local_group import LocalGroup
 from clusterkit.disk.shared_directory import SharedDirectory
 from clusterkit.errors import ConfigError, JoinTimeout, ListenError
 from clusterkit.gossip.discovery import Seeds, check_seeds, find_addresses
+from clusterkit.gossip.ring import GossipRing
 from clusterkit.runtime import entropy, in_thread, resolve, uninterrupted
 from clusterkit.transport.own_address import address_towards, host_name
 
 FIRST_PORT = 7022
-_PORTS = 100  # that nodes with seeds try in turn
+_PORTS = 100  # the number of consecutive ports that a node with seeds tries
 FORGET_AFTER = 60.0
-"""Seconds after which such a node that is down leaves the ring for good: another one has taken its place."""
+"""Seconds after which a group's node that is down is removed from the ring, since another node has replaced it."""
 
 _NO_PORT = re.compile(r"[^:/@]+|\[[^\]]+\]")
 _ADDRESS = re.compile(r"[0-9.]+|\[.*")
@@ -51,16 +52,6 @@ def node_name(group: str, number: int, machine: str = "") -> str:
     return (f"{group}-{host}" if host else group)[: 64 - len(end)] + end
 
 
-class Ring(Protocol):
-    """The ring of the node."""
-
-    async def join(self, ring_id: str, seeds: Seeds, *, alone: bool) -> None:
-        """Join through any seed; start a ring if none is up."""
-
-    def belong_to_group(self, seeds: Seeds) -> None:
-        """Rejoin through these seeds after an automatic removal."""
-
-
 class Group:
     """The group of one node. `enter` it before the node listens, and `leave` it when the node has closed."""
 
@@ -75,10 +66,8 @@ class Group:
     def of(cls, address: str, seeds: Seeds, environ: Mapping[str, str]) -> Self | None:
         """Return the group that an address names; None for ``name@host:port``, which takes no seeds."""
         if isinstance(address, str) and "@" not in address and ":" not in address:
-            return cls(
-                address,
-                seeds or [seed for each in environ.get("CLUSTERKIT_SEEDS", "").split(",") if (seed := each.strip())],
-            )
+            from_environment = [seed.strip() for seed in environ.get("CLUSTERKIT_SEEDS", "").split(",") if seed.strip()]
+            return cls(address, seeds or from_environment)
         if seeds:
             listed = repr(seeds) if isinstance(seeds, list | tuple) else "seeds"
             raise ConfigError(
@@ -102,13 +91,13 @@ class Group:
         machine = host_name() if self.seeds else ""
         return NodeId(node_name(self.name, number, machine), host, 0)
 
-    @uninterrupted  # the thread takes the place in any case, so `leave` must know of it
+    @uninterrupted  # the thread takes the place even if the caller is cancelled, so `leave` must know about it
     async def _take_place(self, secret: str) -> int:
         self._place = await in_thread(lambda: LocalGroup.open(self.name, secret))
         return self._place.number
 
     async def _host(self) -> str:
-        """Return the address of this machine that the seeds reach, or else that of its own name."""
+        """Return this machine's address on the route to the seeds, or failing that, the address of its host name."""
         if not self.seeds:
             return "127.0.0.1"
         found = await find_addresses(self.seeds)
@@ -120,10 +109,12 @@ class Group:
                 if not ip_address(host).is_loopback:
                     return host
         reasons = "; ".join(f"{seed}: {why}" for seed, why in found.failed.items()) or "no route to any of them"
-        raise JoinTimeout(f"group {self.name!r} cannot tell which address of this machine its seeds reach: {reasons}")
+        raise JoinTimeout(
+            f"group {self.name!r} cannot determine which address of this machine its seeds can reach: {reasons}"
+        )
 
     async def listen(self, host: str, listen: Callable[[str, int], Awaitable[int]]) -> int:
-        """Listen at a port: any free one; with seeds the first free one from 7022. Return it."""
+        """Listen on a free port and return it. With seeds, prefer the first free port from 7022 upwards."""
         if self.seeds:
             for port in range(FIRST_PORT, FIRST_PORT + _PORTS):
                 with suppress(ListenError):
@@ -135,25 +126,28 @@ class Group:
         """The secret that all nodes of the group on this machine share."""
         if self.seeds:
             raise ConfigError(
-                f"no cookie: the nodes of {self.name!r} on several machines need the same one. Give Node(..., cookie=...),"
-                " or set CLUSTERKIT_COOKIE"
+                f"no cookie: the nodes of {self.name!r} on several machines need the same one."
+                " Pass Node(..., cookie=...), or set CLUSTERKIT_COOKIE"
             )
         assert self._place is not None
         return self._place.cookie
 
     def share(self, directory: str | os.PathLike[str], worker: str) -> SharedDirectory:
-        """Return a worker's access to a state directory, which the other workers on this machine may have too."""
+        """Return a worker's handle on a state directory, which it may share with the other workers on this machine."""
         assert self._place is not None
         return SharedDirectory(directory, self.name, worker, self._place.cookie)
 
     def machine_names(self, host: str) -> tuple[str, ...]:
-        """Return what a setting may call this machine, if there may be several. ``host`` is its address."""
+        """Return the names by which a setting may refer to this machine, whose address is ``host``.
+
+        Without seeds there is only one machine, and the result is empty.
+        """
         machine = host_name()
         prefix = node_name(self.name, 1, machine).removesuffix("-1")
         return (machine, machine.partition(".")[0], prefix, host) if self.seeds else ()
 
-    async def join(self, node: NodeId, ring: Ring) -> None:
-        """Let the others on this machine find the node, and join all that run; alone it starts their ring."""
+    async def join(self, node: NodeId, ring: GossipRing) -> None:
+        """Announce the node on this machine and join the running nodes. The first node starts the ring."""
         place = self._place
         assert place is not None
         await uninterrupted(in_thread)(lambda: place.announce(str(node)))  # `leave` closes the file that it writes
@@ -166,13 +160,12 @@ class Group:
         place = self._place
         assert place is not None
         here = await in_thread(place.others)
-        return (
-            [*here, *(format_host_port(each.host, each.port) for each in (await find_addresses(self.seeds)).addresses)]
-            if self.seeds
-            else here
-        )
+        if not self.seeds:
+            return here
+        found = await find_addresses(self.seeds)
+        return [*here, *(format_host_port(address.host, address.port) for address in found.addresses)]
 
     async def leave(self) -> None:
-        """Give the place back."""
+        """Release this node's place in the group."""
         if self._place is not None:
             await in_thread(self._place.close)

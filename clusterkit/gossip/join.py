@@ -1,8 +1,8 @@
-"""Join a ring, merge two rings, leave: `JoinedRing` is the ring that a node is in, or none.
+"""Joining a ring, merging two rings, and leaving. `JoinedRing` tracks the ring that a node is in, if any.
 
-Each stay in a ring is a run of `Membership` under an incarnation of its own. The node starts again
-under a higher one when a seed knows a later run of its name, or when a member invites it after
-it was removed. All of this happens one at a time, under one lock.
+Each stay in a ring, called a run, has its own `Membership` and its own incarnation. The node starts a new run
+with a higher incarnation when a seed knows a later incarnation of its name, or when a member invites it back after
+its removal. One lock serializes all these changes.
 """
 
 import asyncio
@@ -50,8 +50,8 @@ _REJOIN_TIMEOUT = 10.0  # seconds
 class JoinedRing:
     """The ring that a node is in, if any.
 
-    ``notify`` is called with each event for users; ``refresh`` when all members may have changed at
-    once, because this node is out of the ring.
+    ``notify`` is called with each event for users. ``refresh`` is called when this node is no longer in the ring,
+    because its view of every member may then have changed.
     """
 
     def __init__(
@@ -71,12 +71,12 @@ class JoinedRing:
         self._refresh = refresh
         self._tasks = Tasks(f"ring/{kernel.id.name}")
         self._joined_before = False
-        self._accepted: dict[str, None] = {}  # the members that took this run in
+        self._accepted: dict[str, None] = {}  # the members that have accepted this incarnation
         self._left = asyncio.Event()
         self._changing = asyncio.Lock()
         self._joining = 0  # calls of `join` that have not returned
         self.group_seeds: Seeds | None = None
-        """The seeds of the node's group, through which it rejoins after an automatic removal; None outside a group."""
+        """The group's seeds, through which this node rejoins after an automatic removal. None outside a group."""
 
     @property
     def id(self) -> str:
@@ -90,13 +90,13 @@ class JoinedRing:
 
     @property
     def nodes(self) -> list[NodeId]:
-        """The ids of all members by name; only this node outside a ring."""
+        """The ids of all members, sorted by name. Outside a ring, only this node."""
         running = self.membership
         return [self._kernel.id] if running is None else [member.node for member in running.members.values()]
 
     @property
     def exclusion(self) -> str:
-        """Why this node must not act as if it were alone or a member; empty if it may."""
+        """Why this node can act neither as a standalone node nor as a member right now. Empty if it can."""
         if self._joining:
             return "is joining its ring"
         return "was removed from its ring" if self.driver is not None and self.membership is None else ""
@@ -151,7 +151,9 @@ class JoinedRing:
         self._kernel.check_loop()
         check_name(ring_id, "ring id")
         if self._kernel.links.me.database and len(ring_id) > MAX_RING_WITH_DATABASE:
-            raise ConfigError(f"with a database a ring id has at most {MAX_RING_WITH_DATABASE} characters: {ring_id!r}")
+            raise ConfigError(
+                f"ring id {ring_id!r} is too long: with a database, it may have at most {MAX_RING_WITH_DATABASE} characters"
+            )
         seeds = check_seeds(seeds)
         if not timeout > 0:
             raise ConfigError(f"timeout is {timeout!r}: it must be a positive number of seconds")
@@ -214,7 +216,7 @@ class JoinedRing:
     # -- other incarnations of this node
 
     async def _outbid(self, known: int) -> None:
-        """Start again above ``known``, a later incarnation of this name, if no member has accepted this one yet."""
+        """Restart above ``known``, a later incarnation of this name, unless a member has accepted this one."""
         async with self._changing:
             running = self.membership
             if running is None or running.settled or known < self._kernel.id.incarnation:
@@ -289,7 +291,7 @@ class JoinedRing:
             await self._state_directory.clear()
 
     async def aclose(self, *, leave: bool, deadline: float) -> None:
-        """Leave, or only stop; end all tasks."""
+        """Leave the ring, or only stop, and cancel all tasks."""
         async with self._changing:
             await self._stop_seeking()
             if leave:
@@ -305,7 +307,7 @@ class JoinedRing:
         await dialer.aclose()
 
     async def _announce_leave(self, deadline: float) -> None:
-        """Tell all live members, and wait until they have acknowledged it."""
+        """Announce the leave to all live members, and wait for their acknowledgements."""
         if self.membership is not None and self.driver is not None:
             self.driver.step(Leave())
             with suppress(TimeoutError):
@@ -348,9 +350,8 @@ class JoinedRing:
         self._tasks.spawn(self._stop_seeking(), "stop seeking")
         if verdict is Verdict.SUPERSEDED:
             logger.error("node %s has left ring %s: another live process has its name", me, self._kernel.links.me.ring)
-            self.dialer.fatal = NameConflict(
-                f"another live node is named {me!r}: give this one another name"
-            )  # for a `join` that waits
+            # A `join` that is waiting raises this.
+            self.dialer.fatal = NameConflict(f"another live node is named {me!r}: give this one another name")
             self._notify(self.dialer.fatal)
         else:
             logger.warning("node %s was removed from ring %s", me, self._kernel.links.me.ring)

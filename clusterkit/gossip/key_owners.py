@@ -19,7 +19,7 @@ from clusterkit.kernel.listeners import Listeners
 
 _MOVING = (MemberJoined, MemberLeft, MemberRemoved, MemberUpdated)
 """The events after which keys may have other owners."""
-_MANY = 16  # changes above which the ring is built again: each single one costs a pass over all tokens
+_MANY = 16  # above this many changes the ring is rebuilt, because each single change costs a pass over all tokens
 
 
 class KeyOwners:
@@ -40,7 +40,7 @@ class KeyOwners:
 
     @property
     def names(self) -> dict[str, None]:
-        """The names that this follows, including members that have left since the last lookup."""
+        """The tracked names, including members that have left since the last lookup."""
         return {**dict.fromkeys(self._hashes.weights), **dict.fromkeys(self._changed)}
 
     @property
@@ -64,7 +64,7 @@ class KeyOwners:
         self._noted = self.hashes.copy()
 
     def moved(self) -> float:
-        """Return the share of keys, from 0 to 1, with another owner than at the last `note` or `moved`. O(members)."""
+        """Return the share of keys, 0 to 1, whose owner changed since the last `note` or `moved`. O(members)."""
         before, after = self._noted, self.hashes
         if before.weights == after.weights:
             return 0.0

@@ -7,11 +7,11 @@ from clusterkit.gossip.replication.entry import Claim, Rank
 from clusterkit.gossip.replication.frames import Change, Full, known_in
 from clusterkit.gossip.replication.state import RingState
 
-_MOST_INC = (1 << 64) - 1
+_MAX_INC = (1 << 64) - 1
 
 
 class LocalMember:
-    """One run of this node. Only a node itself writes its address and metadata, and claims that it is alive.
+    """One incarnation of this node. Only the node itself writes its address and metadata, and claims to be alive.
 
     >>> from clusterkit.gossip.replication.entry import Actor
     >>> local = LocalMember(NodeId("a", "10.0.0.1", 7022, 7), RingState(Actor("a", 7)), lambda: 0.0, meta=b"")
@@ -21,7 +21,7 @@ class LocalMember:
 
     def __init__(self, me: NodeId, ring: RingState, wall: Callable[[], float], meta: bytes) -> None:
         self.claim = Claim(me.incarnation, 0, Rank.ALIVE, ready=True)
-        """What this node says of itself."""
+        """This node's current claim about its own liveness and readiness."""
         self._me = me
         self._ring = ring
         self._wall = wall
@@ -29,7 +29,7 @@ class LocalMember:
         self._saved_boot = 0
 
     def restore(self, saved: Full) -> None:
-        """Merge the state that an earlier run saved."""
+        """Merge the state that an earlier incarnation saved."""
         self._ring.merge(saved, self._wall())
         self._saved_boot = known_in(saved, self._me.name).boot
 
@@ -47,15 +47,15 @@ class LocalMember:
         return None if ready == self.claim.ready else self._set_claim(self.claim.inc + 1, ready)
 
     def _set_claim(self, inc: int, ready: bool) -> Claim:
-        self.claim = Claim(self._me.incarnation, min(inc, _MOST_INC), Rank.ALIVE, ready)
+        self.claim = Claim(self._me.incarnation, min(inc, _MAX_INC), Rank.ALIVE, ready)
         self._ring.merge_claim(self._me.name, self.claim)
         return self.claim
 
     def later_boot(self, full: Full) -> int | None:
-        """Return the highest boot of this name that a seed knows, if this run must start again above it.
+        """Return the highest incarnation of this name that a seed knows, if this node must restart above it.
 
-        It must if the seed knows a later run, or removed this one, or if the state that this run
-        restored is older than what the seed knows.
+        It must restart if the seed knows a later incarnation or has removed this one, or if the state restored from
+        disk is older than the seed's.
         """
         me, known = self._me.incarnation, known_in(full, self._me.name)
         is_late = known.boot > me or known.fence >= me
@@ -74,7 +74,7 @@ class LeaveAcks:
     def __init__(self) -> None:
         self.begun = False
         self.number = 0
-        """The number of the news of the leave."""
+        """The number of the news that announces the leave."""
         self._missing: set[str] = set()
 
     def begin(self, number: int, members: Iterable[str]) -> bool:
@@ -83,6 +83,6 @@ class LeaveAcks:
         return not self._missing
 
     def received(self, name: str) -> bool:
-        """Count a member as informed, or as unreachable; return True if none is missing any more."""
+        """Count a member as informed or unreachable. Return True if no acknowledgement is missing any more."""
         self._missing.discard(name)
         return self.begun and not self._missing

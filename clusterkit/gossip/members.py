@@ -58,7 +58,7 @@ class Member:
 
     @property
     def verdict(self) -> str | None:
-        """Why calls to the member fail at once; None if they do not.
+        """The reason why calls to the member fail immediately, or None if they do not.
 
         >>> node = NodeId("a", "127.0.0.1", 7022, 1)
         >>> Member(node).verdict, Member(node, State.DOWN, why="stopped").verdict, Member(node, State.LEFT).verdict
@@ -74,7 +74,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class MemberJoined:
-    """A node is in the ring that was not: it joined, or was inserted."""
+    """A new node is in the ring: it joined, or was inserted."""
 
     member: Member
 
@@ -95,7 +95,7 @@ class MemberSuspect:
 
 @dataclass(frozen=True, slots=True)
 class MemberDown:
-    """A member is down, or its incarnation has ended. It stays in the ring until it is removed."""
+    """A member is unreachable, or its process has stopped. It stays in the ring until it is removed."""
 
     member: Member
 
@@ -153,30 +153,22 @@ def changes(before: Member | None, after: Member | None) -> list[MemberEvent]:
     if before is None:
         assert after is not None
         joined = MemberJoined(after)
-        return (
-            [joined, _ENTERS[after.state](after)] if after.node.incarnation else [joined]
-        )  # it was inserted, and has not joined yet
+        # Incarnation 0 means that it was inserted, and has not joined yet.
+        return [joined, _ENTERS[after.state](after)] if after.node.incarnation else [joined]
     if after is None:
         return [MemberLeft(before) if before.state is State.LEFT else MemberRemoved(before)]
     if before.node.incarnation != after.node.incarnation:
         return _reborn(before, after)
     entered: list[MemberEvent] = [_ENTERS[after.state](after)] if before.state is not after.state else []
-    same = (before.node, before.weight, before.meta, before.ready) == (
-        after.node,
-        after.weight,
-        after.meta,
-        after.ready,
-    )
+    same = all(getattr(before, name) == getattr(after, name) for name in ("node", "weight", "meta", "ready"))
     return entered if same else [*entered, MemberUpdated(after)]
 
 
 def _reborn(before: Member, after: Member) -> list[MemberEvent]:
-    """Return the events for another incarnation, which ends the earlier one."""
+    """Return the events for a new incarnation, which replaces the earlier one."""
     if before.state is State.LEFT:
         return changes(None, after)
     over: list[MemberEvent] = []
     if before.node.incarnation and before.state in (State.ALIVE, State.SUSPECT):
         over.append(MemberDown(Member(before.node, State.DOWN, False, before.weight, before.meta, "restarted")))
-    return (
-        [*over, _ENTERS[after.state](after)] if after.node.incarnation else over
-    )  # it was inserted, and has not joined yet
+    return [*over, _ENTERS[after.state](after)] if after.node.incarnation else over

@@ -5,13 +5,15 @@ It combines the replicated state of the ring (`RingState`), the failure detector
 
     link opens       both sides send Hello; a node that joins gets the full state with the HelloAck
     local change     applied, then sent to all members as News
-    News received    applied, and passed on if the sender uses trees
+    News received    applied, and forwarded if the sender uses trees
     Probe received   carries digests; if they differ, Pull, then a delta or the full state
     accused          the accuser's News reaches the accused member too, which refutes with News
 
-Rules (docs/wire.md, "Ring messages"): at Hello a node speaks only for itself. A run that was removed or
-superseded is notified, and stops; its other messages are ignored. The boot of a node that joins
-is checked against the state of its seed, before its own state counts.
+Rules (docs/wire.md, "Ring messages"): in a Hello, a node speaks only for itself. An incarnation that was removed or
+superseded is notified and stops, and its other messages are ignored. The incarnation of a joining node is checked
+against the state of its seed before its own state counts.
+
+In this package, ``boot`` is a node's incarnation number, and a run is one incarnation's stay in a ring.
 """
 
 from collections.abc import Callable, Mapping
@@ -56,18 +58,17 @@ from clusterkit.gossip.fanout import DIRECT
 from clusterkit.gossip.liveness import events as liveness
 from clusterkit.gossip.local_member import LeaveAcks, LocalMember
 from clusterkit.gossip.members import Member, MemberRemoved, State
-from clusterkit.gossip.peers import Peer, Peers
 from clusterkit.gossip.reconcile import Reconciler
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Full, Verdict
 from clusterkit.gossip.replication.state import RingState
-from clusterkit.gossip.sync import AntiEntropy
+from clusterkit.gossip.sync import AntiEntropy, Peer, Peers
 from clusterkit.gossip.upkeep import Upkeep
 from clusterkit.gossip.view import MemberView
 
 
 class Membership:
-    """One run of one node in one ring. ``wall`` returns Unix time, which is used for stamps only."""
+    """One incarnation of one node in one ring. ``wall`` returns Unix time, which is used for timestamps only."""
 
     def __init__(
         self,
@@ -135,7 +136,7 @@ class Membership:
     # -- stepping
 
     def step(self, event: Event, now: float) -> list[Effect]:
-        """Take one event. Raises `UsageError` for a user's change that is not possible, and changes nothing then."""
+        """Handle one event. For an impossible change by the user, raises `UsageError` and changes nothing."""
         self._now = now
         if not self._is_over:
             self._handle(event)
@@ -182,7 +183,7 @@ class Membership:
                 self._tick()
 
     def _settle(self) -> None:
-        """React to what changed until nothing changes any more, then send the news of this step."""
+        """Process changes until there are no more, then send the news of this step."""
         while (names := self._collect_changes()) and self.stopped is None:
             if self.ring.ring_digest != self._digest:
                 self._digest = self.ring.ring_digest
@@ -226,10 +227,10 @@ class Membership:
         self._detection.step(event, self._now)
 
     def _end_run(self, verdict: Verdict, known: int) -> None:
-        """Stop this run; or, if no member has accepted it yet, start again above the known boot.
+        """Stop this run. If no member has accepted it yet, start again above the ``known`` incarnation instead.
 
-        A node inserted by hand has a boot just above the removed one, so a run may learn of its insertion before
-        its removal: it counts as removed too.
+        A node that a user inserts again gets an incarnation just above the removed one. A run may learn of that
+        insertion before it learns of its removal, and then also counts as removed.
         """
         if self.settled:
             verdict = Verdict.REMOVED if is_same_start(known, self.me.incarnation) else verdict
@@ -314,10 +315,11 @@ class Membership:
                 self._step_detector(liveness.DialRefused(node.name, entry.boot))
 
     def _goodbye_received(self, event: GoodbyeReceived) -> None:
-        """Record what a goodbye says: it is the last message of a run."""
+        """Record a goodbye, which is the last message of an incarnation."""
         name, claim = event.name, self.ring.claim(event.name)
         entry = self.ring.entry(name)
-        outside = self.stopped is not None or self._leave_acks.begun  # then they may say goodbye because of us
+        # then peers may say goodbye because this node left
+        outside = self.stopped is not None or self._leave_acks.begun
         if outside or entry is None or event.boot < max(claim.boot, entry.boot):
             return
         self._view.reasons[name] = "left" if event.left else "stopped"
@@ -343,7 +345,7 @@ class Membership:
             self._effects.add(JoinAgain(name))
 
     def _receive_from_closed(self, name: str, message: messages.RingMessage) -> None:
-        """Tell a run that was removed or superseded that it is over, and ignore the rest of what it says."""
+        """Tell a removed or superseded incarnation that it is no longer a member, and ignore its other messages."""
         if isinstance(message, messages.Hello) and not message.settled:
             self._send(name, messages.HelloAck(self.ring.full()))
         elif isinstance(message, messages.Absent):
@@ -409,7 +411,7 @@ class Membership:
                 self._sync.pull_soon(name, self._now)
 
     def _spread_change(self, name: str, change: Change) -> bool:
-        """Apply a member's change about itself and pass it on to all; return True if it is parked."""
+        """Apply a member's change about itself and forward it to all. Return True if it is parked."""
         delivery = self._sync.deliver(change, name, self._now)
         if delivery is ChangeOutcome.NEW:
             self._news.add_change(change)
@@ -424,8 +426,8 @@ class Membership:
         self._effects.add(Accepted(name))
         if not self.settled:
             self.settled = True
-            for each in self._peers:
-                self._effects.add_last(Send(each, self._hello(each)))
+            for peer in self._peers:
+                self._effects.add_last(Send(peer, self._hello(peer)))
 
     def _receive_closed(self, name: str, fence: int, known: int) -> None:
         if self._leave_acks.begun:
@@ -436,7 +438,7 @@ class Membership:
             self._end_run(Verdict.SUPERSEDED, known)
 
     def _receive_absent(self, name: str, message: messages.Absent) -> None:
-        """Invite a removed run that was inserted again; believe any other one down."""
+        """Invite a removed incarnation that was inserted again. Treat any other absent incarnation as down."""
         entry = self.ring.entry(name)
         if entry is None:
             return
@@ -452,8 +454,8 @@ class Membership:
             self._send(name, messages.Got(news.number))
         if onward is None:
             return
-        for each in onward:
-            self._send(each, news)
+        for recipient in onward:
+            self._send(recipient, news)
         for change in news.changes:
             self._sync.deliver(change, name, self._now)
         for accusation in news.accusations:

@@ -13,7 +13,7 @@
     PROBE_ACK  [8, number, digests]
     ASK        [9, number, target]          probe that member for me
     ASKED      [10, number, target, ok]     the result
-    URGE       [11, target]                 probe that member too: somebody suspects it
+    URGE       [11, target]                 probe that member too: another member suspects it
     PULL       [12, clock, digests]         our digests differ: send what I lack
     DELTA      [13, delta]
     FULL       [14, full]
@@ -49,7 +49,7 @@ from clusterkit.gossip.replication.packing import (
 )
 from clusterkit.wire.payload import PayloadError, decode, encode
 
-_MOST = 65_536  # items in one list
+_MAX_ITEMS = 65_536  # items in one list
 Digests = tuple[int, int]
 
 
@@ -74,7 +74,7 @@ class HelloAck:
 
 @dataclass(frozen=True, slots=True)
 class Closed:
-    """Tells a run that it is over: its boot was removed up to ``fence``, or superseded by ``known``."""
+    """Tells an incarnation that it is no longer a member: removed up to ``fence``, or superseded by ``known``."""
 
     fence: int
     known: int
@@ -82,7 +82,7 @@ class Closed:
 
 @dataclass(frozen=True, slots=True)
 class Absent:
-    """Answers for a run that is over: it was ``removed`` and may be invited again, or it was superseded."""
+    """The answer of a former member. It was either ``removed``, and may be invited again, or superseded."""
 
     boot: int
     removed: bool
@@ -90,7 +90,7 @@ class Absent:
 
 @dataclass(frozen=True, slots=True)
 class Invite:
-    """Asks a removed run, which was inserted again, to join through the sender."""
+    """Asks a removed node, which was inserted again, to join through the sender."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +104,7 @@ class Accusation:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """``by`` dialled a boot of a member, and nothing listens there."""
+    """The member ``by`` dialled the incarnation ``boot`` of a member, and nothing listens at its address."""
 
     name: str
     boot: int
@@ -113,7 +113,7 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class News:
-    """Changes for all members. ``tree`` is 0 if it comes directly from the origin; 1 and 2 are passed on."""
+    """Changes for all members. ``tree`` is 0 if it comes directly from the origin; trees 1 and 2 are forwarded."""
 
     origin: str
     number: int
@@ -195,7 +195,7 @@ class FullState:
 
 @dataclass(frozen=True, slots=True)
 class Claims:
-    """The sender's claims about all members; with ``more`` the receiver returns the ones where its own are higher."""
+    """The sender's claims about all members. With ``more``, the receiver returns any higher claims that it has."""
 
     claims: tuple[tuple[str, Claim], ...]
     more: bool
@@ -256,7 +256,7 @@ def _digests(value: Any) -> Digests:
 
 def _many(read: Callable[[Any], Any]) -> Callable[[Any], tuple[Any, ...]]:
     def read_all(values: Any) -> tuple[Any, ...]:
-        if type(values) is not list or len(values) > _MOST:
+        if type(values) is not list or len(values) > _MAX_ITEMS:
             raise TypeError("expected a list of at most 65536 items")
         return tuple(read(value) for value in values)
 
@@ -322,8 +322,8 @@ _SHAPES: dict[int, tuple[type, tuple[_Field, ...]]] = {
             (_same, _tree),
             _FLAG,
             (_each(pack_change), _many(unpack_change)),
-            (_each(lambda each: [each.name, pack_claim(each.claim), each.by]), _many(_accusation)),
-            (_each(lambda each: [each.name, each.boot, each.by]), _many(_refusal)),
+            (_each(lambda item: [item.name, pack_claim(item.claim), item.by]), _many(_accusation)),
+            (_each(lambda item: [item.name, item.boot, item.by]), _many(_refusal)),
         ),
     ),
     6: (Got, (_NUMBER,)),
@@ -337,7 +337,7 @@ _SHAPES: dict[int, tuple[type, tuple[_Field, ...]]] = {
     14: (FullState, ((pack_full, unpack_full),)),
     16: (Piece, (_NUMBER, _NUMBER, (_same, _bytes))),
     17: (GotPiece, (_NUMBER,)),
-    15: (Claims, ((_each(lambda each: [each[0], pack_claim(each[1])]), _many(_named_claim)), _FLAG)),
+    15: (Claims, ((_each(lambda pair: [pair[0], pack_claim(pair[1])]), _many(_named_claim)), _FLAG)),
 }
 _KINDS = {kind: number for number, (kind, _) in _SHAPES.items()}
 _NAMES = {kind: [field.name for field in fields(kind)] for kind in _KINDS}

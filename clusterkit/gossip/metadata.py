@@ -1,8 +1,8 @@
-"""This node's metadata in its ring, and the services that follow the members.
+"""This node's metadata and readiness in its ring, and the services that follow the members.
 
-The user and each service have keys of their own. Metadata is kept when the node leaves, and published
-again in the next ring. A follower gets the name of each member that may have changed, and reads
-the member itself: also when this node is out of the ring and the others are gone.
+The user and each service have their own keys. Metadata is kept when the node leaves, and published
+again in the next ring. A follower is called with the name of each member that may have changed, and looks
+the member up itself. This also happens when this node leaves the ring and all other members disappear.
 
 Metadata is part of the member's ring entry, so it is spread, merged and repaired as addresses are,
 without a protocol of its own. The limit of 4,096 bytes exists because a node that joins gets the metadata
@@ -13,11 +13,12 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from inspect import isawaitable
 from typing import Any
 
 from clusterkit.errors import ConfigError, UnsupportedPayload, UsageError
 from clusterkit.gossip.members import Member
-from clusterkit.gossip.replication.packing import MOST_META
+from clusterkit.gossip.replication.packing import MAX_META
 from clusterkit.runtime import Tasks, now, until
 from clusterkit.wire.payload import decode_without_messages, encode
 
@@ -25,6 +26,7 @@ logger = logging.getLogger("clusterkit.ring")
 
 _RESERVED = "clusterkit."
 Work = Callable[[float], Awaitable[object]]
+Check = Callable[[], bool | Awaitable[bool]]
 
 
 class Presence:
@@ -43,7 +45,7 @@ class Presence:
         """Called with each member that this node's program has removed from the ring."""
 
     def announce(self, key: str, value: Any) -> None:
-        """Set a value of the user's; None removes it."""
+        """Set one of the user's values; None removes it."""
         if not isinstance(key, str) or key.startswith(_RESERVED):
             raise ConfigError(f"invalid metadata key {key!r}: it must be a str that does not begin with {_RESERVED!r}")
         self.put(key, value)
@@ -55,20 +57,20 @@ class Presence:
     def put_all(self, values: Mapping[str, Any]) -> None:
         """Set several values in one change of the ring."""
         key = next(iter(values))
-        meta = {each: kept for each, kept in {**self.meta, **values}.items() if kept is not None}
+        meta = {name: kept for name, kept in {**self.meta, **values}.items() if kept is not None}
         packed = encode(meta, "meta") if meta else b""
         if packed and encode(decode_without_messages(packed)) != packed:
             raise UnsupportedPayload(
                 f"{key!r} contains a message class, which other members may not know", path=f"meta[{key!r}]"
             )
-        if len(packed) > MOST_META:
-            raise UsageError(f"{key!r} makes the metadata {len(packed)} bytes long; the maximum is {MOST_META}")
+        if len(packed) > MAX_META:
+            raise UsageError(f"{key!r} makes the metadata {len(packed)} bytes long; the maximum is {MAX_META}")
         if packed != self.packed:
             self.meta, self.packed = meta, packed
             self._publish(packed)
 
     def follow(self, callback: Callable[[str], object]) -> Callable[[], None]:
-        """Call ``callback`` with the name of each member that may have changed; returns a function that ends this."""
+        """Call ``callback`` with the name of each member that may have changed. Returns a function to unsubscribe."""
         self._followers[callback] = None
         return lambda: self._followers.pop(callback, None)
 
@@ -78,7 +80,7 @@ class Presence:
             try:
                 callback(name)
             except Exception:
-                logger.exception("a follower of the members failed")
+                logger.exception("a callback for changes of members failed")
 
     def before_leave(self, work: Work, *, essential: bool = False) -> Callable[[], None]:
         """Await ``work(deadline)`` before this node leaves a ring; returns a function that cancels this.
@@ -108,3 +110,24 @@ class Presence:
 async def _run(work: Work, deadline: float) -> None:
     with suppress(TimeoutError):
         await until(deadline, work(deadline))
+
+
+async def watch_health(check: Check, interval: float, callback: Callable[[bool], None]) -> None:
+    """Call the user's ``check`` every ``interval`` seconds, and ``callback`` when its result changes.
+
+    If the check raises, or takes longer than ``interval``, the result is False.
+    """
+    before: bool | None = None
+    while True:
+        try:
+            async with asyncio.timeout(interval):
+                answer = check()
+                ready = bool(await answer if isawaitable(answer) else answer)
+        except Exception as error:  # noqa: BLE001 - any error in the user's code means "not ready"
+            ready = False
+            if before is not False:
+                logger.warning("the health check failed: %r", error)
+        if ready != before:
+            before = ready
+            callback(ready)
+        await asyncio.sleep(interval)

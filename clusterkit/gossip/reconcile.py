@@ -5,14 +5,14 @@ from clusterkit.gossip.detection import Detection
 from clusterkit.gossip.events import DialNow, Effects, EndLink, KeepLink, Notify, ReasonChanged, SetVerdict
 from clusterkit.gossip.liveness import events as liveness
 from clusterkit.gossip.members import Member, State, changes
-from clusterkit.gossip.peers import Peers
 from clusterkit.gossip.replication.entry import Rank
 from clusterkit.gossip.replication.state import RingState
+from clusterkit.gossip.sync import Peers
 from clusterkit.gossip.view import MemberView
 
 
 class Reconciler:
-    """Compares how a member is seen before and after a change, and orders what follows from the difference."""
+    """Compares the view of a member before and after a change, and emits the resulting effects."""
 
     def __init__(self, ring: RingState, view: MemberView, peers: Peers, detection: Detection, effects: Effects) -> None:
         self._ring = ring
@@ -22,28 +22,28 @@ class Reconciler:
         self._effects = effects
 
     def reconcile(self, name: str, now: float) -> None:
-        """Look at a name again, and act on what changed."""
+        """Read a member's state again, and act on any change."""
         self._let_refute(name, now)
         has_left = (known := self._view.members.get(name)) is not None and known.state is State.LEFT
         before, after = self._view.update(name, now)
         if name != self._ring.me.name:
             self._follow(name, before, after, now)
-        if not (has_left and after is None):  # users have had `MemberLeft`
+        if not (has_left and after is None):  # users have already received `MemberLeft`
             self._effects.add(*(Notify(event) for event in changes(before, after)))
         if before is not None and after is not None and before.state is after.state and before.why != after.why:
             self._effects.add(ReasonChanged(name))
 
     def _let_refute(self, name: str, now: float) -> None:
-        """Give a linked member that others call down, and that was not suspected here, time to refute."""
+        """Give a linked member time to refute if others declare it down and this node has not suspected it."""
         known = self._view.members.get(name)
-        patience = self._detection.patience
+        timeout = self._detection.answer_timeout
         called_down = known is not None and not known.is_out and self._ring.claim(name).rank is Rank.DOWN
-        if called_down and name in self._peers and self._view.suspect_for(name, now) < patience:
-            self._view.contest(name, now + patience)
+        if called_down and name in self._peers and self._view.suspect_for(name, now) < timeout:
+            self._view.contest(name, now + timeout)
             self._detection.probe(name, 0)
 
     def _follow(self, name: str, before: Member | None, after: Member | None, now: float) -> None:
-        """Have the links and the failure detector follow the members."""
+        """Update the links and the failure detector after a member has changed."""
         if after is None:
             if before is not None:
                 self._drop(name, before, now)
@@ -58,12 +58,13 @@ class Reconciler:
         self._detection.step(liveness.ClaimChanged(name), now)
         if before is None or before.is_out != after.is_out:
             self._effects.add(SetVerdict(name, after.verdict))
-        if before is not None and before.is_out and not after.is_out:  # others on its side may be back too
+        # a network split may have healed for other members too
+        if before is not None and before.is_out and not after.is_out:
             self._effects.add(*(DialNow(other) for other in self._view.down_for(0.0, now) if other not in self._peers))
 
     def _drop(self, name: str, before: Member, now: float) -> None:
         self._detection.step(liveness.Unwatch(name), now)
         has_left = before.state is State.LEFT
-        if not has_left:  # it must learn this before our goodbye, or it would take this node for stopped
+        if not has_left:  # it must learn this before our goodbye, or it would conclude that this node has stopped
             self._effects.send(name, messages.Closed(self._ring.fence(name), self._ring.known(name)))
         self._effects.add_last(EndLink(name, gone=has_left))

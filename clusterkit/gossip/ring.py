@@ -16,8 +16,7 @@ from clusterkit.gossip.events import Insert, Remove, SetMetadata, SetReady, SetW
 from clusterkit.gossip.join import LEAVE_TIMEOUT, JoinedRing
 from clusterkit.gossip.key_owners import KeyMoves, KeyOwners
 from clusterkit.gossip.members import Member, MemberEvent, MemberJoined, RingChanged
-from clusterkit.gossip.metadata import Presence
-from clusterkit.gossip.readiness import Check, watch_health
+from clusterkit.gossip.metadata import Check, Presence, watch_health
 from clusterkit.gossip.ring_events import CALLBACK_EVENTS, RingEvent
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.hashring.nodes import checked_weight
@@ -31,14 +30,14 @@ from clusterkit.runtime import Tasks
 logger = logging.getLogger("clusterkit.ring")
 
 E = TypeVar("E")
-_MESH = 256  # members that a full mesh is made for
+_MESH = 256  # the largest ring that a full mesh is designed for
 
 
 class GossipRing:
     """The ring that a node is in: its members, the owners of keys, and events about both.
 
     Each node has one, as ``node.ring``. Outside a ring it has one member, the node itself, which
-    owns all keys. Reading costs no I/O: the answers are what this node knows and believes now, and
+    owns all keys. Reading costs no I/O: the results reflect this node's current view, and the views of
     members that can reach each other converge within seconds.
 
     Nodes are given as `NodeId`, as ``name``, or as ``name@host:port``.
@@ -51,7 +50,7 @@ class GossipRing:
         self.presence = Presence(self._announce)
         """This node's metadata and readiness, and the services that follow the members."""
         self.state_directory = state_directory
-        """What this node keeps between restarts."""
+        """The directory in which this node keeps state between restarts."""
         self._joined = JoinedRing(kernel, state_directory, self.presence, self._notify, self._refresh)
         self._keys = KeyOwners(self.member)
         self._keys.follow(kernel.id.name)  # outside a ring it owns all keys
@@ -68,20 +67,21 @@ class GossipRing:
 
     @property
     def members(self) -> list[Member]:
-        """All members by name, including this node and members that are down."""
+        """All members, sorted by name, including this node and members that are down."""
         running = self._joined.membership
         return list(running.members.values()) if running is not None else [self._alone()]
 
     @property
     def nodes(self) -> list[NodeId]:
-        """The ids of all members by name."""
+        """The ids of all members, sorted by name."""
         return self._joined.nodes
 
     @property
     def alive(self) -> list[NodeId]:
-        """The ids of the members that this node can reach now, including itself, by name.
+        """The ids of the members that this node can reach now, including itself, sorted by name.
 
-        Use it for `Node.abcast` and the like. Lookups with ``alive=True`` also skip members that are not ready; this list includes them.
+        Use it for `Node.abcast` and similar calls. It includes members that are not ready, which lookups with
+        ``alive=True`` skip.
         """
         return [member.node for member in self.members if self._reaches(member)]
 
@@ -125,10 +125,10 @@ class GossipRing:
         return {member.name: member.weight for member in self.members}
 
     def quorum(self, least: int | None = None) -> bool:
-        """Return whether at least ``least`` members are alive, by default more than half of all.
+        """Return whether at least ``least`` members are alive, by default more than half of all members.
 
-        Members that are down count towards "all" until they are removed. The answer is this node's view:
-        for the seconds of failure detection, both sides of a partition may have a quorum.
+        Members that are down count towards the total until they are removed. The result is only this node's view:
+        during the seconds that failure detection takes, both sides of a network split may see a quorum.
         """
         members = self.members
         alive = sum(not member.is_out for member in members)
@@ -142,9 +142,9 @@ class GossipRing:
     # -- owners of keys
 
     def find(self, key: Key, *, alive: bool = False) -> NodeId:
-        """Return the member that owns a key; with ``alive`` the first in preference order that is up and ready.
+        """Return the member that owns a key. With ``alive``, the first in preference order that is up and ready.
 
-        Raises `EmptyRing` with ``alive`` if no member is.
+        With ``alive``, raises `EmptyRing` if no member is up and ready.
         """
         return self._keys.find(key, alive=alive)
 
@@ -164,7 +164,7 @@ class GossipRing:
 
     @former_arguments(told="callback")
     def on(self, kind: type[E], callback: Callable[[E], object]) -> Callable[[], None]:
-        """Call ``callback`` with each event of a type, at once and in order; returns a function that removes it.
+        """Call ``callback`` with each event of a type, immediately and in order. Returns a function that removes it.
 
         The types: `MemberJoined`, `MemberUp`, `MemberSuspect`, `MemberDown`, `MemberLeft`, `MemberRemoved`,
         `MemberUpdated`, `RingChanged`, `LinkUp`, `LinkDown`, and the error `NameConflict`.
@@ -173,18 +173,19 @@ class GossipRing:
             self._moves.begin()
         return self._listeners.on(kind, callback)
 
-    def events(self, *, most: int = 1_000) -> EventStream[RingEvent]:
+    @former_arguments(most="limit")
+    def events(self, *, limit: int = 1_000) -> EventStream[RingEvent]:
         """Return a stream of all events from now on, for ``async for``.
 
-        If more than ``most`` events wait to be read, the oldest are dropped and the stream yields a `Lagged`.
+        If more than ``limit`` events are unread, the oldest are dropped and the stream yields a `Lagged`.
         """
         self._moves.begin()
-        return self._listeners.stream(LatestEvents(most))
+        return self._listeners.stream(LatestEvents(limit))
 
     def _notify(self, event: MemberEvent | NameConflict) -> None:
         if not isinstance(event, NameConflict):
             if isinstance(event, MemberJoined) and len(self) == _MESH + 1:
-                logger.warning("ring %s has over %d members: more than a full mesh is made for", self.id, _MESH)
+                logger.warning("ring %s has over %d members, more than its full mesh is designed for", self.id, _MESH)
             self._moves.after(event)
             self._follow(event.member.name)
         self._listeners.notify(event)
@@ -194,7 +195,7 @@ class GossipRing:
             self._follow(name)
 
     def _follow(self, name: str) -> None:
-        """Let the owners of keys, and the services, look at a member again."""
+        """Notify the key owners and the services that a member may have changed."""
         self._keys.follow(name)
         self.presence.changed(name)
 
@@ -213,15 +214,15 @@ class GossipRing:
 
         ``seeds`` are ``host:port``, ``name@host:port`` or ``dns+tcp://host:port`` (all addresses of the
         name), or a callable that returns them. Without ``ring_id``, id and seeds come from CLUSTERKIT_RING and
-        CLUSTERKIT_SEEDS. Returns when a member has accepted this node. Without seeds it returns at once: the ring
-        has one member, or those that the state directory knows.
+        CLUSTERKIT_SEEDS. Returns when a member has accepted this node. Without seeds it returns immediately, and the
+        ring consists of this node and any members recorded in the state directory.
 
         With ``wait`` members may start in any order: `join` waits for seeds that are not up yet. With ``alone`` the
         node starts a ring if no seed is up; nodes that do so at the same time end up in one ring.
 
         Raises `JoinTimeout` if no member accepts this node within ``timeout`` seconds, or, without ``wait``, after
         about one second if nothing listens at any seed: the node is then a ring of one, keeps dialling, and may
-        `join` again. Raises `NameConflict` at once if another live member has this node's name. If every seed
+        `join` again. Raises `NameConflict` immediately if another live member has this node's name. If every seed
         refuses permanently, raises `WrongRing`, `VersionMismatch` or `AuthFailed`, and the node is not in a ring.
         Raises `AlreadyInRing` and `ConfigError` before anything has changed.
         """
@@ -236,15 +237,15 @@ class GossipRing:
         await self._joined.meet(node, timeout)
 
     async def leave(self, timeout: float = LEAVE_TIMEOUT) -> None:
-        """Leave the ring: tell every live member, send what is queued, close the links. Does nothing outside a ring.
+        """Leave the ring: notify every live member, send queued messages, and close the links.
 
-        Takes at most ``timeout`` seconds until the members have acknowledged it, as long again for queued messages,
-        and a second to close the links. The node may `join` again afterwards.
+        Waits up to ``timeout`` seconds for the members' acknowledgements, up to ``timeout`` again for queued messages,
+        and a second for the links to close. The node may `join` again afterwards. Does nothing outside a ring.
         """
         await self._joined.leave(timeout)
 
     def end_streams(self) -> None:
-        """End all streams of events, also those that are opened later."""
+        """Close all event streams, including any that are opened later."""
         self._listeners.close()
 
     async def aclose(self, *, leave: bool, deadline: float) -> None:
@@ -266,7 +267,7 @@ class GossipRing:
 
     @property
     def exclusion(self) -> str:
-        """Why this node must not answer for shared state now, for a message; empty if it may."""
+        """Why this node must not serve shared state right now, as text for an error message. Empty if it may."""
         return self._joined.exclusion
 
     @property
@@ -282,7 +283,7 @@ class GossipRing:
 
     @property
     def awaits_seeds(self) -> bool:
-        """Whether a slow seed may still bring further members. Nodes that join together can accept each other first."""
+        """Whether a slow seed may still add members. Nodes that join together can accept each other first."""
         return self._joined.dialer.expects_others(self.nodes)
 
     def last_removed(self, name: str) -> int:
@@ -293,10 +294,10 @@ class GossipRing:
     # -- changes to other members
 
     async def insert(self, *nodes: NodeLike, weight: int | None = None) -> None:
-        """Add nodes to the ring, each as ``name@host:port`` or `NodeId`; a node takes part as soon as it runs.
+        """Add nodes to the ring, each as ``name@host:port`` or `NodeId`. A node takes part as soon as it runs.
 
-        A node that was removed and still runs is invited to join again. A node in another ring, or in
-        none, stays down with that reason. For a node that is already a member only the weight is set. Raises
+        A node that was removed and still runs is invited to join again. A node that is in another ring, or in no ring,
+        is shown as down with that reason. For a node that is already a member, only the weight is set. Raises
         `UsageError` if a member of that name has another address.
         """
         driver = self._joined.check()
@@ -310,13 +311,13 @@ class GossipRing:
             driver.step(Insert(node, weight))
 
     async def remove(self, *nodes: NodeLike) -> None:
-        """Remove members from the ring. A member that runs gets `MemberRemoved` for itself, and stops taking part.
+        """Remove members from the ring. A running member gets `MemberRemoved` for itself, and stops taking part.
 
-        Their replicas of stores are given up: a partition that is left without a quorum continues from what remains, and
-        reports `StoreDataLoss`.
+        Their replicas of stores are abandoned. A partition that is left without a quorum continues from the surviving
+        replicas, and reports `StoreDataLoss`.
 
-        Raises `UnknownNode` if one is not a member, and `UsageError` for this node itself (use `leave`); no
-        member is removed then.
+        Raises `UnknownNode` if one is not a member, and `UsageError` for this node itself (use `leave`). In both cases
+        no member is removed.
         """
         driver = self._joined.check()
         names = list(dict.fromkeys(self._known(node).name for node in nodes))
@@ -339,7 +340,7 @@ class GossipRing:
         """
         await self._joined.check().converged(timeout)
 
-    # -- what this node says of itself
+    # -- this node's readiness and metadata
 
     @property
     def ready(self) -> bool:
@@ -347,15 +348,16 @@ class GossipRing:
         return self.presence.ready
 
     def set_ready(self, ready: bool) -> None:
-        """Tell the members whether this node is ready for work. It is, until this says otherwise."""
+        """Tell the members whether this node is ready for work. A node is ready by default."""
         self.presence.ready = ready
         self._publish(SetReady(ready))
 
     def announce(self, key: str, value: Any) -> None:
-        """Publish a value of this node, which all members read in `Member.meta`; None removes it.
+        """Publish a value for this node, which all members can read in `Member.meta`. None removes it.
 
-        It is published in every ring that this node joins. Keys and values may take 4,096 bytes together, packed.
-        Raises `UsageError` above that, `UnsupportedPayload`, and `ConfigError` for a reserved key.
+        It is published in every ring that this node joins. All keys and values together may take 4,096 bytes when
+        packed. Raises `UsageError` above that size, `UnsupportedPayload` for a value that cannot be sent, and
+        `ConfigError` for a reserved key.
         """
         self.presence.announce(key, value)
 
@@ -363,7 +365,7 @@ class GossipRing:
         self._publish(SetMetadata(packed))
 
     def _publish(self, event: SetReady | SetMetadata) -> None:
-        """Publish something about this node; outside a ring the next `join` does."""
+        """Publish a change of this node. Outside a ring, the next `join` publishes it."""
         if self._joined.membership is not None and self._joined.driver is not None:
             self._joined.driver.step(event)
         self._follow(self._kernel.id.name)

@@ -1,4 +1,4 @@
-"""All events of a ring: its members, its links, and whatever keeps this node out of it."""
+"""All events of a ring: changes of its members and links, and a conflict over this node's name."""
 
 from typing import get_args
 

@@ -38,7 +38,7 @@ from clusterkit.runtime import Tasks, now, rng, until
 
 logger = logging.getLogger("clusterkit.ring")
 
-_REJECTIONS = 3  # failed authentications after which a seed's cookie counts as a different one
+_REJECTIONS = 3  # failed authentications after which the seed is assumed to have a different cookie
 _AGAIN = 1.0  # minimum seconds between two rounds until this node has joined
 _REVIEW_AFTER = 1.2  # seconds after which `join` reports seeds that refuse: nodes that start together meet sooner
 _NOBODY_LISTENS = "Start a seed first, or join with wait=True to wait for one, or with alone=True to start the ring."
@@ -54,11 +54,11 @@ class _CookieDoubt:
         self._left = _REJECTIONS
 
     def accepted(self) -> None:
-        """Be more patient with a seed that has accepted the cookie."""
+        """Allow more failures at a seed that has already accepted the cookie."""
         self._left = 2 * _REJECTIONS
 
     def excuses(self, error: Exception) -> bool:
-        """Return whether an error is a failed authentication that does not prove another cookie yet."""
+        """Return whether an error is a failed authentication that does not yet prove that the cookies differ."""
         if type(error) is not AuthFailed:
             return False
         self._left -= 1
@@ -66,12 +66,12 @@ class _CookieDoubt:
 
 
 class SeedDialer:
-    """Dials the seeds of one ring. ``outbid`` is awaited with a later incarnation of this node that a seed knows."""
+    """Dials the seeds of one ring. ``outbid`` is awaited when a seed knows a later incarnation of this node."""
 
     def __init__(self, kernel: Kernel, outbid: Callable[[int], Awaitable[None]]) -> None:
         self.accepted = asyncio.Event()
         self.news = asyncio.Event()
-        """Set when `joined` should look again: after a failure, or at the end."""
+        """Set when `joined` should check again: after a failure, or when dialling stops."""
         self.failures: dict[str, str] = {}
         self.fatal: JoinError | None = None
         self._kernel = kernel
@@ -85,21 +85,21 @@ class SeedDialer:
         self._outcomes: dict[SeedAddress, OSError | ClusterError | None] = {}  # last errors; None: no error yet
         self._expected: dict[SeedAddress, tuple[str, float]] = {}  # the node that answered, if any, and until when
         self._ended = False
-        self._has_reported = False  # `joined` has ended, so no caller learns of later refusals
+        self._has_reported = False  # `joined` has returned, so no caller learns of later refusals
         self._own_addresses: set[SeedAddress] = set()
 
     @property
     def searching(self) -> bool:
         """Whether a seed is being dialled, or further seeds may be found."""
-        return bool(self._incomplete or self._dialling or any(callable(each) for each in self._sources))
+        return bool(self._incomplete or self._dialling or any(callable(source) for source in self._sources))
 
     @property
     def answering(self) -> list[SeedAddress]:
-        """The seeds whose last dial has succeeded, or has not ended yet."""
+        """The seeds whose last dial has succeeded or is still in progress."""
         return [address for address, error in self._outcomes.items() if error is None]
 
     def expects_others(self, members: Collection[NodeId]) -> bool:
-        """Return whether a seed that is none of these members has answered a moment ago, or may be about to."""
+        """Return whether a seed that is not among these members has just answered, or may be about to."""
         known = {*(node.name for node in members), *((node.host, node.port) for node in members)}
         return any(
             now() < deadline and name not in known and (address.host, address.port) not in known
@@ -117,7 +117,7 @@ class SeedDialer:
 
     @property
     def tried(self) -> str:
-        """What happened at each seed, for people."""
+        """The outcome at each seed, as readable text."""
         return "; ".join(f"{seed}: {why}" for seed, why in self.failures.items()) or "no answer"
 
     async def joined(self, timeout: float, *, alone: bool, wait: bool) -> bool:
@@ -172,12 +172,14 @@ class SeedDialer:
         return (
             bool(outcomes)
             and not self._incomplete
-            and all(isinstance(each, ConnectionRefusedError) for each in outcomes)
+            and all(isinstance(outcome, ConnectionRefusedError) for outcome in outcomes)
         )
 
     def _has_answer(self, *, but: type[JoinError] | tuple[()] = ()) -> bool:
         """Return whether a node answered at a seed, and refused this one for another reason than ``but``."""
-        return any(isinstance(each, JoinError) and not isinstance(each, but) for each in self._outcomes.values())
+        return any(
+            isinstance(outcome, JoinError) and not isinstance(outcome, but) for outcome in self._outcomes.values()
+        )
 
     def add(self, seeds: Seeds, members: Callable[[], Iterable[NodeId]]) -> None:
         """Dial these seeds too, from now on."""
@@ -275,7 +277,7 @@ class SeedDialer:
         return True
 
     async def _failed(self, address: SeedAddress, error: OSError | ClusterError) -> bool:
-        """Record a failure; return whether this address is not to be dialled again."""
+        """Record a failure. Return True if this address must not be dialled again."""
         if isinstance(error, OldIncarnation) and error.known:
             try:
                 await self._outbid(error.known)

@@ -33,7 +33,8 @@ class DirectoryUser(Protocol):
 class StateDirectory:
     """The state directory of one node. Without one, and while another worker holds it, nothing is read or saved.
 
-    A node of a group has ``shared``, and in ``machine_names`` what a setting may call its machine.
+    ``shared`` is set for a node of a group. ``machine_names`` are the names by which a setting may refer to its
+    machine.
     """
 
     def __init__(
@@ -43,8 +44,10 @@ class StateDirectory:
         self.machine_names = machine_names
         self.users: list[DirectoryUser] = []
         self.changing = asyncio.Lock()
-        """Held while this worker takes the directory or lets it go, and during writes that must not meet that. A user holds
-        it to open its file and add itself."""
+        """Held while this worker takes or releases the directory, and during writes that must not overlap with that.
+
+        A `DirectoryUser` holds it while it opens its file and adds itself to ``users``.
+        """
         self.is_leaving = False
         """Whether this worker has told the others that share the directory not to count on it."""
         self._store = store
@@ -58,21 +61,22 @@ class StateDirectory:
             )
 
     def load(self) -> Full | None:
-        """Return the ring's state as an earlier run saved it; raises `StateError` if it cannot be read."""
+        """Return the ring's state as an earlier incarnation saved it; raises `StateError` if it cannot be read."""
         if self._store is None or self._store.saved is None:
             return None
         if self.shared is not None and not self.shared.has_one_user:
-            return None  # it lists workers of this machine that have ended, and would stay in the ring as members that are down
+            # it lists workers of this machine that have exited, which would stay in the ring as down members
+            return None
         try:
             message = unpack(self._store.saved.state)
         except ProtocolError as error:
             raise StateError(f"the ring in {self._store.directory} cannot be read: {error}") from None
         if not isinstance(message, FullState):
-            raise StateError(f"the state in {self._store.directory} is not that of a ring")
+            raise StateError(f"the state in {self._store.directory} is not the state of a ring")
         return message.full
 
     async def draw(self, after: int = 0) -> int:
-        """Return a new incarnation, above ``after`` and all earlier ones; it is saved before anybody learns of it."""
+        """Return a new incarnation, above ``after`` and all earlier ones. It is saved before any peer learns of it."""
         async with self.changing:
             if (store := self._store) is None:
                 return new_incarnation(after)
@@ -133,11 +137,11 @@ class StateDirectory:
                 await in_thread(store.close)
 
     def leave(self) -> bool:
-        """Tell the other workers that this one is leaving. Return whether one of them stays, and will keep the directory."""
+        """Tell the other workers that this one is leaving. Return whether one of them stays to keep the directory."""
         self.is_leaving = True
         return self.shared is not None and self.shared.others_stay()
 
-    # -- for others who keep a file here
+    # -- for services that keep a file here
 
     @property
     def path(self) -> Path | None:
@@ -147,6 +151,6 @@ class StateDirectory:
         return self._store.directory if self._store is not None else None
 
     async def is_latest(self, file: str, opened: int) -> bool:
-        """Return whether another file is no older copy of itself, by how often it was opened; see `StateFile.is_latest`."""
+        """Return whether a file is not an older copy of itself, judged by its open count (`StateFile.is_latest`)."""
         store = self._store
         return store is None or await in_thread(lambda: store.is_latest(file, opened))

@@ -5,30 +5,45 @@ members. As long as they are equal nothing else is sent. If the ring digests dif
 sends its clock (`Pull`) and gets a delta, or the full state where a delta cannot be exact. If
 only the claims differ, the members exchange them and keep the higher ones.
 
-Changes on their way make digests differ for some milliseconds, and a `Pull` would then fetch
+Changes in transit make digests differ for a few milliseconds, and a `Pull` would then fetch
 everything twice. So `PullSchedule` waits until this node's state has been quiet for 50 ms, but at
-most a second. A change that depends on a missing one gets 200 ms for that one to arrive.
+most a second. A change that depends on a missing one waits 200 ms for that one to arrive.
 
-Updates that would grow this node's state beyond its bounds are dropped (`RingState.takes`).
+Updates that would grow this node's state beyond its bounds are dropped (`RingState.accepts`).
 
 A `Pull` carries the whole clock, 19 bytes for each member. Hashes of buckets or a Merkle tree would save
 some 10 KB at 1,000 members, a size that a full mesh does not reach, at the price of a second kind of delta.
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from math import inf
 
 from clusterkit.gossip.members import Member, State
 from clusterkit.gossip.messages import Claims, Digests, FullState, Pull, RingMessage, Update
-from clusterkit.gossip.peers import Peers
 from clusterkit.gossip.replication.entry import Claim
 from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Clock, Delta, Full
 from clusterkit.gossip.replication.state import RingState
 
 _NO_CLAIM = (0, 0, 0, False)
 _QUIET = 0.05  # seconds without a change here, after which a difference is real
-_PATIENCE = 1.0  # seconds after which it is taken as real anyway
+_MAX_WAIT = 1.0  # seconds after which it is taken as real anyway
 _AGAIN = 0.25  # seconds between two pulls from the same member
 _PARKED = 0.2  # seconds that a parked change waits for the one it depends on
+
+
+@dataclass(slots=True)
+class Peer:
+    """The state of anti-entropy with one peer, kept for as long as the link is open."""
+
+    digests: Digests | None = None
+    """The digests that it sent last."""
+    pulled_at: float = -inf
+    """When this node last pulled from it."""
+
+
+Peers = dict[str, Peer]
+"""Peers by name, in the order in which their links opened."""
 
 
 class AntiEntropy:
@@ -86,11 +101,13 @@ class AntiEntropy:
 
     def merge_claims(self, name: str, message: Claims, members: Iterable[str]) -> None:
         """Merge a member's claims, and return higher ones if it asks for them."""
-        for each, claim in message.claims:
-            self._ring.merge_claim(each, claim)
+        for member, claim in message.claims:
+            self._ring.merge_claim(member, claim)
         if message.more:
             theirs = dict(message.claims)
-            higher = [(each, claim) for each, claim in self._claims(members) if claim > theirs.get(each, _NO_CLAIM)]
+            higher = [
+                (member, claim) for member, claim in self._claims(members) if claim > theirs.get(member, _NO_CLAIM)
+            ]
             if higher:
                 self._send(name, Claims(tuple(higher), more=False))
 
@@ -142,21 +159,20 @@ class AntiEntropy:
         if message.digests[1] != self.digests[1]:
             self._send(name, Claims(tuple(self._claims(members)), more=True))
 
-    # -- what happened here
+    # -- local events
 
     def note_change(self, now: float) -> None:
         """Record that this node's state changed."""
         self._schedule.note_change(now)
 
     def forget(self, name: str) -> None:
-        """Record that the link to a peer ended."""
+        """Record that the link to a peer closed."""
         self._schedule.forget(name)
 
 
 class PullSchedule:
     """When to pull, and from which peer.
 
-    >>> from clusterkit.gossip.peers import Peer
     >>> schedule = PullSchedule({"b": Peer(), "c": Peer()})
     >>> schedule.take_turn("b", 10.0), schedule.take_turn("b", 10.1), schedule.take_turn("c", 10.1)
     (True, False, True)
@@ -166,9 +182,8 @@ class PullSchedule:
         self._peers = peers
         self._changed_at = -_QUIET
         self._differs_since: float | None = None
-        self._parked: dict[
-            str, float
-        ] = {}  # not in the table of peers: it is nearly always empty, and read at each step
+        # Kept apart from the table of peers, because it is nearly always empty and is read at each step.
+        self._parked: dict[str, float] = {}
 
     @property
     def next_deadline(self) -> float | None:
@@ -187,11 +202,11 @@ class PullSchedule:
         """Record that a member's digests differ; return whether to pull from it now."""
         if self._differs_since is None:
             self._differs_since = now
-        is_real = now - self._changed_at >= _QUIET or now - self._differs_since >= _PATIENCE
+        is_real = now - self._changed_at >= _QUIET or now - self._differs_since >= _MAX_WAIT
         return is_real and self.take_turn(name, now)
 
     def take_turn(self, name: str, now: float) -> bool:
-        """Count a pull from a peer; return False if the last one is too recent, or its link has ended."""
+        """Count a pull from a peer. Return False if the last one is too recent, or the link has closed."""
         peer = self._peers.get(name)
         if peer is None or now - peer.pulled_at < _AGAIN:
             return False
@@ -203,12 +218,12 @@ class PullSchedule:
         self._parked.setdefault(name, now + _PARKED)
 
     def overdue(self, now: float) -> list[str]:
-        """Take out the members to pull from now."""
+        """Remove and return the members to pull from now."""
         late = [name for name, at in self._parked.items() if at <= now]
         for name in late:
             del self._parked[name]
         return late
 
     def forget(self, name: str) -> None:
-        """Pull nothing from a peer whose link has ended."""
+        """Cancel the pending pull from a peer whose link has closed."""
         self._parked.pop(name, None)

@@ -1,8 +1,8 @@
-"""When a worker takes the state directory that it shares with the other workers of its machine, and when it lets it go.
+"""Decides when a worker takes and releases the state directory that it shares with the other workers of its machine.
 
-Only a file lock decides who holds the directory. The ring merely says when it is worth trying, so a wrong suspicion or a paused
-holder never leads to two holders. A worker that is outside the group's ring is of no use to the others: it does not take the
-directory, and lets it go if another worker is waiting.
+Only a file lock decides who holds the directory. The ring merely indicates when an attempt is worthwhile, so a wrong
+suspicion or a paused holder never leads to two holders. A worker outside the group's ring cannot serve the others. It
+therefore does not take the directory, and releases it if another worker is waiting.
 """
 
 import asyncio
@@ -16,10 +16,8 @@ from clusterkit.runtime import Tasks, now, until
 
 logger = logging.getLogger("clusterkit.ring")
 
-_FIRST_RETRY, _LAST_RETRY = 0.01, 0.5  # seconds: a holder releases its lock shortly after the ring has noticed its end
-_WHILE_LEAVING = (
-    0.1  # seconds between the attempts of a worker that leaves, so that one which stays usually comes first
-)
+_FIRST_RETRY, _LAST_RETRY = 0.01, 0.5  # seconds: a holder's lock is released shortly after the ring notices its exit
+_WHILE_LEAVING = 0.1  # seconds between the attempts of a leaving worker, so that a staying one usually comes first
 
 
 class Takeover:

@@ -1,7 +1,7 @@
 """Periodic upkeep of the ring.
 
-Every 5 seconds a member retires the counts of its earlier boots, forgets old removal records,
-and removes members that have been down too long, if it is configured to.
+Every 5 seconds a member retires the clock entries of its earlier incarnations and forgets old removal records.
+If it is configured to, it also removes members that have been down too long.
 """
 
 from clusterkit.gossip.replication.frames import Change
@@ -38,8 +38,8 @@ class Upkeep:
     def _remove_down_members(self, now: float) -> list[Change]:
         """Remove members that have been down for too long.
 
-        Only the first member by name does this, and only if it reaches more than half of the members: the two sides
-        of a partition never remove each other.
+        Only the first member by name does this, and only if it reaches more than half of the members. The two sides
+        of a network split therefore never remove each other.
         """
         reachable = self._view.reachable()
         decides = reachable[:1] == [self._ring.me.name] and 2 * len(reachable) > len(self._view.members)

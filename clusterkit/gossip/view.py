@@ -17,7 +17,7 @@ _STATES = {Rank.ALIVE: State.ALIVE, Rank.SUSPECT: State.SUSPECT, Rank.DOWN: Stat
 
 
 class _Phase(Enum):
-    """What a name is, if it is not an available member."""
+    """The state of a name that is not an available member."""
 
     SUSPECT = auto()
     DOWN = auto()
@@ -76,19 +76,19 @@ class MemberView:
     # -- members that only others believe down
 
     def contest(self, name: str, until: float) -> None:
-        """Show a member that others declared down as suspect until then, so that it can refute.
+        """Show a member that others declared down as suspect until the time ``until``, so that it can refute.
 
-        When a partition heals, each side declares the other down; without this, calls over links that never failed
-        would end.
+        When a network split heals, each side declares the other down. Without this delay, calls would fail on links
+        that never broke.
         """
         self._contested[name] = until
 
     def concede(self, name: str) -> bool:
-        """Contest a verdict no longer; return whether it was contested."""
+        """Stop contesting a verdict. Return whether it was contested."""
         return self._contested.pop(name, None) is not None
 
     def concede_overdue(self, now: float) -> list[str]:
-        """Take out the names that have had enough time to refute."""
+        """Remove and return the names that have had enough time to refute."""
         overdue = [name for name, until in self._contested.items() if until <= now]
         for name in overdue:
             del self._contested[name]
@@ -111,11 +111,11 @@ class MemberView:
         return now - since if phase is _Phase.SUSPECT else 0.0
 
     def down_for(self, duration: float, now: float) -> list[str]:
-        """Return the members that have been down for that many seconds, the first that went down first."""
+        """Return the members that have been down for that many seconds, in the order in which they went down."""
         return self._in_phase(_Phase.DOWN, duration, now)
 
     def take_gone_for(self, duration: float, now: float) -> list[str]:
-        """Take out the names that have been out of the ring for that many seconds."""
+        """Remove and return the names that have been out of the ring for that many seconds."""
         gone = self._in_phase(_Phase.GONE, duration, now)
         for name in gone:
             del self._since[name]

@@ -6,7 +6,7 @@
 
     clusterkit.metrics.serve(node, port=9400)                   # http://127.0.0.1:9400/metrics, until the node closes
     app.mount("/metrics", clusterkit.metrics.app(node))         # any ASGI application
-    REGISTRY.register(clusterkit.metrics.NodeCollector(node))   # beside your own metrics
+    REGISTRY.register(clusterkit.metrics.NodeCollector(node))   # alongside your own metrics
 
 It needs the extra ``metrics``. docs/telemetry.md lists the metrics; dashboard.json in this folder shows them in Grafana.
 """

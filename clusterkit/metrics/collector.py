@@ -1,7 +1,7 @@
 """`NodeCollector`: the metrics of nodes for a registry of prometheus-client.
 
-A registry is read from any thread, and a node only on its event loop. So the loop is asked, and a blocked loop gives
-``clusterkit_node_up`` 0 and nothing else.
+A registry may be read from any thread, but a node only on its event loop. So the collector submits the read to that
+loop. If the loop is blocked, the only result is ``clusterkit_node_up`` with the value 0.
 """
 
 import asyncio
@@ -24,12 +24,12 @@ except ModuleNotFoundError as error:
     ) from None
 
 Reading = Mapping[str, list[Sample]]
-"""What `clusterkit.admin.metrics.Metrics.read` returns."""
+"""The type that `clusterkit.admin.metrics.Metrics.read` returns."""
 
 SILENT: Reading = {"clusterkit_node_up": [[0]]}
 """The reading of a node that does not answer."""
 
-PATIENCE = 2.0
+READ_TIMEOUT = 2.0
 """The seconds that a node has to answer."""
 
 _FAMILIES = {"gauge": GaugeMetricFamily, "counter": CounterMetricFamily, "histogram": HistogramMetricFamily}
@@ -53,7 +53,7 @@ class NodeCollector:
         return [node for node in found if node is not None and is_open(node)]
 
     def describe(self) -> list[Any]:
-        """Return the metrics without values: a registry asks for them before the node is open."""
+        """Return the metrics without values, because a registry asks for them before the node is open."""
         return to_families({})
 
     def collect(self) -> list[Any]:
@@ -75,12 +75,12 @@ def _read(node: Node) -> Reading:
         if _is_running(node.kernel.loop):
             return metrics_of(node).read()
         return _ask(node)
-    except (CancelledError, UsageError):  # the node closes
+    except (CancelledError, UsageError):  # the node is closing
         return {}
 
 
 def _is_running(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether this is the thread of a loop."""
+    """Return whether the loop runs in the current thread."""
     try:
         return asyncio.get_running_loop() is loop
     except RuntimeError:
@@ -88,7 +88,7 @@ def _is_running(loop: asyncio.AbstractEventLoop) -> bool:
 
 
 def _ask(node: Node) -> Reading:
-    """Let the loop of a node read it, and wait for that."""
+    """Read a node on its event loop, and wait for the result."""
 
     async def read() -> Reading:
         return metrics_of(node).read()
@@ -97,14 +97,14 @@ def _ask(node: Node) -> Reading:
         return {}
     answer = asyncio.run_coroutine_threadsafe(read(), node.kernel.loop)
     try:
-        return answer.result(PATIENCE)
+        return answer.result(READ_TIMEOUT)
     except TimeoutError:
         answer.cancel()
         return SILENT
 
 
 def to_families(readings: Mapping[str, Reading]) -> list[Any]:
-    """Return the metrics as those of prometheus-client, from readings by the name of the node."""
+    """Convert readings, keyed by node name, to metric families of prometheus-client."""
     return [_to_family(metric, readings) for metric in METRICS]
 
 

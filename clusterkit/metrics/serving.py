@@ -21,7 +21,7 @@ from clusterkit.core.identity import format_host_port
 from clusterkit.errors import ConfigError, ListenError, NoSuchMethod, UsageError
 from clusterkit.forks import keep_from_children
 from clusterkit.kernel.inbound import COMMAND_SERVER
-from clusterkit.metrics.collector import PATIENCE, SILENT, NodeCollector, Reading, is_open, to_families
+from clusterkit.metrics.collector import READ_TIMEOUT, SILENT, NodeCollector, Reading, is_open, to_families
 from clusterkit.node import Node
 from clusterkit.runtime import Daemon, in_thread, machine_time, uninterrupted
 
@@ -32,7 +32,7 @@ Scope = MutableMapping[str, Any]
 _PAUSE = 0.5  # seconds between checks whether to stop, on systems where nothing wakes the thread
 _MAX_CLIENTS = 16  # served simultaneously
 _SLOWEST = 5.0  # seconds for a client to send its whole request, and to read each part of the answer
-_CROWDED = 0.1  # seconds for the request while other clients wait for a place
+_CROWDED = 0.1  # seconds for the request while other clients wait for a slot
 
 
 # -- a port of its own
@@ -47,7 +47,7 @@ def serve(*nodes: Node, port: int, host: str = "127.0.0.1") -> "Endpoint":
     if type(port) is not int or not 0 <= port <= 0xFFFF:
         raise ConfigError(f"port is {port!r}: it must be an int from 0 to 65535")
     if not nodes or not all(map(is_open, nodes)):
-        raise UsageError("serve takes open nodes: call it inside of `async with node:`")
+        raise UsageError("serve() needs open nodes: call it inside `async with node:`")
     nodes[0].kernel.check_loop()
     endpoint = Endpoint(_registry(NodeCollector(*nodes)), host, port)
     nodes[0].spawn(MetricsServer(endpoint))
@@ -69,12 +69,12 @@ class Endpoint:
         except OSError as error:
             reason = error.strerror or error
             if error.errno == EADDRINUSE:
-                reason = f"{reason}. Another worker? clusterkit.metrics.app(workers=True) answers for all"
+                reason = f"{reason}. With several workers, use clusterkit.metrics.app(workers=True) to serve them all"
             raise ListenError(f"cannot serve metrics on {format_host_port(host, port)}: {reason}") from None
         keep_from_children(self._server)
         self._server.set_app(make_wsgi_app(registry))
         self.port: int = self._server.server_port
-        """The bound port, also if port 0 was requested."""
+        """The bound port, even if port 0 was requested."""
         self.url = f"http://{format_host_port(host, self.port)}/metrics"
         self._thread = Daemon(f"clusterkit/metrics/{self.port}", self._serve)
 
@@ -97,7 +97,7 @@ class Endpoint:
 
 
 class _Server(ThreadingMixIn, WSGIServer):
-    """Answers a few clients at once, so that one that sends nothing delays no other, and many start no more threads."""
+    """Serves a limited number of clients concurrently: a silent client delays no other, and threads stay bounded."""
 
     timeout = _PAUSE
     daemon_threads = True
@@ -117,7 +117,7 @@ class _Server(ThreadingMixIn, WSGIServer):
         self.setup_environ()
 
     def get_request(self) -> tuple[socket.socket, Any]:
-        """Accept a connection. Without a free descriptor, pause: the port stays readable, so the thread would spin."""
+        """Accept a connection. If no descriptor is free, pause, because the thread would spin on the readable port."""
         try:
             return super().get_request()
         except OSError as error:
@@ -127,7 +127,7 @@ class _Server(ThreadingMixIn, WSGIServer):
             raise
 
     def process_request(self, request: Any, client_address: Any) -> None:
-        """Answer in a thread. Wait for a place first, which a client that sends no request must give up."""
+        """Answer in a thread. First wait for a free slot, dropping clients that send no request."""
         with self._changed:
             while len(self._clients) >= _MAX_CLIENTS:
                 self.drop_slow(_CROWDED)
@@ -137,7 +137,7 @@ class _Server(ThreadingMixIn, WSGIServer):
         super().process_request(request, client_address)
 
     def shutdown_request(self, request: Any) -> None:
-        """Give the place back, and close the connection."""
+        """Release the slot, and close the connection."""
         with self._changed:
             self._clients.discard(request)
             self._reading.pop(request, None)
@@ -145,7 +145,7 @@ class _Server(ThreadingMixIn, WSGIServer):
         super().shutdown_request(request)
 
     def drop_slow(self, timeout: float) -> None:
-        """End the connections whose request is still incomplete after ``timeout`` seconds."""
+        """Close the connections whose request is still incomplete after ``timeout`` seconds."""
         with self._changed:
             for request in [request for request, since in self._reading.items() if machine_time() >= since + timeout]:
                 del self._reading[request]
@@ -189,19 +189,19 @@ class MetricsServer(GenServer):
 
 
 def app(node: Node | Callable[[], Node | None] | None = None, *, workers: bool = False) -> "MetricsApp":
-    """Return an ASGI application that serves the metrics of a node: ``app.mount("/metrics", clusterkit.metrics.app())``.
+    """Return an ASGI application that serves a node's metrics: ``app.mount("/metrics", clusterkit.metrics.app())``.
 
-    Without a node it takes ``app.state.node``, where `clusterkit.web.lifespan` puts it. A function returns the node, or None
-    while there is none; then the answer is 503.
+    Without ``node``, it uses ``app.state.node``, which `clusterkit.web.lifespan` sets. ``node`` may also be a function
+    that returns the node, or None while there is none. Without an open node, the response is a 503.
 
-    Behind a server with several workers a request reaches any one of them. With ``workers=True`` it answers for all members
-    of its ring on this machine.
+    On a server with several workers, a request may reach any of them. With ``workers=True``, each worker reports
+    the metrics of all members of its ring on this machine.
     """
     return MetricsApp(node, workers=workers)
 
 
 class MetricsApp:
-    """The application: an object, because frameworks take a function for a handler of their own kind."""
+    """The ASGI application. It is an object, because frameworks would treat a function as an ordinary handler."""
 
     def __init__(self, node: Node | Callable[[], Node | None] | None, *, workers: bool) -> None:
         self._node = node
@@ -231,7 +231,7 @@ class MetricsApp:
 
 
 class _Collected:
-    """Readings, as a registry takes them."""
+    """Presents finished readings as a collector for a registry."""
 
     def __init__(self, readings: Mapping[str, Reading]) -> None:
         self._readings = readings
@@ -242,12 +242,12 @@ class _Collected:
 
 
 async def _read_neighbours(node: Node) -> dict[str, Reading]:
-    """Read the other members on this machine. Those of a release without metrics are left out."""
-    members = [each.node for each in node.ring.members if each.node.host == node.id.host and not each.is_out]
-    others = [each for each in members if each.name != node.id.name]
+    """Read the other members on this machine. Members that run a release without metrics are skipped."""
+    members = [member.node for member in node.ring.members if member.node.host == node.id.host and not member.is_out]
+    others = [peer for peer in members if peer.name != node.id.name]
     replies = await to_many(
-        [(each, partial(node.ref, GenServer, COMMAND_SERVER, on=each)) for each in others],
-        lambda ref: ref.with_(timeout=PATIENCE).call("metrics"),
+        [(peer, partial(node.ref, GenServer, COMMAND_SERVER, on=peer)) for peer in others],
+        lambda ref: ref.with_(timeout=READ_TIMEOUT).call("metrics"),
     )
-    silent = [each for each, error in replies.failed.items() if not isinstance(error, NoSuchMethod)]
-    return {each.name: reading for each, reading in replies.ok.items()} | {each.name: SILENT for each in silent}
+    silent = [peer for peer, error in replies.failed.items() if not isinstance(error, NoSuchMethod)]
+    return {peer.name: reading for peer, reading in replies.ok.items()} | {peer.name: SILENT for peer in silent}

@@ -7,7 +7,7 @@ one slow reader.
 Rules:
 
 - A service is online while its node is up and ready and the service is healthy.
-- The events of one service of one run of a node alternate: `ServiceOnline`, `ServiceOffline`, `ServiceOnline` ... A
+- The events of one service of one incarnation alternate: `ServiceOnline`, `ServiceOffline`, `ServiceOnline` ... A
   `ServiceChanged` comes only while the service is online.
 - Announcements of other nodes are not trusted: malformed entries are left out, and never raise.
 """
@@ -28,15 +28,15 @@ from clusterkit.wire.message_types import type_of
 from clusterkit.wire.payload import decode, encode
 
 META_KEY = "clusterkit.services"
-MOST_NAME = 64  # bytes of a module or resource
-MOST_REQUIRED = 256  # of one service
-_MOST_SERVICES = 512  # more do not fit into the metadata of a node
+MAX_NAME = 64  # bytes of a module or resource
+MAX_REQUIRED = 256  # of one service
+_MAX_SERVICES = 512  # more do not fit into the metadata of a node
 _NOTHING: Mapping[str, Any] = MappingProxyType({})
 
 Service = tuple[str, str]
 """Module and resource, which identify a service on its node."""
 Place = tuple[str, str, str]
-"""The name of a node, module and resource: the order of all lists."""
+"""Node name, module and resource. All lists of offers are sorted by this key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,13 +65,13 @@ class Offer:
 
     @property
     def place(self) -> Place:
-        """Name of the node, module and resource, in the order of all lists."""
+        """Node name, module and resource: the sort key of all lists of offers."""
         return self.peer.name, self.module, self.resource
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceOnline:
-    """A service can be used: it was registered, became healthy, or its node came or is back."""
+    """A service can be used: it was registered, it became healthy, or its node joined or came back."""
 
     offer: Offer
 
@@ -109,7 +109,7 @@ class ServiceNode:
     unmet: tuple[str, ...]
 
 
-# -- arguments of users
+# -- checking arguments
 
 
 def check_text(text: Any, what: str) -> str:
@@ -117,17 +117,17 @@ def check_text(text: Any, what: str) -> str:
     if not isinstance(text, str):
         raise ConfigError(f"{what} must be a str, not {type(text).__name__}: {text!r}")
     if not _is_text(text):
-        raise ConfigError(f"{what} {text!r}: it needs 1 to {MOST_NAME} bytes of printable text")
+        raise ConfigError(f"invalid {what} {text!r}: it must be 1 to {MAX_NAME} bytes of printable text")
     return text
 
 
 def check_requirements(requirements: Iterable[str]) -> tuple[str, ...]:
     """Return the requirements without duplicates, in order; raises `ConfigError`."""
     if isinstance(requirements, str | bytes) or not isinstance(requirements, Iterable):
-        raise ConfigError(f"requirements is a list of resources, as [{requirements!r}], not {requirements!r}")
-    checked = tuple(dict.fromkeys(check_text(each, "requirement") for each in requirements))
-    if len(checked) > MOST_REQUIRED:
-        raise ConfigError(f"{len(checked)} requirements of one service: the maximum is {MOST_REQUIRED}")
+        raise ConfigError(f"requirements must be a list of resources, such as [{requirements!r}], not {requirements!r}")
+    checked = tuple(dict.fromkeys(check_text(resource, "requirement") for resource in requirements))
+    if len(checked) > MAX_REQUIRED:
+        raise ConfigError(f"the service has {len(checked)} requirements, but the maximum is {MAX_REQUIRED}")
     return checked
 
 
@@ -137,11 +137,11 @@ def check_meta(meta: Mapping[str, Any] | None) -> dict[str, Any]:
     Messages are refused, because a node that does not know their type could not read any metadata of this one.
     """
     if meta is not None and not isinstance(meta, Mapping):
-        raise ConfigError(f"meta is a mapping of names to values, not {meta!r}")
+        raise ConfigError(f"meta must be a mapping of names to values, not {meta!r}")
     plain = dict(meta or {})
     packed = encode(plain, "meta")
     if _has_message(plain):
-        raise UnsupportedPayload("meta has a message in it: what is announced is plain values", path="meta")
+        raise UnsupportedPayload("meta contains a message class: only plain values can be announced", path="meta")
     read: dict[str, Any] = decode(packed, "meta")
     return read
 
@@ -155,7 +155,7 @@ def _has_message(value: Any) -> bool:
 
 
 def _is_text(text: str) -> bool:
-    return text.isprintable() and 0 < len(text.encode()) <= MOST_NAME
+    return text.isprintable() and 0 < len(text.encode()) <= MAX_NAME
 
 
 # -- announcements
@@ -168,8 +168,8 @@ def pack(offers: Iterable[Offer]) -> list[list[Any]]:
     [['gate-1', 'gate', ['data'], {'zone': 'x'}, True]]
     """
     return [
-        [each.module, each.resource, list(each.requirements), dict(each.meta), each.healthy]
-        for each in sorted(offers, key=lambda each: each.place)
+        [offer.module, offer.resource, list(offer.requirements), dict(offer.meta), offer.healthy]
+        for offer in sorted(offers, key=lambda offer: offer.place)
     ]
 
 
@@ -178,8 +178,8 @@ def unpack(announced: object, peer: NodeId) -> list[Offer]:
     if type(announced) is not list:
         return []
     read: dict[Service, Offer] = {}
-    for each in announced[:_MOST_SERVICES]:
-        if type(each) is list and (offer := _unpack(each, peer)) is not None:
+    for fields in announced[:_MAX_SERVICES]:
+        if type(fields) is list and (offer := _unpack(fields, peer)) is not None:
             read.setdefault(offer.service, offer)
     return [offer for _, offer in sorted(read.items())]
 
@@ -187,9 +187,9 @@ def unpack(announced: object, peer: NodeId) -> list[Offer]:
 def _unpack(fields: list[Any], peer: NodeId) -> Offer | None:
     match fields:  # a later version may send more of them
         case [str(module), str(resource), list(required), dict(meta), bool(healthy), *_]:
-            texts = [module, resource, *required[:MOST_REQUIRED]]
-            if all(isinstance(each, str) and _is_text(each) for each in texts) and _has_names(meta):
-                return Offer(peer, module, resource, tuple(texts[2:]), meta, healthy)
+            names = [module, resource, *required[:MAX_REQUIRED]]
+            if all(isinstance(name, str) and _is_text(name) for name in names) and _has_names(meta):
+                return Offer(peer, module, resource, tuple(names[2:]), meta, healthy)
     return None
 
 
@@ -218,16 +218,16 @@ class Catalogue:
         self._resources: dict[str, SortedDict[Place, Offer]] = {}
 
     def look(self, name: str, member: Member | None, gone: str = "") -> list[ServiceEvent]:
-        """Compare a member with its last view, and return the events. O(its services).
+        """Compare a member with its previous state, and return the events. O(its services).
 
-        ``gone`` is the reason if there is no such member any more. The events are sorted by module and resource, those
-        of offline services first.
+        ``gone`` is the reason to report if the member no longer exists. `ServiceOffline` events come first, and each
+        group is sorted by module and resource.
         """
         before = self._nodes.get(name, {})
         announced = {} if member is None else {offer.service: offer for offer in offers_of(member)}
         usable = member is not None and member.available
         after = {service: offer for service, offer in announced.items() if usable and offer.healthy}
-        ended = (offer for service, offer in before.items() if not _goes_on(offer, after.get(service)))
+        ended = (offer for service, offer in before.items() if not _same_incarnation(offer, after.get(service)))
         over = [
             ServiceOffline(offer, _why(offer, member, gone, announced=offer.service in announced)) for offer in ended
         ]
@@ -262,19 +262,19 @@ class Catalogue:
         return sorted(found, key=lambda offer: offer.place)
 
     def lacking(self, resources: Iterable[str]) -> tuple[str, ...]:
-        """Return those of ``resources`` that no member offers, in their order."""
+        """Return the ``resources`` that no member offers, in their given order."""
         return tuple(resource for resource in resources if resource not in self._resources)
 
 
-def _goes_on(before: Offer | None, after: Offer | None) -> bool:
-    """Return whether both are from the same run of the node."""
+def _same_incarnation(before: Offer | None, after: Offer | None) -> bool:
+    """Return whether both offers come from the same incarnation of the node."""
     return before is not None and after is not None and before.peer == after.peer
 
 
 def _begun(before: dict[Service, Offer], after: dict[Service, Offer]) -> Iterator[ServiceEvent]:
     for service, offer in after.items():
         was = before.get(service)
-        if not _goes_on(was, offer):
+        if not _same_incarnation(was, offer):
             yield ServiceOnline(offer)
         elif was != offer:
             yield ServiceChanged(offer)
@@ -299,11 +299,11 @@ def _why(offer: Offer, member: Member | None, gone: str, *, announced: bool) -> 
 
 
 class _Behind:
-    """The differences between the services of one node and what the reader knows of them."""
+    """The differences between the services of one node and the reader's view of them."""
 
     def __init__(self) -> None:
         self.over: OrderedDict[Place, str] = OrderedDict()
-        """Services that the reader believes online and that have ended, also in an earlier run of the node; and why."""
+        """Services that the reader believes online but that have gone offline, with the reason."""
         self.now: OrderedDict[Place, Offer] = OrderedDict()
         """Services that are online, and that the reader does not know, or knows in an earlier state."""
 
@@ -324,16 +324,17 @@ class _Behind:
 class Backlog:
     """The unread events of one reader, beginning with a `ServiceOnline` for each service that is online now.
 
-    Past ``most`` events they are merged: the reader gets a `Lagged` with their number, and then, node by node, one event
-    for each service that differs from what it knows. So a backlog holds at most ``most`` events and two for each service,
-    and online and offline still alternate: an earlier run of a node is over before a later one begins.
+    Beyond ``limit`` events, they are merged: the reader gets a `Lagged` with their number, and then, node by node, one
+    event for each service that differs from the reader's view. A backlog therefore holds at most ``limit`` events plus
+    two per service. Online and offline events still alternate: an earlier incarnation goes offline before a later one
+    appears.
     """
 
-    def __init__(self, present: Iterable[Offer], most: int) -> None:
+    def __init__(self, present: Iterable[Offer], limit: int) -> None:
         self._known: dict[Place, Offer] = {}  # the services as the reader knows them
         self._behind: OrderedDict[str, _Behind] = OrderedDict()
-        self._waiting: deque[ServiceEvent] = deque()  # of nodes that are not in the above
-        self._most = check_bound(most)
+        self._waiting: deque[ServiceEvent] = deque()  # events of nodes that are not in `_behind`
+        self._limit = check_bound(limit)
         self._missed = 0
         for offer in present:
             self._merge(ServiceOnline(offer))
@@ -342,12 +343,12 @@ class Backlog:
         """Add an event."""
         if event.offer.peer.name in self._behind:
             self._merge(event)
-        elif len(self._waiting) < self._most:
+        elif len(self._waiting) < self._limit:
             self._waiting.append(event)
         else:
             self._missed += len(self._waiting) + 1
-            for each in (*self._waiting, event):
-                self._merge(each)
+            for unread in (*self._waiting, event):
+                self._merge(unread)
             self._waiting.clear()
 
     def _merge(self, event: ServiceEvent) -> None:
@@ -361,7 +362,7 @@ class Backlog:
             del self._behind[name]
 
     def take(self) -> ServiceEvent | Lagged | None:
-        """Remove and return the next event; None when the reader has read all."""
+        """Remove and return the next event, or None if there is none."""
         if self._missed:
             missed, self._missed = self._missed, 0
             return Lagged(missed)

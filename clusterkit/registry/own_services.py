@@ -1,6 +1,6 @@
 """The services of this node: registers them, checks their health, and announces them to all members.
 
-A service is *withheld*, and not announced, from the end of its actor until another actor of that name has started.
+A service is *withheld* (not announced) from the moment its actor stops until another actor of that name has started.
 """
 
 import asyncio
@@ -10,8 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from clusterkit.errors import ConfigError, UsageError
-from clusterkit.gossip.metadata import Presence
-from clusterkit.gossip.readiness import Check, watch_health
+from clusterkit.gossip.metadata import Check, Presence, watch_health
 from clusterkit.kernel.events import ActorStopped
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.registry.offers import META_KEY, Offer, Service, check_meta, check_requirements, check_text, pack
@@ -26,7 +25,7 @@ class OwnService:
     def __init__(self, offer: Offer) -> None:
         self.offer = offer
         self.check: asyncio.Task[None] | None = None
-        self.has_ended = False  # whether its actor has ended at least once
+        self.has_ended = False  # whether its actor has stopped at least once
         self.is_withheld = False  # not announced, because no actor would answer
 
     def end_check(self) -> None:
@@ -145,22 +144,22 @@ class OwnServices:
         await asyncio.wait((first, check), return_when=asyncio.FIRST_COMPLETED)
         self.check_open()
         if not first.done():
-            raise UsageError(f"the {name} ended before it answered")
+            raise UsageError(f"the check of the {name} stopped before it returned a result")
 
     async def deregister(self, module: str | Registration, resource: str | None = None) -> None:
         """See `clusterkit.registry.services.Services.deregister`."""
         if isinstance(module, Registration):
             await module.deregister()
             return
-        services = [each for each in self._services if each[0] == module and resource in (None, each[1])]
+        services = [key for key in self._services if key[0] == module and resource in (None, key[1])]
         if not services and not self.closed:
             what = f"{module!r}" if resource is None else f"{module!r} of {resource!r}"
             raise UsageError(f"node {self._kernel.id.name} has no service {what} registered")
         self._withdraw([self._services[service] for service in services])
 
     def _withdraw(self, gone: list[OwnService]) -> None:
-        """Withdraw those of ``gone`` that are still registered."""
-        found = {each.offer.service for each in gone if self._services.get(each.offer.service) is each}
+        """Withdraw the services in ``gone`` that are still registered."""
+        found = {own.offer.service for own in gone if self._services.get(own.offer.service) is own}
         for service in found:
             self._services[service].end_check()
         if found and not self.closed:
@@ -182,7 +181,9 @@ class OwnServices:
         """Replace the services of this node, and announce them. If it raises, nothing is changed."""
         before, self._services = self._services, own
         try:
-            self._presence.put(META_KEY, pack(each.offer for each in own.values() if not each.is_withheld) or None)
+            self._presence.put(
+                META_KEY, pack(service.offer for service in own.values() if not service.is_withheld) or None
+            )
         except BaseException:
             self._services = before
             raise
@@ -191,13 +192,13 @@ class OwnServices:
     def check_open(self) -> None:
         """Raise `UsageError` if the node is closing, or runs on another loop."""
         if self.closed:
-            raise UsageError(f"node {self._kernel.id.name} is closing: its services have ended")
+            raise UsageError(f"node {self._kernel.id.name} is closing: its services have been withdrawn")
         self._kernel.check_loop()
 
     # -- the actors of these services
 
     def _actor_stopped(self, event: ActorStopped) -> None:
-        """Withhold the services of an actor that has ended, unless another actor already has its name."""
+        """Withhold the services of an actor that has stopped, unless another actor already has its name."""
         if self.closed:
             return
         for own in self._services.values():
@@ -235,12 +236,12 @@ class OwnServices:
                 own.is_withheld = not withheld
             logger.error("%s cannot be offered again: %s", ", ".join(repr(own.offer.module) for own in services), error)
 
-    # -- the end
+    # -- closing
 
     async def aclose(self) -> None:
-        """Announce that no service of this node can be used any more, and end the health checks."""
+        """Announce that this node's services can no longer be used, and stop the health checks."""
         self.closed = True
         if self._services:
-            closing = [replace(each.offer, healthy=False) for each in self._services.values() if not each.is_withheld]
+            closing = [replace(own.offer, healthy=False) for own in self._services.values() if not own.is_withheld]
             self._presence.put(META_KEY, pack(closing) or None)
         await self._tasks.aclose()

@@ -1,7 +1,7 @@
 """The service registry, ``node.services``: which node of the ring offers which service.
 
-Each node announces its own services in its ring entry, and reads those of all others. There is no central registry, and
-a look-up sends nothing. `clusterkit.registry.offers` makes the decisions; docs/registry.md has the guarantees.
+Each node announces its own services in its ring entry, and reads the services of all other nodes. There is no central
+registry, and a lookup sends no message. `clusterkit.registry.offers` has the logic; docs/registry.md has the guarantees.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError, NoOffer, OfferTimeout, UnknownNode
 from clusterkit.gossip.discovery import name_of
 from clusterkit.gossip.members import Member
-from clusterkit.gossip.readiness import Check
+from clusterkit.gossip.metadata import Check
 from clusterkit.hashring.tokens import Key
 from clusterkit.kernel.listeners import EventStream, Listeners
 from clusterkit.moved import former_arguments
@@ -41,7 +41,7 @@ logger = logging.getLogger("clusterkit.services")
 E = TypeVar("E")
 Pick = Literal["random", "ring", "least"]
 ServiceStream = EventStream[ServiceEvent]
-"""What `Services.watch` returns."""
+"""The type that `Services.watch` returns."""
 
 
 class Services:
@@ -74,15 +74,15 @@ class Services:
         *,
         interval: float = 1.0,
     ) -> Registration:
-        """Offer a resource to all members: ``module`` is the name of the actor to call for it.
+        """Offer a resource to all members. ``module`` is the name of the actor to call for it.
 
-        ``requirements`` are the resources that the service needs itself. ``health`` is called before the service is
-        announced, and then every ``interval`` seconds; if it raises or takes longer than that, the service is not
-        healthy. Registering the same module and resource again replaces the service. Outside a ring it is announced at
-        the next join.
+        ``requirements`` are the resources that the service itself needs. ``health`` is called before the service is
+        announced, and then every ``interval`` seconds. If it raises or takes longer than that, the service is not
+        healthy. Registering the same module and resource again replaces the service. Outside a ring, the service is
+        announced at the next join.
 
-        Raises `ConfigError` for invalid names, `UnsupportedPayload` for ``meta``, `UsageError` if all metadata of this
-        node takes more than 4,096 bytes; then nothing is changed.
+        Raises `ConfigError` for invalid names, `UnsupportedPayload` for an invalid ``meta``, and `UsageError` if this
+        node's metadata would exceed 4,096 bytes in total. Nothing is changed in these cases.
         """
         return await self._own.register(module, resource, requirements, meta, health, interval=interval)
 
@@ -100,16 +100,16 @@ class Services:
     # -- the services of all nodes
 
     def _member(self, name: str) -> Member | None:
-        """Return a member. Of itself this node knows the state, whatever the ring says."""
+        """Return a member. For this node, use its local state instead of the ring's view."""
         if name == self._kernel.id.name:
             return Member(self._kernel.id, ready=self._ring.ready, meta=self._ring.presence.meta)
         return self._ring.member(name)
 
     def _own_changed(self) -> None:
-        self._look(self._kernel.id.name)  # at once: the ring may report the change later
+        self._look(self._kernel.id.name)  # immediately, because the ring may report the change later
 
     def _look(self, name: str) -> None:
-        """Report what has changed at a member since the last look. May be called at any time."""
+        """Report the changes of a member since the last call. May be called at any time."""
         gone = "left or removed" if self._ring.id else "this node is out of the ring"
         events = self._catalogue.look(name, self._member(name), gone)
         if not events:
@@ -168,10 +168,12 @@ class Services:
         """
         check_text(resource, "resource")
         if (pick == "ring") != (key is not None):
-            raise ConfigError(f"pick is {pick!r} and key is {key!r}: a key goes with pick='ring', and only with that")
+            raise ConfigError(
+                f"pick is {pick!r} and key is {key!r}: pick='ring' needs a key, and no other pick takes one"
+            )
         offers = self.offers(resource)
         if not offers:
-            raise NoOffer(f"no node that is up offers {resource!r}, as {self._kernel.id.name} sees it", (resource,))
+            raise NoOffer(f"node {self._kernel.id.name} knows no running node that offers {resource!r}", (resource,))
         if pick == "random":
             chosen = self._rng.choice(offers)
         elif key is not None:
@@ -179,7 +181,7 @@ class Services:
         elif pick == "least":
             chosen = min(offers, key=lambda offer: (self._load(offer), self._resolved.get(offer.place, 0)))
         else:
-            raise ConfigError(f"pick is {pick!r}: it is 'random', 'ring' or 'least'")
+            raise ConfigError(f"pick is {pick!r}: it must be 'random', 'ring' or 'least'")
         self._resolved[chosen.place] = next(self._turns)
         return chosen
 
@@ -192,7 +194,7 @@ class Services:
             for node in self._ring.range(key, n):
                 if node.name in first:
                     return first[node.name]
-        return offers[0]  # of the only member, or of this node while it leaves the ring
+        return offers[0]  # this node is the only member, or is leaving the ring
 
     def _load(self, offer: Offer) -> int:
         """Return the number of calls that wait for the node of a service."""
@@ -206,7 +208,7 @@ class Services:
     # -- changes
 
     async def wait_for(self, *resources: str, timeout: float = 30.0) -> dict[str, list[Offer]]:
-        """Wait until each resource is offered; without names, each that this node's own services require.
+        """Wait until each resource is offered. Without arguments, wait for the requirements of this node's services.
 
         Returns the offers by resource. Raises `OfferTimeout`, whose ``missing`` names the resources without an offer.
         """
@@ -221,40 +223,41 @@ class Services:
             missing = self._catalogue.lacking(dict.fromkeys(wanted))
             if not missing:
                 return {resource: self.offers(resource) for resource in wanted}
-            if now() >= deadline:  # after looking: the loop may have stalled past the deadline
+            if now() >= deadline:  # checked after the lookup, because the loop may have stalled past the deadline
                 text = f"within {timeout:g} s no member offered {', '.join(map(repr, missing))}"
                 raise OfferTimeout(text, missing)
             with suppress(TimeoutError):
                 await until(deadline, self._changed.wait())
 
-    def watch(self, resource: str | None = None, *, most: int = 1_000) -> ServiceStream:
+    @former_arguments(most="limit")
+    def watch(self, resource: str | None = None, *, limit: int = 1_000) -> ServiceStream:
         """Return a stream of events: ``async for event in node.services.watch("gate")``.
 
         It begins with a `ServiceOnline` for each service that is online now, and continues without a gap. If more than
-        ``most`` events wait, they are merged: the reader gets a `Lagged` with their number, then the differences.
+        ``limit`` events are unread, they are merged: the reader gets a `Lagged` with their number, then the differences.
         """
         if resource is not None:
             check_text(resource, "resource")
         wanted = None if resource is None else lambda event: event.offer.resource == resource
-        return self._listeners.stream(Backlog(self.offers(resource), most), wanted)
+        return self._listeners.stream(Backlog(self.offers(resource), limit), wanted)
 
     @former_arguments(told="callback")
     def on(self, kind: type[E], callback: Callable[[E], object]) -> Callable[[], None]:
-        """Call ``callback`` with each event of a type from now on, and return a function that stops it.
+        """Call ``callback`` with each event of a type from now on. Returns a function that removes the callback.
 
-        The types are `ServiceOnline`, `ServiceOffline` and `ServiceChanged`. The callback runs on the loop, during the
-        ring's own work, so it must be quick. `offers` has the services that are online already.
+        The types are `ServiceOnline`, `ServiceOffline` and `ServiceChanged`. The callback runs on the event loop while
+        the ring processes a change, so it must be quick. Use `offers` for the services that are already online.
         """
         return self._listeners.on(kind, callback)
 
-    # -- the end
+    # -- closing
 
     def end_streams(self) -> None:
-        """End all streams of events, also those that are opened later."""
+        """Close all event streams, including any that are opened later."""
         self._listeners.close()
 
     async def aclose(self) -> None:
-        """Announce that no service of this node can be used any more, and end the health checks and the streams."""
+        """Announce that this node's services can no longer be used, and stop the health checks and the streams."""
         if self._own.closed:
             return
         self.end_streams()

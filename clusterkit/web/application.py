@@ -1,7 +1,7 @@
 """A `Node` for each worker of an ASGI application, open for as long as the worker serves.
 
-Servers wait for open responses before they end the lifespan, and so before the node closes. A browser that reads a topic
-would hold them indefinitely, so SIGINT and SIGTERM end all streams of the node at once.
+Servers wait for open responses before they shut down the lifespan, which closes the node. A browser that reads a topic
+would delay the shutdown indefinitely, so SIGINT and SIGTERM immediately close all streams of the node.
 """
 
 import traceback
@@ -47,7 +47,7 @@ def lifespan(
 
 
 def _end_streams(node: Node) -> None:
-    """End every ``async for`` over topics, ring events and services, also those that begin later."""
+    """End every ``async for`` over topics, ring events and services, including any that begins later."""
     node.topic.end_streams()
     node.ring.end_streams()
     node.services.end_streams()
@@ -74,11 +74,11 @@ class NodeMiddleware:
             raise UsageError(
                 "no node: the server did not start the lifespan of the application (uvicorn --lifespan on)"
             )
-        scope["state"] = {**self._state, **scope.get("state", {})}  # some servers do not hand on the state
+        scope["state"] = {**self._state, **scope.get("state", {})}  # some servers do not pass the state on
         await self._app(scope, receive, send)
 
     async def _live(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Open the node before the application starts, and close it when the application has ended."""
+        """Open the node before the application starts, and close it after the application has shut down."""
         received = [await receive()]
         sent: list[str] = []
 

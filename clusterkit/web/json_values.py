@@ -12,7 +12,7 @@ from clusterkit.wire.payload import decode_plain, encode
 def to_json(value: Any) -> str:
     r"""Format any value that a topic accepts. Bytes become Base64, and a number that is not finite becomes null.
 
-    The fields of `clusterkit.message` objects get the plain form that callers without the class get.
+    A `clusterkit.message` object is formatted in the plain form that a receiver without its class would get.
 
     >>> to_json({"mean": float("nan"), "data": b"\xff"})
     '{"mean": null, "data": "/w=="}'

@@ -1,8 +1,9 @@
 """Server-sent events: a topic as the ``text/event-stream`` that a browser's ``EventSource`` reads.
 
-An ``EventSource`` reconnects by itself, also to another worker, and sends the id of the last event that it got. So each id
-says all that this browser has seen: the stamp of the last message of each run of each publisher, as ``name:stamp/run``. What it
-missed comes from the history of the topic. Runs are kept apart because a node may restart with a clock that was set back.
+An ``EventSource`` reconnects by itself, possibly to another worker, and sends the id of the last event that it received.
+Each id therefore describes everything that this browser has seen: the stamp of the last message from each incarnation
+of each publisher, as ``name:stamp/incarnation``. Missed messages come from the topic's history. Incarnations are
+tracked separately because a node may restart with a clock that was set back.
 
 Format: https://html.spec.whatwg.org/multipage/server-sent-events.html
 """
@@ -32,7 +33,7 @@ _LINE_END = re.compile(r"\r\n|\r|\n")
 
 
 class Seen:
-    """What one browser has seen of a topic.
+    """The messages of a topic that one browser has seen.
 
     >>> seen = Seen("a:1f,b:20")
     >>> seen.add("a", 0x1F), seen.add("a", 0x21)
@@ -54,12 +55,12 @@ class Seen:
         return ",".join(f"{name}:{stamp:x}{run}" for (name, run), stamp in self._stamps.items())
 
     def add(self, publisher: str, stamp: int, incarnation: int = 0) -> bool:
-        """Add a message; False if the browser had seen it. The run that was quiet for the longest time is dropped."""
+        """Add a message, and return False if the browser has seen it. When full, drop the quietest incarnation."""
         key = publisher, f"/{incarnation % _RUNS:x}" if incarnation else ""
         self._unconfirmed.discard(key)
         if stamp <= self._stamps.get(key, -1):
             return False
-        is_new = stamp > self._stamps.get((publisher, ""), -1)  # the ids of earlier releases name no run
+        is_new = stamp > self._stamps.get((publisher, ""), -1)  # the ids of earlier releases name no incarnation
         self._stamps.pop(key, None)
         self._stamps[key] = stamp
         if len(self._stamps) > _MAX_PUBLISHERS:
@@ -67,7 +68,7 @@ class Seen:
         return is_new
 
     def forget_old_runs(self) -> None:
-        """Forget the runs that have been replaced or are not named, unless `add` has had a message of theirs."""
+        """Forget replaced and unnamed incarnations, unless `add` has seen a message from them."""
         latest = dict(self._stamps.keys())
         for name, run in self._unconfirmed:
             if not run or latest.get(name) != run:
@@ -90,7 +91,7 @@ def _to_json(message: TopicMessage) -> str:
 
 
 def _format_message(message: TopicMessage, encode: Callable[[TopicMessage], str], event_id: str) -> str:
-    """Format a message. If that fails, format a gap of one message: an error would end the stream at every reconnect."""
+    """Format a message, or a gap of one message if that fails. An error would break the stream at every reconnect."""
     try:
         event = format_event(encode(message), event_id=event_id)
         event.encode()  # a lone surrogate would fail in the server
@@ -114,10 +115,14 @@ def event_stream(
 ) -> AsyncGenerator[str]:
     """Subscribe, and yield the messages as server-sent events, for a response with `SSE_HEADERS`.
 
-    ``last_event_id`` is the request's header ``Last-Event-ID``: messages that the browser has seen are left out. The data of
-    an event is the value as JSON, or what ``encode`` returns. An event named "lagged" stands where messages may be missing;
-    its data is their number, or 0 if it is unknown. A message that cannot be encoded is logged, and counts as missing. After ``heartbeat`` seconds without a message a comment keeps the
-    connection open; None turns that off. Raises `UsageError` for invalid arguments.
+    ``last_event_id`` is the request's ``Last-Event-ID`` header: messages that the browser has seen are skipped. The
+    data of an event is the value as JSON, or the result of ``encode``.
+
+    An event named "lagged" marks a place where messages may be missing. Its data is their number, or 0 if that is
+    unknown. A message that cannot be encoded is logged, and counts as missing.
+
+    After ``heartbeat`` seconds without a message, a comment is sent to keep the connection open. None turns that off.
+    Raises `UsageError` for invalid arguments.
     """
     if not isinstance(subscription, Subscription):
         raise UsageError(f"event_stream takes the result of topic.subscribe(), not {subscription!r}")
@@ -139,7 +144,7 @@ async def _events(
         while True:
             if not messages.has_history:
                 seen.forget_old_runs()
-                if is_returning:  # there is no history that could tell what the browser has missed
+                if is_returning:  # without a history, there is no way to know what the browser has missed
                     is_returning = False
                     yield format_event("0", event="lagged")
             try:
@@ -148,10 +153,10 @@ async def _events(
             except TimeoutError:
                 yield ":\n\n"
                 continue
-            except (StopAsyncIteration, SubscriberTooSlow):  # a browser connects again, and continues where it was
+            except (StopAsyncIteration, SubscriberTooSlow):  # the browser reconnects, and resumes where it stopped
                 return
             if isinstance(message, Lagged):
-                is_returning = is_returning and message.missed > 0  # an unknown number says it already
+                is_returning = is_returning and message.missed > 0  # a gap of unknown size needs no second report
                 yield format_event(str(message.missed), event="lagged")
                 continue
             is_new = seen.add(message.sender, message.stamp, message.incarnation)

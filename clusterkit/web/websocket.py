@@ -1,4 +1,4 @@
-"""WebSockets: one coroutine sends what a topic brings, and another receives what the browser sends."""
+"""A helper for WebSockets, where one coroutine sends a topic's messages and another receives from the browser."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -8,14 +8,14 @@ from clusterkit.runtime import Tasks, uninterrupted
 
 
 async def until_one_ends(*work: Coroutine[Any, Any, object]) -> None:
-    """Run coroutines side by side until the first ends, cancel the others, and raise its error if it failed.
+    """Run coroutines concurrently until the first one finishes, cancel the others, and raise its error if it failed.
 
-    ``WebSocketDisconnect``, of any framework, counts as a normal end, not as an error::
+    A ``WebSocketDisconnect`` of any framework counts as a normal finish, not as an error::
 
         await until_one_ends(send(), receive())
     """
     tasks = Tasks("websocket", logged=False)
-    running = [tasks.spawn(each, str(number)) for number, each in enumerate(work)]
+    running = [tasks.spawn(coroutine, str(number)) for number, coroutine in enumerate(work)]
     try:
         ended, _ = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
     finally:

@@ -1,31 +1,31 @@
-"""Which members are alive: a failure detector in the style of SWIM, for links that stay open.
+"""Decides which members are alive: a failure detector in the style of SWIM, for links that stay open.
 
-Each member probes the others in turn. If a member does not answer, others are asked to probe
-it (indirect probes). If they get no answer either, the member is *suspect*: it is notified, and declared *down*
-unless it refutes in time. Two signs are faster than a probe in turn: a link that ends is followed by a
-probe at once, and a dial that two observers found refused is proof without suspicion.
+Each member probes the others in turn. If a member does not answer, others are asked to probe it (indirect probes).
+If they get no answer either, the member is *suspect*: it is notified, and declared *down* unless it refutes in time.
+Two signals are faster than the regular probes. A lost link triggers an immediate probe, and a member whose address
+refuses the connections of two observers is declared down without a suspicion.
 
 Rules:
 
-- An accusation names (boot, inc) and is void for any other. Only the member itself raises its
-  ``inc``, to refute, and its boot, when it restarts.
+- An accusation names a (boot, inc) pair and applies to no other. ``boot`` is the incarnation of the process, and
+  ``inc`` is SWIM's refutation counter. Only the member itself raises them: ``inc`` to refute, ``boot`` on a restart.
 - A member is never declared down within 3.2 s of its last sign of life, unless its machine refuses
-  dials for it. See `Timers`.
-- A member in trouble does not accuse others: a late tick voids its probes in flight, a
-  stall silences it for a while, and local health stretches its timeouts.
-- When all observers reach the same verdict at the same moment, a few speak first, in an order
-  that all can compute, and the others only if those did not.
+  connections to it. See `Timers`.
+- An overloaded member does not accuse others: a late tick invalidates its probes in flight, a
+  stall silences it for a while, and poor local health stretches its timeouts.
+- When all observers reach the same verdict at the same moment, only a few report it first, in an order
+  that all can compute. The others report it only if those did not.
 - Claims of other members count at every moment. The detector does not store claims, but reads them
   through `ClaimSource`.
 
-Not promised: that a process whose event loop still answers probes is of any use; that a member
+Not promised: that a process whose event loop still answers probes can do useful work, or that a member
 which loses every second message is never suspected.
 
 Reference: SWIM (2002) and Lifeguard (2018), see `Rotation` and `LocalHealth`.
 
-A broken link alone is not enough to declare a member down: a bad path, a firewall or a wrong address
-between two members would remove a live one for everybody. No majority has to agree, as it would with Raft:
-the smaller side of a partition could do nothing.
+A broken link alone is not enough to declare a member down: a bad route, a firewall or a wrong address between two
+members would then remove a live member for the whole ring. Unlike in Raft, no majority has to agree, because the
+smaller side of a network split could then do nothing.
 """
 
 from __future__ import annotations
@@ -140,14 +140,14 @@ class FailureDetector:
         return [*self._probes.targets, *(name for name in self._suspicions if self._probes.to(name) is None)]
 
     def step(self, event: Event, now: float) -> list[Effect]:
-        """Take one event. Store a claim before its event, and carry out the effects before the next event."""
+        """Handle one event. Store a claim before its event, and carry out the effects before the next event."""
         self._notice_lag(now)
         effects = self._handlers[type(event)](event, now)
         soonest = self._earliest_deadline(now)  # a confirmation may put the deadline into the past, which is not lag
         self.next_deadline = None if soonest is None else max(soonest, now)
         return effects
 
-    # -- our own trouble
+    # -- this node's own lag
 
     def _notice_lag(self, now: float) -> None:
         late = 0.0 if self.next_deadline is None else now - self.next_deadline
@@ -155,14 +155,14 @@ class FailureDetector:
         if lag.stalled:
             for suspicion in self._suspicions.values():
                 suspicion.restart(now)
-        if lag.voids or (lag.felt and self._probes):
+        if lag.voids or (lag.significant and self._probes):
             self._health.worsen()
         if lag.voids:
             self._probes.clear()
 
     def _earliest_deadline(self, now: float) -> float | None:
         dues = [due for due in (self._probes.deadline, self._refusals.deadline) if due is not None]
-        dues += [max(each.deadline, self._lag.quiet_until) for each in self._suspicions.values()]
+        dues += [max(suspicion.deadline, self._lag.quiet_until) for suspicion in self._suspicions.values()]
         judged = self._lag.next_deadline(dues, now)
         if not self._members:
             return judged
@@ -203,7 +203,7 @@ class FailureDetector:
         return []
 
     def _forget(self, name: str) -> None:
-        """Drop probe, suspicion and refused dials of a member."""
+        """Drop the probe, the suspicion and the refused dials of a member."""
         self._probes.forget(name)
         self._suspicions.pop(name, None)
         self._refusals.drop(name)
@@ -216,7 +216,7 @@ class FailureDetector:
         return self._probe(event.name, now) if is_accused else []
 
     def _void_evidence(self, name: str, now: float) -> None:
-        """Void probe and suspicion of a member that has just opened a link: it runs."""
+        """Discard the probe and restart the suspicion of a member that has just opened a link, since it is running."""
         self._probes.forget(name)
         if (suspicion := self._suspicions.get(name)) is not None and self._guards.proof_of_life:
             suspicion.restart(now)
@@ -231,7 +231,7 @@ class FailureDetector:
     # -- probes
 
     def _is_worth_a_probe(self, name: str) -> bool:
-        """Return whether to probe a member in turn. If it is believed down but linked, it may only have slept."""
+        """Return whether a member gets a regular probe. One that is down but linked may only have been suspended."""
         rank = self._rank(name)
         return (rank < Rank.DOWN or (rank is Rank.DOWN and name in self._open)) and not self._probes.is_probing(name)
 
@@ -280,7 +280,7 @@ class FailureDetector:
             self._probes.end(probe)
             self._note_answer(probe, now)
         else:
-            probe.noes[event.via] = None
+            probe.nacks[event.via] = None
         return []
 
     def _note_answer(self, probe: ActiveProbe, now: float) -> None:
@@ -302,7 +302,7 @@ class FailureDetector:
         return [RequestProbe(helper, probe.target, probe.number) for helper in helpers]
 
     def _probe_failed(self, probe: ActiveProbe, now: float) -> list[Effect]:
-        """Accuse the member or confirm an accusation, unless this node is in trouble or the member has refuted."""
+        """Accuse the member or confirm an accusation, unless this node is lagging or the member has refuted."""
         if any(self._rank(helper) is Rank.ALIVE for helper in probe.silent_helpers):
             self._health.worsen()
         claim = self._beliefs.claim(probe.target)
@@ -322,11 +322,11 @@ class FailureDetector:
     # -- suspicions
 
     def _suspect(self, name: str, claim: Claim, now: float) -> Suspicion:
-        """Return the suspicion of a member at its (boot, inc); begin it if there is none."""
+        """Return the suspicion of a member at its (boot, inc), and start one if there is none."""
         suspicion = self._suspicions.get(name)
         if suspicion is None or suspicion.of != (claim.boot, claim.inc):
             timers = self._timers
-            others = (each for each in self._members if each != name and self._rank(each) < Rank.DOWN)
+            others = (other for other in self._members if other != name and self._rank(other) < Rank.DOWN)
             enough = len(list(islice(others, timers.confirmations))) if self._guards.confirmations else 0
             suspicion = Suspicion((claim.boot, claim.inc), now, timers.suspicion_least, timers.suspicion_most, enough)
             self._suspicions[name] = suspicion
@@ -363,7 +363,7 @@ class FailureDetector:
         return [Accuse(name, self._beliefs.claim(name)._replace(rank=Rank.DOWN), push=True)]
 
     def _delay(self, target: str) -> float:
-        """Return for how many seconds to leave a verdict to others."""
+        """Return how many seconds to wait for other members to report a verdict first."""
         place, of = self._witnesses.turn(self._me, target) if self._guards.tellers else (0, 1)
         return 0.0 if place < self._timers.tellers else self._timers.tell_after * (1 + place / of)
 
@@ -372,9 +372,8 @@ class FailureDetector:
     def _dial_refused(self, event: DialRefused, now: float) -> list[Effect]:
         if not self._lag.may_accuse(now) or not self._note_refusal(event.name, event.boot, self._me, now):
             return []
-        effects = self._convict(
-            self._refusals.names, now
-        )  # this member may have been the last one that could confirm another refusal
+        # The refusing member may have been the last one that could confirm another member's refusal.
+        effects = self._convict(self._refusals.names, now)
         if event.name in self._refusals.names:
             self._refusals.schedule(event.name, now + self._delay(event.name), now)
             effects += [ReportRefusal(name, boot) for name, boot in self._refusals.take_due(now)]
@@ -392,7 +391,7 @@ class FailureDetector:
         return True
 
     def _convict(self, names: list[str], now: float) -> list[Effect]:
-        """Declare down the members that two observers found gone; one observer is enough if no other could be asked."""
+        """Declare members down that refused two observers. One observer is enough if no other could confirm it."""
         gone = [name for name in names if self._is_gone(name, now)]  # all, before any of them is forgotten
         effects: list[Effect] = []
         for name in gone:
@@ -409,10 +408,10 @@ class FailureDetector:
         """Return whether a member could confirm a refused dial: one that is alive and did not refuse this node."""
         return any(self._me not in self._refusals.observers(other, now) for other in self._witnesses.alive(name))
 
-    # -- accusations of ourselves
+    # -- accusations against this node
 
     def _self_accused(self, event: SelfAccused, _: float) -> list[Effect]:
-        """Refute an accusation of this boot once. A leave is final, and a later boot refutes for itself."""
+        """Refute an accusation of this incarnation once. A leave is final, and a later incarnation refutes itself."""
         claim, own = event.claim, self._beliefs.claim(self._me)
         is_ours = claim.boot == own.boot and claim.rank in (Rank.SUSPECT, Rank.DOWN) and own.rank is not Rank.LEFT
         refutation = (claim.boot, claim.inc + self._guards.refutation_raises)

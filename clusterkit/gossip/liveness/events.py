@@ -1,7 +1,7 @@
 """The events and effects of `FailureDetector`.
 
-Events are in the past tense, effects are imperatives. The boot of a member is in its `Claim`; events
-that can outlive a boot (a refused dial, an accusation) name the boot that they are about.
+Events are in the past tense, effects are imperatives. A member's incarnation (``boot``) is in its `Claim`. Events
+that can outlive an incarnation (a refused dial, an accusation) name the incarnation that they refer to.
 """
 
 from dataclasses import dataclass
@@ -34,7 +34,7 @@ class LinkOpened:
 
 @dataclass(frozen=True, slots=True)
 class LinkLost:
-    """The link to a member ended without a goodbye."""
+    """The link to a member closed without a goodbye."""
 
     name: str
 
@@ -43,7 +43,7 @@ class LinkLost:
 class DialRefused:
     """Nothing listens at a member's address. Other failed dials prove nothing.
 
-    ``boot`` is that of the ring entry whose address was dialled: a later boot may listen elsewhere.
+    ``boot`` comes from the ring entry whose address was dialled, because a later incarnation may listen elsewhere.
     """
 
     name: str
@@ -52,16 +52,17 @@ class DialRefused:
 
 @dataclass(frozen=True, slots=True)
 class SignOfLife:
-    """A record came from a member, the last one at ``at``: its event loop runs.
+    """Data arrived from a member, most recently at the time ``at``, so its event loop is running.
 
-    It counts as an answer to a probe, which may wait behind megabytes or be lost with its connection.
+    This counts as the answer to a probe, since the real answer may be queued after megabytes of data, or be lost with
+    its connection.
     """
 
     name: str
     at: float
 
 
-# -- events: what others say
+# -- events: reports from other members
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,20 +1,20 @@
 """Evidence against a member: suspicions, refused dials, and the members that can confirm them.
 
-A *suspicion* gives a member time to refute before it is declared down: ``most`` seconds if
-nobody confirms the suspicion, ``least`` once ``enough`` others do. The first confirmation shortens it
-most, by Lifeguard's formula::
+A *suspicion* gives a member time to refute before it is declared down: ``longest`` seconds if no other member
+confirms the suspicion, and ``shortest`` once ``enough`` others do. The first confirmation has the largest effect,
+by Lifeguard's formula::
 
-    most - (most - least) * log(confirmations + 1) / log(enough + 1)
+    longest - (longest - shortest) * log(confirmations + 1) / log(enough + 1)
 
-If no other member could confirm, the member gets ``least``.
+If no other member could confirm, the member gets ``shortest``.
 
-A *refused dial* is stronger: the machine of a process refuses connections when the process is gone.
-But one observer may have dialled the wrong machine, or a firewall. So it reports the refusal to the others,
-and two refusals within ``window`` seconds are proof.
+A *refused dial* is stronger evidence, because a machine refuses connections when the process is gone. But a single
+observer may have dialled the wrong machine, or a firewall. So it reports the refusal to the others, and two refusals
+within ``window`` seconds count as proof.
 
-All observers reach a verdict at the same moment, and would send N * N messages. So they take
-turns in an order that all of them can compute, by a hash of target and speaker: each target has another
-order, so that no member speaks more often than others.
+All observers reach a verdict at the same moment, and would send N * N messages. So they take turns in an order that
+all of them can compute from a hash of target and reporter. Each target has a different order, so that no member
+reports more often than the others.
 """
 
 from __future__ import annotations
@@ -32,21 +32,21 @@ from clusterkit.gossip.replication.entry import Claim, Rank
 class Suspicion:
     """The suspicion of one member at one (boot, inc).
 
-    >>> suspicion = Suspicion((7, 0), now=10.0, least=2.5, most=6.0, enough=3)
+    >>> suspicion = Suspicion((7, 0), now=10.0, shortest=2.5, longest=6.0, enough=3)
     >>> suspicion.deadline
     16.0
     >>> [suspicion.confirm(name) and round(suspicion.deadline, 2) for name in "abbcd"]
     [16.0, 14.25, False, 13.23, 12.5]
     """
 
-    __slots__ = ("_begun", "_enough", "_held", "_least", "_most", "accusers", "deadline", "of")
+    __slots__ = ("_begun", "_enough", "_held", "_longest", "_shortest", "accusers", "deadline", "of")
 
-    def __init__(self, of: tuple[int, int], now: float, least: float, most: float, enough: int) -> None:
+    def __init__(self, of: tuple[int, int], now: float, shortest: float, longest: float, enough: int) -> None:
         self.of = of
         self.accusers: dict[str, None] = {}
         self._begun = now
-        self._least = least
-        self._most = most
+        self._shortest = shortest
+        self._longest = longest
         self._enough = enough
         self._held = 0.0
         self.deadline = self._compute()
@@ -62,7 +62,7 @@ class Suspicion:
         return len(self.accusers) > self._enough
 
     def confirm(self, by: str) -> bool:
-        """Count an accuser, of which the first confirms nothing; return False if it is counted already."""
+        """Count an accuser, and return False if it is already counted. The first accuser is not a confirmation."""
         if by in self.accusers:
             return False
         self.accusers[by] = None
@@ -77,24 +77,24 @@ class Suspicion:
         self.deadline = self._compute()
 
     def defer(self, until: float) -> None:
-        """Leave the verdict to others until then."""
+        """Wait until the time ``until`` for other members to report the verdict."""
         self._held = until
         self.deadline = self._compute()
 
     @property
     def is_deferred(self) -> bool:
-        """Whether the verdict was left to others already."""
+        """Whether the verdict has already been deferred."""
         return self._held > 0.0
 
     def _compute(self) -> float:
         confirmations = min(self._enough, max(0, len(self.accusers) - 1))
         share = log(confirmations + 1) / log(self._enough + 1) if self._enough else 1.0
-        return max(self._held, self._begun + self._most - (self._most - self._least) * share)
+        return max(self._held, self._begun + self._longest - (self._longest - self._shortest) * share)
 
 
 @dataclass(slots=True)
 class _Case:
-    """The refused dials of one boot of a member."""
+    """The refused dials of one incarnation of a member."""
 
     boot: int
     at: dict[str, float] = field(default_factory=dict)
@@ -127,7 +127,7 @@ class Refusals:
         return min((case.report_at for case in self._cases.values() if case.report_at is not None), default=None)
 
     def add(self, name: str, boot: int, by: str, now: float) -> None:
-        """Store a refusal. One of a later boot replaces those of earlier boots."""
+        """Store a refusal. A refusal by a later incarnation replaces all refusals by earlier ones."""
         case = self._cases.get(name)
         if case is None or case.boot < boot:
             case = self._cases[name] = _Case(boot)
@@ -150,13 +150,13 @@ class Refusals:
         self._cases.pop(name, None)
 
     def schedule(self, name: str, at: float, now: float) -> None:
-        """Report the refusals of a member at ``at``, unless that is planned already, or was done within the window."""
+        """Schedule a report of a member's refusals, unless one is scheduled or was sent within the window."""
         case = self._cases[name]
         if case.report_at is None and (case.reported_at is None or now - case.reported_at > self._window):
             case.report_at = at
 
     def take_due(self, now: float) -> list[tuple[str, int]]:
-        """Take out the members, with their boots, whose refusals are to be reported now."""
+        """Remove and return the members, with their incarnations, whose refusals are due to be reported."""
         due = [
             (name, case) for name, case in self._cases.items() if case.report_at is not None and case.report_at <= now
         ]
@@ -191,16 +191,16 @@ class Witnesses:
         self._rng = rng
 
     def alive(self, but: str) -> Iterator[str]:
-        """Yield all of them but one, in the order in which they were added."""
+        """Yield all live members except ``but``, in the order in which they were added."""
         return (name for name in self._members if name != but and self._beliefs.claim(name).rank is Rank.ALIVE)
 
-    def sample(self, most: int, but: str) -> list[str]:
-        """Return a random sample of up to ``most`` of them."""
+    def sample(self, limit: int, but: str) -> list[str]:
+        """Return a random sample of up to ``limit`` live members, without ``but``."""
         alive = list(self.alive(but))
-        return self._rng.sample(alive, min(most, len(alive)))
+        return self._rng.sample(alive, min(limit, len(alive)))
 
     def turn(self, speaker: str, target: str) -> tuple[int, int]:
-        """Return how many members speak about ``target`` before ``speaker``, and how many speak in all."""
+        """Return how many members report on ``target`` before ``speaker``, and how many report in total."""
         own = _place(target, speaker)
         places = [_place(target, other) for other in self.alive(target)]
         return sum(place < own for place in places), len(places) + 1

@@ -1,18 +1,18 @@
 """Whether this member can trust its own failure detector: Lifeguard's local health, and the lag of its event loop.
 
-A member in trouble itself sees others fail. Signs of trouble are a late event loop, helpers
-that do not even report a timeout, and accusations that it must refute. `LocalHealth` counts them from 0
-(healthy) to 8; probe interval and timeouts are multiplied by one more than that.
+To an overloaded member, the others appear to fail. The signs of overload are a late event loop, helpers that do not
+even report a timeout, and accusations that the member must refute. `LocalHealth` counts them from 0 (healthy) to 8.
+The probe interval and the timeouts are multiplied by that score plus one.
 
 `LoopLag` measures how late a deadline is met:
 
-- a little late: the verdict waits a moment, until the bytes in the sockets are read;
+- slightly late: the verdict waits a moment, until the data in the sockets has been read;
 - later than half a probe timeout: the probes in flight prove nothing;
-- later than a second: the process was stopped or the machine overwhelmed, and it does
-  not accuse others for a while.
+- later than a second: the process was suspended or the machine was overloaded, and the member accuses no others
+  for a while.
 
-While a verdict is pending, a *pulse* keeps deadlines close together: a stall between two distant
-deadlines would go unnoticed.
+While a verdict is pending, a regular extra tick (the *pulse*) keeps deadlines close together, because a stall between
+two distant deadlines would go unnoticed.
 
 Reference: A. Dadgar, J. Phillips, J. Currey, "Lifeguard: Local Health Awareness for
 More Accurate Failure Detection" (2018).
@@ -59,13 +59,13 @@ class LocalHealth:
 
 @dataclass(frozen=True, slots=True)
 class Lag:
-    """What a late deadline means."""
+    """The consequences of a missed deadline."""
 
     stalled: bool = False
     voids: bool = False
-    """The probes in flight are void."""
-    felt: bool = False
-    """It is a sign of trouble, if a probe was in flight."""
+    """The probes in flight prove nothing."""
+    significant: bool = False
+    """The lag counts against local health if a probe was in flight."""
 
 
 class LoopLag:
@@ -73,7 +73,7 @@ class LoopLag:
 
     >>> lag = LoopLag(Timers(), LivenessSafeguards())
     >>> lag.measure(late=0.3, scale=1, now=5.0)
-    Lag(stalled=False, voids=True, felt=True)
+    Lag(stalled=False, voids=True, significant=True)
     >>> lag.may_judge(5.04), lag.may_judge(5.05), lag.may_accuse(5.05)
     (False, True, True)
     """
@@ -85,7 +85,7 @@ class LoopLag:
         self._is_held = False
         self._pulse = 0.0
         self.quiet_until = 0.0
-        """Until then this member does not accuse others."""
+        """Until this time, this member does not accuse others."""
 
     def measure(self, late: float, scale: int, now: float) -> Lag:
         """Record how many seconds a deadline was late; ``scale`` is `LocalHealth.scale`."""
@@ -96,9 +96,8 @@ class LoopLag:
         voids = late > timers.probe_timeout * scale / 2 and guards.lag_voids
         if stalled:
             self.quiet_until = now + timers.quiet
-        if guards.grace and (
-            voids or not self._is_held
-        ):  # only once, so that a loop which is always a little late still reaches verdicts
+        # The grace period is granted only once, so that a loop that is always slightly late still reaches verdicts.
+        if guards.grace and (voids or not self._is_held):
             self._is_held = True
             self._hold = now + timers.grace
         return Lag(stalled, voids, late > timers.felt)

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 
 from clusterkit.core.rng import Rng
 
-_MOST = 1024  # in flight at once; further requests for a relay are refused
+_MAX_PROBES = 1024  # in flight simultaneously; further requests for a relay are refused
 
 
 @dataclass(slots=True)
@@ -37,13 +37,13 @@ class ActiveProbe:
     """For a relay: the member that asked, and its number there."""
     helpers: tuple[str, ...] | None = None
     """None in the first stage."""
-    noes: dict[str, None] = field(default_factory=dict)
+    nacks: dict[str, None] = field(default_factory=dict)
     """The helpers that reported a timeout."""
 
     @property
     def silent_helpers(self) -> list[str]:
-        """The helpers that did not even report a timeout: if they are well, this node may be in trouble."""
-        return [helper for helper in self.helpers or () if helper not in self.noes]
+        """The helpers that did not even report a timeout. If they are healthy, this node may be the problem."""
+        return [helper for helper in self.helpers or () if helper not in self.nacks]
 
 
 class Probes:
@@ -68,12 +68,12 @@ class Probes:
     @property
     def is_full(self) -> bool:
         """Whether no further probe can begin."""
-        return len(self._running) >= _MOST
+        return len(self._running) >= _MAX_PROBES
 
     @property
     def deadline(self) -> float | None:
         """When the first probe is due. O(n)."""
-        return min((each.due for each in self._running.values()), default=None)
+        return min((probe.due for probe in self._running.values()), default=None)
 
     def is_probing(self, target: str) -> bool:
         """Return whether a probe of this node to the target is in flight."""
@@ -128,7 +128,7 @@ class Probes:
 
     def due(self, now: float) -> list[ActiveProbe]:
         """Return the probes whose deadline has passed."""
-        return [each for each in self._running.values() if each.due <= now]
+        return [probe for probe in self._running.values() if probe.due <= now]
 
     def forget(self, target: str) -> None:
         """End this node's own probe of a member, if there is one."""

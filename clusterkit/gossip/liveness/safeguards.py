@@ -1,11 +1,11 @@
-"""The rules of the failure detector that tests can switch off, to see that they notice the mistake."""
+"""Switches for the failure detector's rules. Tests turn off one at a time, to show that it is needed."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class LivenessSafeguards:
-    """Each field that is False is one mistake, which the tests must find."""
+    """Setting a field to False introduces one bug, which the tests must detect."""
 
     indirect_probes: bool = True
     """Others are asked before a member is accused."""
@@ -16,24 +16,24 @@ class LivenessSafeguards:
     stale_probes: bool = True
     """A probe begun before a refutation proves nothing after it."""
     refutation_raises: bool = True
-    """A refutation has a higher number than what it refutes."""
+    """A refutation has a higher number than the accusation."""
     proof_of_life: bool = True
     """An answer during a suspicion restarts it."""
     lag_voids: bool = True
-    """A probe during which the own loop was late is void."""
+    """A probe is discarded if this node's event loop was late during it."""
     stall_protection: bool = True
     """After a stall, a member accuses no other for a while."""
     grace: bool = True
-    """A loop that is a little late reads before it judges."""
+    """An event loop that is slightly late reads its sockets before it judges."""
     pulse: bool = True
     """Stalls between two deadlines are noticed."""
     local_health: bool = True
-    """A member that has trouble itself is slower to judge."""
+    """An overloaded member takes longer to judge."""
     second_observer: bool = True
-    """One refused dial alone is no verdict while others could confirm it."""
+    """A single refused dial is not a verdict while other members could confirm it."""
     refusal_window: bool = True
     """A refused dial is forgotten after a while."""
     boots: bool = True
-    """A refused dial accuses only the boot that was dialled."""
+    """A refused dial counts only against the incarnation that was dialled."""
     tellers: bool = True
-    """A few speak for all."""
+    """Only a few members report a verdict that all have reached."""

@@ -1,9 +1,9 @@
 """The values of the replicated ring: entries about members, and claims about their liveness.
 
-The two are separate. An `Entry` is what an administrator or a join decided; a
-`Claim` is what failure detectors believe. Each change of an entry has a `Dot`, the n-th
-event of one run of one process. No dot is used twice, because each boot is an
-`Actor` of its own.
+The two are separate. An `Entry` records what an administrator or a join decided, and a `Claim` records what failure
+detectors believe. Each change of an entry has a `Dot`: the n-th event of one incarnation of one node. No dot is used
+twice, because each incarnation (``boot``) is a separate `Actor`. Here "actor" is the CRDT term for a writer, and has
+nothing to do with `GenServer`.
 
 An entry has two parts: the member itself writes its address, administrators write its
 weight. Concurrent entries stay *siblings* and are resolved when they are read, each part
@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 
 class Actor(NamedTuple):
-    """One run of one member. A restarted process is another actor."""
+    """A writer of the replicated state: one incarnation of one member. A restarted process is a different actor."""
 
     name: str
     boot: int
@@ -64,7 +64,7 @@ class Entry:
 
 
 class Rank(IntEnum):
-    """How far an accusation has gone. Of two claims with the same boot and ``inc``, the higher rank wins."""
+    """How far an accusation has progressed. Of two claims with the same boot and ``inc``, the higher rank wins."""
 
     ALIVE = 0
     SUSPECT = 1

@@ -1,8 +1,7 @@
-"""What replicas of the ring send each other: a change, a delta, or the full state.
+"""The frames that replicas of the ring exchange: a change, a delta, or the full state.
 
-A `Clock` says which events a replica knows. Counts are contiguous: a count of n means
-that events 1 to n of that actor are known. A *floor* replaces the counts of all older boots
-of a name: their events count as known.
+A `Clock` says which events a replica knows. Counts are contiguous: a count of n means that events 1 to n of that
+actor are known. A *floor* replaces the counts of all older incarnations (boots) of a name: their events count as known.
 
 A `Change` is one event with everything that it depends on. A `Delta` is exact for one clock,
 its base. A `Full` is a whole state, which is also saved to the state file.
@@ -64,7 +63,7 @@ class DeltaItem:
 
 @dataclass(frozen=True, slots=True)
 class Delta:
-    """What a replica with the clock ``base`` lacks, compared with one that has ``clock``."""
+    """The changes that a replica with the clock ``base`` lacks, compared with one that has ``clock``."""
 
     base: Clock
     clock: Clock
@@ -102,7 +101,7 @@ def known_in(full: Full, name: str) -> Known:
 
 
 class ChangeOutcome(Enum):
-    """What happened to a change."""
+    """The outcome of delivering a change."""
 
     NEW = "new"  # incorporated, with the parked changes that waited for it
     KNOWN = "known"  # incorporated before

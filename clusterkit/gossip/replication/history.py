@@ -112,11 +112,11 @@ class ReplicaHistory:
             return
         self.floors[name] = boot
         self.digest ^= (hash64("floor", name, old) if old else 0) ^ hash64("floor", name, boot)
-        for each in [each for each in self._boots.get(name, ()) if each < boot]:
-            self._drop(Actor(name, each))
+        for older in [known for known in self._boots.get(name, ()) if known < boot]:
+            self._drop(Actor(name, older))
 
     def forget(self, name: str) -> None:
-        """Drop the log entries of a name, and record in the frontier up to where."""
+        """Drop the log entries of a name, and advance the frontier past them."""
         for actor, n in self._about.pop(name, _NOTHING).items():
             del self.log[actor][name]
             self._forget_to(actor, n)

@@ -78,7 +78,7 @@ class RingMap:
         return max(self.fences.get(name, 0), self._claims.get(name, _NO_CLAIM).boot, *boots, 0)
 
     def take_changed(self) -> list[str]:
-        """Take out the names that changed since the last call, in the order of their first change."""
+        """Return and reset the names that changed since the last call, in the order of their first change."""
         changed, self._changed = list(self._changed), {}
         return changed
 
@@ -130,7 +130,7 @@ class RingMap:
         before = self._entries.pop(name, None)
         if entry is not None:
             self._entries[name] = entry
-        boot, old = (0 if each is None else each.boot for each in (entry, before))
+        boot, old = (0 if version is None else version.boot for version in (entry, before))
         if boot != old:
             self.view ^= (hash64("boot", name, old) if old else 0) ^ (hash64("boot", name, boot) if boot else 0)
         self._read_claim(name)

@@ -29,11 +29,11 @@ from clusterkit.core.identity import check_name, format_host_port, parse_host_po
 from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Entry, Rank, WriteStamp
 from clusterkit.gossip.replication.frames import Change, Clock, Delta, DeltaItem, Full
 
-MOST_META = 4_096
-MOST_WEIGHT = 1_000
-_MOST_ITEMS = 65_536
+MAX_META = 4_096
+MAX_WEIGHT = 1_000
+_MAX_ITEMS = 65_536
 _U64 = (1 << 64) - 1
-_MOST_TIME = (1 << 64) - (1 << 32)  # leaves room above, since a write is stamped above what it replaces
+_MAX_TIME = (1 << 64) - (1 << 32)  # leaves room above, since a write is stamped above what it replaces
 _Key = TypeVar("_Key")
 _Siblings = Mapping[Dot, Entry]
 
@@ -59,10 +59,10 @@ class _Table:
         return [[clock.counts.get(actor, 0) for actor in self.actors], self.by_name(clock.floors)]
 
     def by_name(self, pairs: Mapping[str, int]) -> list[int]:
-        return [each for name, n in pairs.items() for each in (self.name[name], n)]
+        return [value for name, n in pairs.items() for value in (self.name[name], n)]
 
     def by_actor(self, pairs: Mapping[Actor, int]) -> list[int]:
-        return [each for actor, n in pairs.items() for each in (self.actor[actor], n)]
+        return [value for actor, n in pairs.items() for value in (self.actor[actor], n)]
 
     def siblings(self, siblings: _Siblings) -> list[list[Any]]:
         return [self._sibling(dot, entry) for dot, entry in siblings.items()]
@@ -128,7 +128,7 @@ def pack_delta(delta: Delta) -> list[Any]:
         table.pack(),
         table.clock(delta.base),
         table.clock(delta.clock),
-        [_pack_item(each, table) for each in items],
+        [_pack_item(item, table) for item in items],
     ]
 
 
@@ -156,9 +156,9 @@ def pack_full(full: Full) -> list[Any]:
 # -- unpacking
 
 
-def _list(value: Any, most: int = _MOST_ITEMS) -> list[Any]:
-    if type(value) is not list or len(value) > most:
-        raise TypeError(f"expected a list of at most {most} items, not {type(value).__name__}")
+def _list(value: Any, limit: int = _MAX_ITEMS) -> list[Any]:
+    if type(value) is not list or len(value) > limit:
+        raise TypeError(f"expected a list of at most {limit} items, not {type(value).__name__}")
     return value
 
 
@@ -169,9 +169,9 @@ def _fields(value: Any, count: int) -> list[Any]:
     return fields
 
 
-def _int(value: Any, least: int = 0, most: int = _U64) -> int:
-    if type(value) is not int or not least <= value <= most:
-        raise ValueError(f"expected a number from {least} to {most}, not {value!r:.80}")
+def _int(value: Any, minimum: int = 0, maximum: int = _U64) -> int:
+    if type(value) is not int or not minimum <= value <= maximum:
+        raise ValueError(f"expected a number from {minimum} to {maximum}, not {value!r:.80}")
     return value
 
 
@@ -186,7 +186,7 @@ class _Tables:
             for name, its in zip(self.names, _list(boots), strict=True)
             for boot in (_list(its) if type(its) is list else [its] if its else [])
         ]
-        if len(self.actors) > _MOST_ITEMS or len(set(self.names)) < len(names):
+        if len(self.actors) > _MAX_ITEMS or len(set(self.names)) < len(names):
             raise ValueError("the table has too many actors, or a name twice")
 
     def name(self, number: Any) -> str:
@@ -207,28 +207,28 @@ class _Tables:
         return _pairs(body, self.actor)
 
     def siblings(self, body: Any) -> dict[Dot, Entry]:
-        return dict(self._sibling(*_fields(each, 11)) for each in _list(body))
+        return dict(self._sibling(*_fields(sibling, 11)) for sibling in _list(body))
 
     def _sibling(self, actor: Any, n: Any, boot: Any, *parts: Any) -> tuple[Dot, Entry]:
         time, writer, host, port, meta, weighed, weigher, weight = parts
-        if type(host) is not str or type(meta) is not bytes or len(meta) > MOST_META:
+        if type(host) is not str or type(meta) is not bytes or len(meta) > MAX_META:
             raise TypeError("invalid host or metadata of an entry")
         parse_host_port(format_host_port(host, _int(port, 1, 65_535)))
         own = (_int(boot, 1), self._stamp(time, writer), host, port, meta)
-        entry = Entry(*own, self._stamp(weighed, weigher), _int(weight, 1, MOST_WEIGHT))
+        entry = Entry(*own, self._stamp(weighed, weigher), _int(weight, 1, MAX_WEIGHT))
         return Dot(self.actor(actor), _int(n, 1)), entry
 
     def _stamp(self, time: Any, writer: Any) -> WriteStamp:
-        return WriteStamp(_int(time, 0, _MOST_TIME), *self.actor(writer))
+        return WriteStamp(_int(time, 0, _MAX_TIME), *self.actor(writer))
 
     def item(self, name: Any, siblings: Any, log: Any, fence: Any, claim: Any) -> DeltaItem:
-        stands, known = self.siblings(siblings), self.by_actor(log)
-        return DeltaItem(self.name(name), stands, known, _int(fence), unpack_claim(claim))
+        entries, known = self.siblings(siblings), self.by_actor(log)
+        return DeltaItem(self.name(name), entries, known, _int(fence), unpack_claim(claim))
 
 
 def _pairs(body: Any, key: Callable[[Any], _Key]) -> dict[_Key, int]:
-    flat = _list(body, 2 * _MOST_ITEMS)
-    return {key(each): _int(n, 1) for each, n in zip(flat[::2], flat[1::2], strict=True)}
+    flat = _list(body, 2 * _MAX_ITEMS)
+    return {key(number): _int(n, 1) for number, n in zip(flat[::2], flat[1::2], strict=True)}
 
 
 def unpack_claim(body: Any) -> Claim | None:
@@ -266,21 +266,21 @@ def unpack_delta(body: Any) -> Delta:
     """Unpack a delta."""
     table, base, clock, items = _fields(body, 4)
     read = _Tables(table)
-    return Delta(read.clock(base), read.clock(clock), tuple(read.item(*_fields(each, 5)) for each in _list(items)))
+    return Delta(read.clock(base), read.clock(clock), tuple(read.item(*_fields(item, 5)) for item in _list(items)))
 
 
 def unpack_full(body: Any) -> Full:
     """Unpack a full state."""
     table, clock, entries, fences, log, forgotten, claims = _fields(body, 7)
     read = _Tables(table)
-    stands = (_fields(each, 2) for each in _list(entries))
-    said = (_fields(each, 2) for each in _list(claims))
+    entry_pairs = (_fields(pair, 2) for pair in _list(entries))
+    claim_pairs = (_fields(pair, 2) for pair in _list(claims))
     logs = zip(read.actors, _list(log), strict=True)
     return Full(
         read.clock(clock),
-        {read.name(name): read.siblings(siblings) for name, siblings in stands},
+        {read.name(name): read.siblings(siblings) for name, siblings in entry_pairs},
         read.by_name(fences),
         {actor: read.by_name(pairs) for actor, pairs in logs if pairs},
         read.by_actor(forgotten),
-        {read.name(name): claim for name, body in said if (claim := unpack_claim(body)) is not None},
+        {read.name(name): claim for name, body in claim_pairs if (claim := unpack_claim(body)) is not None},
     )

@@ -1,4 +1,4 @@
-"""One copy of the ring's state, and how copies become equal.
+"""One replica of the ring's state, and how replicas converge.
 
 An observed-remove map (Bieniusa et al., 2012) with one vector clock for the whole map and
 exact deltas (Almeida et al., 2018). A replica incorporates a change once it has all changes
@@ -9,9 +9,9 @@ The rule of every join: an entry stays if both sides have it, or if the other si
 not cover it. An entry whose dot is covered but missing on the other side was replaced there.
 Concurrent entries stay siblings.
 
-A change that arrives too early is *parked* until the actor that it waits for grows, so that each
-event retries only the changes that wait for its actor. When too much is parked, the oldest is
-dropped: anti-entropy fetches it again.
+A change that arrives too early is *parked* until another event of the actor that it waits for arrives, so that each
+event retries only the changes that wait for its actor. When too many changes are parked, the oldest is
+dropped, and anti-entropy fetches it again.
 """
 
 from collections import deque
@@ -24,7 +24,7 @@ from clusterkit.gossip.replication.history import ReplicaHistory
 from clusterkit.gossip.replication.map import RingMap
 
 PARKED = 1_024
-_MOST_PARTS = 65_536  # siblings and context entries of all parked changes
+_MAX_PARTS = 65_536  # siblings and context entries of all parked changes
 
 
 class Parking:
@@ -44,11 +44,11 @@ class Parking:
         self._waits_for[change.dot] = actor
         self._waiting.setdefault(actor, {})[change.dot] = change
         self._parts += _parts(change)
-        while len(self._waits_for) > PARKED or self._parts > _MOST_PARTS:
+        while len(self._waits_for) > PARKED or self._parts > _MAX_PARTS:
             self._drop(next(iter(self._waits_for)))
 
     def take(self, actor: Actor) -> list[Change]:
-        """Take out the changes that wait for the actor, in the order parked."""
+        """Remove and return the changes that wait for the actor, in the order in which they were parked."""
         changes = self._waiting.pop(actor, {})
         for dot, change in changes.items():
             del self._waits_for[dot]
@@ -56,7 +56,7 @@ class Parking:
         return list(changes.values())
 
     def take_all(self) -> list[Change]:
-        """Take out all changes, in the order parked."""
+        """Remove and return all changes, in the order in which they were parked."""
         changes = [self._waiting[actor][dot] for dot, actor in self._waits_for.items()]
         self._waits_for.clear()
         self._waiting.clear()
@@ -81,8 +81,8 @@ _NONE: Mapping[Dot, Entry] = {}
 class Replica:
     """The entries, claims and known events of one member.
 
-    ``skew`` is by how many seconds a received stamp was ahead of the wall clock at most, if the
-    hybrid clock did not follow it.
+    ``skew`` is the largest number of seconds by which a received timestamp was ahead of the wall clock, among the
+    timestamps that were too far ahead for the hybrid clock to follow.
 
     >>> from clusterkit.gossip.replication.entry import WriteStamp
     >>> one, two = (Replica(HybridClock(), Safeguards()) for _ in range(2))
@@ -117,7 +117,7 @@ class Replica:
         return boot <= self.map.fences.get(name, 0) or boot < self.known(name)
 
     def take_delivered(self) -> list[Change]:
-        """Take out the changes that `deliver` has incorporated since the last call, in order."""
+        """Return and reset the changes that `deliver` has incorporated since the last call, in order."""
         delivered, self._delivered = self._delivered, []
         return delivered
 
@@ -181,18 +181,18 @@ class Replica:
     def full(self) -> Full:
         """Return a copy of the full state."""
         names = list(self.map.names())
-        said = {name: self.map.stored_claim(name) for name in names}
+        claims = {name: self.map.stored_claim(name) for name in names}
         return Full(
             self.history.clock(),
             {name: self.map.siblings(name) for name in names},
             dict(self.map.fences),
             {actor: dict(log) for actor, log in self.history.log.items() if log},
             dict(self.history.forgotten),
-            {name: claim for name, claim in said.items() if claim is not None},
+            {name: claim for name, claim in claims.items() if claim is not None},
         )
 
     def answer(self, clock: Clock, *, differs: bool = False) -> Delta | Full:
-        """Return what a replica with that clock lacks: a delta if it can be exact, else the full state (R4, R4a).
+        """Return what a replica with that clock lacks: an exact delta if possible, or the full state (R4, R4a).
 
         ``differs`` says that its digest differs from ours although the clocks are equal.
         """

@@ -1,13 +1,13 @@
 """The replicated state of the ring: reading and writing at one member.
 
 The rules R1 to R11 are in docs/wire.md, "Merging states"; comments here name the rule that
-they follow. tests/simulation/ring_model.py lists the invariants. How the state is joined with that
-of other members is in `clusterkit.gossip.replication.replica`.
+they follow. tests/simulation/ring_model.py lists the invariants. `clusterkit.gossip.replication.replica` joins
+this state with the states of other members.
 
-- A write is applied at once and returned as a `Change` for the others. It
+- A write is applied immediately and returned as a `Change` for the others. It
   replaces all entries of the name that this replica has, and its stamp is above theirs.
 - A process that was removed, or superseded by a later boot of its name, writes nothing.
-- A boot is never continued: each one is another `Actor` with its own counts.
+- An incarnation (boot) is never resumed: each one is a separate `Actor` with its own counts.
 
 ``wall`` is Unix time in seconds; it only decides between concurrent updates of one entry.
 Updating digests costs O(1) per change, a change O(siblings + writers of the
@@ -26,13 +26,13 @@ from clusterkit.gossip.replication.replica import Replica
 
 _TOP_BOOT = (1 << 64) - 1
 _TOP_TIME = (1 << 64) - (1 << 32)  # of a stamp that others accept
-MOST = 65_536  # names or actors in one frame
+MAX_NAMES = 65_536  # names or actors in one frame
 _SAFE = Safeguards()
 _NOTHING: Mapping[Actor, int] = {}
 
 
 class RingState:
-    """One member's copy of the ring, empty at first.
+    """One member's replica of the ring, empty at first.
 
     >>> a, b = RingState(Actor("a", 7)), RingState(Actor("b", 8))
     >>> b.deliver(a.announce("10.0.0.1", 7022, b"", wall=1000.0), wall=1000.0)
@@ -112,7 +112,7 @@ class RingState:
 
     @property
     def skew(self) -> float:
-        """By how many seconds a stamp was ahead of the wall clock at most; 0 if never by more than 60 s."""
+        """The most seconds by which a timestamp was ahead of the wall clock, or 0 if never by more than 60 s."""
         return self._replica.skew
 
     @property
@@ -134,25 +134,25 @@ class RingState:
         return Verdict.IN if any(entry.boot == self.me.boot for entry in own) else Verdict.UNANNOUNCED
 
     def take_changed(self) -> list[str]:
-        """Take out the names whose entry, fence or claim changed since the last call, in order, each once."""
+        """Return and reset the names whose entry, fence or claim changed since the last call, in order, each once."""
         return self._map.take_changed()
 
     def take_delivered(self) -> list[Change]:
-        """Take out the changes of others that `deliver` has incorporated since the last call, in order."""
+        """Return and reset the changes of other members that `deliver` has incorporated, in order."""
         return self._replica.take_delivered()
 
     # -- writing
 
     def announce(self, host: str, port: int, meta: bytes, wall: float, weight: int = 1) -> Change:
-        """Write the address of this process. ``weight`` counts only if nobody has set one: its stamp is the lowest."""
+        """Write this process's address. ``weight`` has the lowest stamp, so it counts only if none was ever set."""
         return self._enter(self.me, host, port, meta, wall, weight, WriteStamp(0, *self.me))
 
     def insert(self, name: str, host: str, port: int, wall: float, weight: int = 1, meta: bytes = b"") -> Change:
-        """Add a node by hand, with a boot below that of any run that will join (R6a)."""
+        """Add a node on a user's request, with a boot below any incarnation that will join (R6a)."""
         if name in self:
             raise UsageError(f"{name!r} is already a member")
         if self.fence(name) == _TOP_BOOT:
-            raise UsageError(f"{name!r} cannot be inserted again: no boot is above the removed one")
+            raise UsageError(f"{name!r} cannot be inserted again: no incarnation is higher than the removed one")
         return self._enter(Actor(name, self.fence(name) + 1), host, port, meta, wall, weight)
 
     def update(self, name: str, weight: int, wall: float) -> Change:
@@ -171,7 +171,7 @@ class RingState:
     def leave(self) -> Change:
         """Remove this process, and claim that it has left by itself (R6b)."""
         self._visible(self.me.name)
-        self._check_standing()
+        self._check_may_write()
         left = self.claim(self.me.name)._replace(rank=Rank.LEFT)
         self._map.merge_claim(self.me.name, left)
         return replace(self._write(self.me.name, None, fence=self.known(self.me.name)), claim=left)
@@ -199,7 +199,7 @@ class RingState:
             raise UsageError(f"{name!r} is not a member")
         return entry
 
-    def _check_standing(self) -> None:
+    def _check_may_write(self) -> None:
         verdict = self.verdict()
         if verdict in (Verdict.REMOVED, Verdict.SUPERSEDED):
             raise UsageError(f"{self.me.name!r} was {verdict.value}: it must join again before it can change the ring")
@@ -221,7 +221,7 @@ class RingState:
         self, name: str, entry: Entry | None, *, fence: int = 0, retired: Mapping[Actor, int] = _NOTHING
     ) -> Change:
         """Replace all entries of a name. All events of this process come from here."""
-        self._check_standing()
+        self._check_may_write()
         dot = Dot(self.me, self._history.counts.get(self.me, 0) + 1)
         context = {**self._context(name), **retired, self.me: dot.n}
         self._history.record(dot, name)
@@ -243,11 +243,11 @@ class RingState:
     def retire(self) -> Change | None:
         """Retire the counts of this name's older boots.
 
-        Returns None if there are none, or if some member has not reported since the
-        view last changed: what it alone knows of those boots would be lost.
+        Returns None if there are none, or if some member has not reported since the view last changed. Events of
+        those boots that only that member knows would otherwise be lost.
         """
         name, boot = self.me
-        old = [Actor(name, each) for each in self._history.boots(name) if each < boot]
+        old = [Actor(name, known) for known in self._history.boots(name) if known < boot]
         entry = self.entry(name)
         if not old or entry is None or self.verdict() is not Verdict.IN or not self._all_reported():
             return None
@@ -289,7 +289,7 @@ class RingState:
         known = len(self._map) + len(self._map.fences) + len(history.floors) + len(history.logged())
         added = 4 * names + len(clock.floors)
         is_true = clock.counts.get(self.me, 0) <= history.counts.get(self.me, 0)
-        return is_true and actors <= MOST and known + added <= 8 * MOST
+        return is_true and actors <= MAX_NAMES and known + added <= 8 * MAX_NAMES
 
     def deliver(self, change: Change, wall: float) -> ChangeOutcome:
         """Incorporate, park or drop a change of another member (R3, R10)."""

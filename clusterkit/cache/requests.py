@@ -1,11 +1,11 @@
-"""Asks the owners of keys for values: one question at a time for each key, shared by all callers.
+"""Asks the owners of keys for values: one request at a time for each key, shared by all callers.
 
-The first caller that wants a key asks, and the others wait for the answer: a task for each would cost as much as the
-question. If the asking caller gives up, the next one asks again. An owner that cannot be reached or does not answer is
-passed over for a second.
+The first caller that wants a key sends the request, and the others wait for its answer. A separate task would cost as
+much as the request itself. If the first caller gives up, the next one asks again. An owner that cannot be reached or
+does not answer is skipped for a second.
 
-A single question is sent at once. Many at the same time are sent in batches (`Batches`), except those with little time
-left, or with invalidations that the owner needs.
+A single request is sent immediately. Concurrent requests are sent in batches (`Batches`), unless they have little time
+left or must carry invalidations to the owner.
 """
 
 import asyncio
@@ -27,11 +27,11 @@ logger = logging.getLogger("clusterkit.cache")
 
 T = TypeVar("T")
 _SILENCE = 1.0  # seconds for which an owner that did not answer is not asked
-_ALIVE_WITHIN = 0.6  # of the patience: a live owner answers within half of it, even while it loads
+_ALIVE_WITHIN = 0.6  # a share of the timeout: a live owner answers within half of it, even while it loads
 
 
-class Questions:
-    """The questions for one group. ``is_over`` returns whether this node has closed, so an error is not the owner's."""
+class Requests:
+    """The requests of one group. ``is_over`` returns whether this node has closed; errors are then not the owner's."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class Questions:
         propagation: Propagation,
         call: Call,
         *,
-        patience: float,
+        timeout: float,
         time: Callable[[], float],
         is_over: Callable[[], bool],
     ) -> None:
@@ -51,7 +51,7 @@ class Questions:
         self._store = store
         self._propagation = propagation
         self._call = call
-        self._patience = patience
+        self._timeout = timeout
         self._time = time
         self._is_over = is_over
         self._asking: dict[str, Waiting] = {}
@@ -75,15 +75,15 @@ class Questions:
             del self._asking[key]
 
     async def aclose(self) -> None:
-        """Cancel all questions."""
+        """Cancel all requests."""
         for batches in self._batches.values():
             batches.give_up()
         await self._tasks.aclose()
 
     async def ask(self, key: str, owner: NodeId, deadline: float) -> Outcome | None:
-        """Ask an owner for a key, or wait for a request that is under way. None: find the owner again, and retry.
+        """Ask an owner for a key, or wait for a request in flight. Raises `CallTimeout`.
 
-        Raises `CallTimeout`.
+        If the result is None, the caller must look up the owner again and retry.
         """
         asking = self._asking.get(key)
         if asking is not None:
@@ -128,18 +128,18 @@ class Questions:
                 future.set_result(outcome)
 
     async def _ask(self, key: str, owner: NodeId, deadline: float) -> Outcome | None:
-        began, patience, loading = self._store.log.seq, self._patience, False
-        question = self._question(key, owner) if began or self._store.copies.size else (key,)
+        began, timeout, loading = self._store.log.seq, self._timeout, False
+        request = self._request(key, owner) if began or self._store.copies.size else (key,)
         while True:
             left = deadline - self._time()
             try:
-                reply = await self._call(owner, "get", question, min(patience, left))
+                reply = await self._call(owner, "get", request, min(timeout, left))
                 code, outcome, hot = read_reply(reply, self._time)
             except Exception as error:
                 if self._is_over():
                     raise
-                if isinstance(error, CallTimeout) and left <= patience:
-                    if left > patience * _ALIVE_WITHIN:  # other callers need not wait for it
+                if isinstance(error, CallTimeout) and left <= timeout:
+                    if left > timeout * _ALIVE_WITHIN:  # other callers need not wait for it
                         self.pass_over(owner, error)
                     raise self._too_late(key, owner) from None
                 self.pass_over(owner, error)
@@ -151,13 +151,13 @@ class Questions:
                 return None
             elif isinstance(outcome, Loaded):
                 if loading:
-                    outcome.source = "load"  # the load ended between two questions
+                    outcome.source = "load"  # the load finished between two requests
                 self._take(key, outcome, began, hot=hot)
                 return outcome
             else:
                 return outcome
 
-    def _question(self, key: str, owner: NodeId) -> tuple[Any, ...]:
+    def _request(self, key: str, owner: NodeId) -> tuple[Any, ...]:
         served = self._store.take_served(key)
         invalidations = self._store.log.about(key, self._time(), self._propagation.behind(owner.name))
         if invalidations:
@@ -173,22 +173,22 @@ class Questions:
             self._store.keep_copy(key, loaded.entry, began, self._time())
 
     def pass_over(self, node: NodeId, error: Exception) -> None:
-        """Do not ask a node for a second, after an error."""
+        """Skip a node for a second, after an error."""
         self.passed_over += 1
         self._silent[node.name] = self._time() + _SILENCE
         if not isinstance(error, CallError):
-            logger.warning("cache %s: invalid answer of %s: %r", self._group, node, error)
+            logger.warning("cache %s: invalid answer from %s: %r", self._group, node, error)
 
     # -- several keys
 
     def _join(self, key: str, owner: NodeId, deadline: float) -> Waiting | None:
-        """Add a key to a batch. Return None if there is no batch, too little time, or news for the owner."""
+        """Add a key to a batch. Return None if there is no batch, time is short, or the owner needs extra data."""
         store, at = self._store, self._time()
-        if deadline - at <= 2 * self._patience:
+        if deadline - at <= 2 * self._timeout:
             return None
         if store.copies.size and store.copies.peek(key) is not None:
             return None
-        if self._tells(key, owner):
+        if self._has_invalidations_for(key, owner):
             return None
         batches = self._batches.get(owner.name)
         if batches is None or batches.owner is not owner:
@@ -198,8 +198,8 @@ class Questions:
             self._asking[key] = waiting
         return waiting
 
-    def _tells(self, key: str, owner: NodeId) -> bool:
-        """Return whether the owner needs invalidations with a question about the key."""
+    def _has_invalidations_for(self, key: str, owner: NodeId) -> bool:
+        """Return whether the owner needs invalidations with a request about the key."""
         log = self._store.log
         return bool(log.seq and log.about(key, self._time(), self._propagation.behind(owner.name)))
 
@@ -207,11 +207,10 @@ class Questions:
         if self.is_silent(owner.name):
             return None
         began = self._store.log.seq
-        keys = tuple(
-            key for key in batch if not self._tells(key, owner)
-        )  # an invalidation may have arrived since they joined
+        # An invalidation may have arrived since the keys joined the batch.
+        keys = tuple(key for key in batch if not self._has_invalidations_for(key, owner))
         try:
-            reply = await self._call(owner, "many", keys, self._patience) if keys else []
+            reply = await self._call(owner, "many", keys, self._timeout) if keys else []
             came, hot = read_many(reply, len(keys), self._time)
         except Exception as error:  # noqa: BLE001 - each key is then asked for alone, or elsewhere
             if not self._is_over():
