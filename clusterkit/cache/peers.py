@@ -33,7 +33,7 @@ class PeerPicker(Protocol):
 
 
 class CachePeers:
-    """The nodes of one group, as the node ``me`` sees them. ``instance`` is unique to each `CacheGroup` on that node."""
+    """The nodes of one group, as the node ``me`` sees them. ``instance`` numbers the `CacheGroup` there."""
 
     def __init__(self, ring: GossipRing, me: str, group: str, instance: int) -> None:
         self._ring = ring

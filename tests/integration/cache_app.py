@@ -77,7 +77,7 @@ class Asker(GenServer):
 
         self.groups = {
             "scores": CacheGroup(self.node, "scores", load),
-            "patient": CacheGroup(self.node, "patient", load, patience=PATIENCE),
+            "patient": CacheGroup(self.node, "patient", load, owner_timeout=PATIENCE),
             "circle": CacheGroup(self.node, "circle", load, picker=Next(self.node)),
         }
 

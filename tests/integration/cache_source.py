@@ -43,14 +43,14 @@ def serving(group: str, node: Node) -> int:
 
 
 async def groups_of(
-    nodes: Iterable[Node], source: Source, name: str = "scores", *, patience: float = 2.0, **options: Any
+    nodes: Iterable[Node], source: Source, name: str = "scores", *, owner_timeout: float = 2.0, **options: Any
 ) -> list[CacheGroup]:
     """Make a group of nodes, and wait until each knows of all.
 
     An owner has two seconds to answer: one that a busy machine holds up is passed over, and its keys are loaded twice.
     """
     nodes = list(nodes)
-    made = [CacheGroup(node, name, source.load, patience=patience, **options) for node in nodes]
+    made = [CacheGroup(node, name, source.load, owner_timeout=owner_timeout, **options) for node in nodes]
     await eventually(lambda: all(serving(name, node) == len(nodes) for node in nodes))
     return made
 

@@ -179,7 +179,7 @@ async def test_whatever_it_raises_all_who_wait_are_told_and_it_is_asked_once(
     async def coroutine(key: str) -> None:
         plain(key)
 
-    here, there = (CacheGroup(node, "scores", plain if is_plain else coroutine, patience=30.0) for node in pair)
+    here, there = (CacheGroup(node, "scores", plain if is_plain else coroutine, owner_timeout=30.0) for node in pair)
     await eventually(lambda: not here.is_owner("x") or not there.is_owner("x"))
     owner, asker = (here, there) if here.is_owner("x") else (there, here)
     for number, group in enumerate((owner, asker), 1):

@@ -223,7 +223,7 @@ async def test_one_caller_in_a_hurry_finds_out_for_the_others_that_an_owner_is_h
         keys = owned_many(them["b"], 5)
         them.sim.pause("b")
         with pytest.raises(CallTimeout):
-            await them["a"].get(keys[0], timeout=0.4)  # less than the patience
+            await them["a"].get(keys[0], timeout=0.4)  # less than the owner_timeout
         assert [await them["a"].get(key, timeout=0.4) for key in keys] == [1] * 5
         assert them["a"].stats.passed_over == 1
         them.sim.resume("b")

@@ -169,8 +169,8 @@ async def test_a_value_has_the_type_that_carries_it(front: Front) -> None:
 async def test_large_values_up_to_the_message_limit_and_a_clear_error_over_it(start_node: NodeFactory) -> None:
     a = await start_node("a")
     b = await start_node("b", seeds=(a,))
-    owner = CacheGroup(a, "scores", load, patience=30.0)
-    asker = CacheGroup(b, "scores", None, owns=False, patience=30.0)
+    owner = CacheGroup(a, "scores", load, owner_timeout=30.0)
+    asker = CacheGroup(b, "scores", None, owns=False, owner_timeout=30.0)
     await eventually(lambda: asker._peers.pick("any") is not None)
     async with serve(cache_app(owner)) as at_owner, serve(cache_app(asker)) as at_asker:
         for client in (at_owner, at_asker):
@@ -194,8 +194,8 @@ async def test_a_higher_limit_lets_larger_values_through(start_node: NodeFactory
 async def test_where_a_value_came_from_is_told(start_node: NodeFactory) -> None:
     a = await start_node("a")
     b = await start_node("b", seeds=(a,))
-    CacheGroup(a, "scores", load, patience=30.0)
-    asker = CacheGroup(b, "scores", None, owns=False, patience=30.0)
+    CacheGroup(a, "scores", load, owner_timeout=30.0)
+    asker = CacheGroup(b, "scores", None, owns=False, owner_timeout=30.0)
     await eventually(lambda: asker._peers.pick("text") is not None)
     async with serve(cache_app(asker)) as client:
         assert (await client.get("/api?key=text")).headers["x-cache"] == "load"

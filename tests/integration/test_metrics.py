@@ -210,7 +210,7 @@ async def test_a_blocked_node_is_not_up(
     ref = await a.start(Till())
     registry = CollectorRegistry()
     registry.register(clusterkit.metrics.NodeCollector(a))
-    monkeypatch.setattr("clusterkit.metrics.collector.PATIENCE", 0.5)
+    monkeypatch.setattr("clusterkit.metrics.collector.READ_TIMEOUT", 0.5)
     hangs, ends = threading.Event(), threading.Event()
 
     def read() -> str:

@@ -156,7 +156,7 @@ async def test_what_cannot_be_registered_changes_nothing(start_node: NodeFactory
             await services.register("store", bad)  # type: ignore[arg-type]
         with pytest.raises(ConfigError, match="requirement"):
             await services.register("store", "data", [bad])  # type: ignore[list-item]
-    with pytest.raises(ConfigError, match=r"requirements is a list of resources, as \['log'\]"):
+    with pytest.raises(ConfigError, match=r"list of resources, such as \['log'\]"):
         await services.register("store", "data", "log")
     with pytest.raises(ConfigError, match="meta"):
         await services.register("store", "data", meta=["load"])  # type: ignore[arg-type]
@@ -390,7 +390,7 @@ async def test_who_gives_up_a_registration_leaves_nothing(start_node: NodeFactor
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.05):
             await a.services.register("store", "data", health=never, interval=30.0)
-    with pytest.raises(UsageError, match="ended before it answered"):
+    with pytest.raises(UsageError, match="before it returned a result"):
         await a.services.register("store", "data", health=cancelled)
     await eventually(lambda: len(a.services._own._tasks) == 0)
     assert a.services.nodes() == []
@@ -471,7 +471,7 @@ async def test_the_least_busy_is_chosen_and_among_equals_each_in_turn(start_node
 
 async def test_what_nobody_offers_cannot_be_resolved(start_node: NodeFactory) -> None:
     a = await start_node("a", ring=None)
-    with pytest.raises(NoOffer, match="'data', as a sees it") as raised:
+    with pytest.raises(NoOffer, match="node a .* offers 'data'") as raised:
         a.services.resolve("data")
     assert (raised.value.missing, isinstance(raised.value, LookupError)) == (("data",), True)
     await a.services.register("store", "data")
@@ -582,7 +582,7 @@ async def test_a_watch_begins_with_what_there_is_and_leaves_no_gap(start_node: N
 
 async def test_a_slow_watch_is_told_how_many_it_missed_and_then_what_differs(start_node: NodeFactory) -> None:
     a = await start_node("a")
-    watch = a.services.watch(most=3)
+    watch = a.services.watch(limit=3)
     for number in range(5):
         await a.services.register(f"store-{number}", "data")
     await a.services.deregister("store-0")
@@ -592,7 +592,7 @@ async def test_a_slow_watch_is_told_how_many_it_missed_and_then_what_differs(sta
     assert isinstance(await anext(watch), ServiceOffline)
     for most in (0, -1, True, 1.5):
         with pytest.raises(ConfigError, match="most"):
-            a.services.watch(most=most)  # type: ignore[arg-type]
+            a.services.watch(limit=most)  # type: ignore[arg-type]
     with pytest.raises(ConfigError, match="resource"):
         a.services.watch("")
 

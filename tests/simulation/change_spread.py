@@ -16,9 +16,9 @@ from clusterkit.core.identity import NodeId
 from clusterkit.gossip.events import Event, MessageReceived, Send, SetWeight, Started, Tick
 from clusterkit.gossip.membership import Membership
 from clusterkit.gossip.messages import FullState, News, RingMessage, Update, pack
-from clusterkit.gossip.peers import Peer
 from clusterkit.gossip.replication.entry import Actor
 from clusterkit.gossip.replication.state import RingState
+from clusterkit.gossip.sync import Peer
 
 LATENCY = (0.0002, 0.001)  # seconds: the least, and what chance adds
 _WALL = 1_760_000_000.0

@@ -126,7 +126,7 @@ class Listener(GenServer):
             services.on(ServiceOffline, called)
             services.on(ServiceChanged, called)
         self.create_task(self.read("watch", services.watch()))
-        self.create_task(self.read("slow", services.watch(most=2), SLOW))
+        self.create_task(self.read("slow", services.watch(limit=2), SLOW))
 
     def meddle(self, event: ServiceEvent) -> None:
         self.evidence.hear(f"{self.life} meddler", event)

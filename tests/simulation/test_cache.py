@@ -17,7 +17,7 @@ from clusterkit.cache.group import CacheGroup
 from clusterkit.cache.invalidations import Invalidation, InvalidationLog
 from clusterkit.cache.loads import Load, Loads
 from clusterkit.cache.propagation import Messenger, Propagation
-from clusterkit.cache.questions import Questions
+from clusterkit.cache.requests import Requests
 from clusterkit.cache.store import CacheEntry, CacheStore
 from clusterkit.testing import simulate
 from tests.simulation import cache_scenes as scenes
@@ -152,7 +152,7 @@ def overtaken_loads_are_joined(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def overtaken_questions_are_joined(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: who wants a key after its invalidation waits for the question from before it."""
-    monkeypatch.setattr(Questions, "forget", lambda *_: None)
+    monkeypatch.setattr(Requests, "forget", lambda *_: None)
 
 
 def copies_outlive_invalidations(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -188,10 +188,10 @@ def each_asks_the_source(monkeypatch: pytest.MonkeyPatch) -> None:
 def deadlines_pass_unseen(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: a get waits for a load as long as that takes."""
 
-    async def wait(self: Questions, key: str, future: Awaitable[Any], deadline: float) -> Any:
+    async def wait(self: Requests, key: str, future: Awaitable[Any], deadline: float) -> Any:
         return await future
 
-    monkeypatch.setattr(Questions, "in_time", wait)
+    monkeypatch.setattr(Requests, "in_time", wait)
 
 
 def nobody_goes_on_for_the_gone(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -267,17 +267,17 @@ def what_is_forgotten_is_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def the_silent_are_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: who gave no word is asked once more, for what it held before."""
-    monkeypatch.setattr(Questions, "is_silent", lambda *_: False)
+    monkeypatch.setattr(Requests, "is_silent", lambda *_: False)
 
 
 def a_crowd_tells_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: who asks with others looks for nothing to tell."""
-    monkeypatch.setattr(Questions, "_tells", lambda *_: False)
+    monkeypatch.setattr(Requests, "_has_invalidations_for", lambda *_: False)
 
 
 def silence_is_borne(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: an owner is waited for until the deadline."""
-    monkeypatch.setattr(Questions, "_patience", property(lambda _: 60.0, lambda *_: None), raising=False)
+    monkeypatch.setattr(Requests, "_timeout", property(lambda _: 60.0, lambda *_: None), raising=False)
 
 
 def a_question_is_passed_on(monkeypatch: pytest.MonkeyPatch) -> None:

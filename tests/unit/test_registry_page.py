@@ -8,7 +8,7 @@ from typing import get_args
 from clusterkit import errors
 from clusterkit.core.identity import NodeId
 from clusterkit.gossip.members import Lagged
-from clusterkit.gossip.replication.packing import MOST_META
+from clusterkit.gossip.replication.packing import MAX_META
 from clusterkit.registry.offers import META_KEY, Offer, ServiceEvent, ServiceNode, pack
 from clusterkit.registry.services import Pick
 from clusterkit.wire.payload import encode
@@ -48,7 +48,7 @@ def announced(services: int, size: int) -> int:
 
 def test_the_size_of_a_service() -> None:
     assert announced(101, 6) - announced(100, 6) == 6 + 6 + 6
-    assert announced(220, 6) <= MOST_META < announced(230, 6)
+    assert announced(220, 6) <= MAX_META < announced(230, 6)
 
 
 def test_the_errors_are_those_there_are() -> None:

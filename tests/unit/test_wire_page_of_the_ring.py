@@ -50,10 +50,10 @@ def test_the_numbers_in_the_text() -> None:
         f"places 0 to {fanout.ARITY - 1}",
         f"(it remembers {fanout._SEEN:,})",
         f"up to {replica.PARKED:,} of them, and asked for with PULL after {sync._PARKED * 1000:g} ms",
-        f"not changed for {sync._QUIET * 1000:g} ms, or the difference has lasted for {sync._PATIENCE:g} s",
+        f"not changed for {sync._QUIET * 1000:g} ms, or the difference has lasted for {sync._MAX_WAIT:g} s",
         f"to one member within {sync._AGAIN * 1000:g} ms",
-        f"`meta` of at most {ring_packing.MOST_META} bytes",
-        f"weight 1 to {ring_packing.MOST_WEIGHT:,}",
+        f"`meta` of at most {ring_packing.MAX_META} bytes",
+        f"weight 1 to {ring_packing.MAX_WEIGHT:,}",
         f"up to {Outbox().control:,} bytes queued",
         f"`count a 7 1` hashes to {hash64('count', 'a', 7, 1):x}",
         f"Each {timers.probe_interval:g} s a member probes",
@@ -62,7 +62,7 @@ def test_the_numbers_in_the_text() -> None:
         f"A suspicion lasts {timers.suspicion_most:g} s, and {timers.suspicion_least:g} s when three",
         f"two observers within {timers.refused_window:g} s",
         f"A message of more than {pieces._SIZE:,} bytes",
-        f"{pieces._MOST:,} at most",
+        f"{pieces._MAX_PIECES:,} at most",
     ):
         assert said in " ".join(PAGE.split()), said
 

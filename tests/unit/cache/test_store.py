@@ -66,7 +66,7 @@ POSITIVE, NOT_NEGATIVE = "a number of seconds, positive", "a number of seconds, 
         ("negative_ttl", [-0.1, INF, *NO_NUMBERS], NOT_NEGATIVE),
         ("stale_if_error", [-0.1, INF, *NO_NUMBERS], NOT_NEGATIVE),
         ("hot_ttl", [-0.1, INF, *NO_NUMBERS], NOT_NEGATIVE),
-        ("hot_fraction", [-0.1, 1, 1.5, *NO_NUMBERS], "from 0 to under 1"),
+        ("hot_fraction", [-0.1, 1, 1.5, *NO_NUMBERS], "at least 0 and less than 1"),
         ("hot_rate", [0, -1, *NO_NUMBERS], "a positive number"),
     ],
 )

@@ -129,4 +129,4 @@ def test_what_is_seen_here_is_told_once() -> None:
     assert len(watcher.told()) == 1
     watcher.detection.observe("b", Claim(7, 0, Rank.DOWN, True))
     assert watcher.told() == []
-    assert watcher.detection.patience == TIMERS.probe_timeout + TIMERS.indirect_timeout
+    assert watcher.detection.answer_timeout == TIMERS.probe_timeout + TIMERS.indirect_timeout

@@ -9,7 +9,7 @@ import pytest
 
 from clusterkit.errors import AddressError, ConfigError
 from clusterkit.gossip.discovery import (
-    MOST_PLACES,
+    MAX_SEED_ADDRESSES,
     DiscoverySettings,
     FoundSeeds,
     Seed,
@@ -197,12 +197,12 @@ async def test_names_are_resolved_at_once_and_a_slow_one_is_given_up() -> None:
 
 @pytest.mark.simulation
 async def test_what_is_too_much_is_said() -> None:
-    addresses = [f"10.0.{n >> 8}.{n & 255}" for n in range(MOST_PLACES + 1)]
+    addresses = [f"10.0.{n >> 8}.{n & 255}" for n in range(MAX_SEED_ADDRESSES + 1)]
     running_simulation().environment.hosts["members.example"] = addresses
     found = await find_addresses([DNS, f"{addresses[0]}:7022", "10.9.9.9:1"])
-    assert [address.host for address in found.addresses] == addresses[:MOST_PLACES]
+    assert [address.host for address in found.addresses] == addresses[:MAX_SEED_ADDRESSES]
     assert found.failed == dict.fromkeys(
-        (DNS, "10.9.9.9:1"), f"more than {MOST_PLACES} addresses: the rest is not dialled"
+        (DNS, "10.9.9.9:1"), f"more than {MAX_SEED_ADDRESSES} addresses: the rest is not dialled"
     )
 
 

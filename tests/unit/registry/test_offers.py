@@ -71,7 +71,7 @@ def test_requirements_are_resources_each_once() -> None:
     assert check_requirements(each for each in ("b", "a", "b")) == ("b", "a")
     assert check_requirements(str(each) for each in range(256))[255] == "255"
     for bad in ("data", b"data", None, 7):
-        with pytest.raises(ConfigError, match="requirements is a list"):
+        with pytest.raises(ConfigError, match="requirements must be a list"):
             check_requirements(bad)  # type: ignore[arg-type]
     with pytest.raises(ConfigError, match="requirement must be a str"):
         check_requirements([7])  # type: ignore[list-item]
@@ -88,7 +88,7 @@ def test_metadata_is_taken_as_others_will_read_it() -> None:
 
 
 def test_metadata_that_others_could_not_read_is_refused() -> None:
-    with pytest.raises(ConfigError, match="meta is a mapping"):
+    with pytest.raises(ConfigError, match="meta must be a mapping"):
         check_meta([("zone", "x")])  # type: ignore[arg-type]
     with pytest.raises(UnsupportedPayload, match=r"meta\['zone'\]"):
         check_meta({"zone": object()})

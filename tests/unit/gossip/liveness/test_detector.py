@@ -220,7 +220,7 @@ def test_who_is_no_member_is_not_probed_and_who_asks_of_me_hears_me() -> None:
 
 
 def test_there_is_a_bound_on_probes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(probes_module, "_MOST", 1)
+    monkeypatch.setattr(probes_module, "_MAX_PROBES", 1)
     member = Member("bc")
     member.take(ProbeRequested(5, "c", "b"))
     assert member.take(ProbeRequested(6, "c", "b")) == [ReportProbe("c", 6, "b", ok=False)]

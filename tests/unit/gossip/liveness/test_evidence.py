@@ -9,7 +9,7 @@ from clusterkit.gossip.replication.entry import Claim, Rank
 
 
 def suspicion(enough: int = 3) -> Suspicion:
-    return Suspicion((7, 0), 10.0, least=2.5, most=6.0, enough=enough)
+    return Suspicion((7, 0), 10.0, shortest=2.5, longest=6.0, enough=enough)
 
 
 def test_confirmations_shorten_it_and_the_first_most() -> None:

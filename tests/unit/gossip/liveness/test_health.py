@@ -39,11 +39,11 @@ def lag(**off: bool) -> LoopLag:
         (-1.0, Lag()),
         (0.02, Lag()),
         (0.05, Lag()),
-        (0.06, Lag(felt=True)),
-        (0.15, Lag(felt=True)),
-        (0.16, Lag(voids=True, felt=True)),
-        (1.0, Lag(voids=True, felt=True)),
-        (1.01, Lag(stalled=True, voids=True, felt=True)),
+        (0.06, Lag(significant=True)),
+        (0.15, Lag(significant=True)),
+        (0.16, Lag(voids=True, significant=True)),
+        (1.0, Lag(voids=True, significant=True)),
+        (1.01, Lag(stalled=True, voids=True, significant=True)),
     ],
 )
 def test_what_a_late_deadline_means(late: float, meaning: Lag) -> None:
@@ -51,7 +51,7 @@ def test_what_a_late_deadline_means(late: float, meaning: Lag) -> None:
 
 
 def test_a_stretched_timeout_bears_more() -> None:
-    assert lag().measure(0.4, 3, 5.0) == Lag(felt=True)
+    assert lag().measure(0.4, 3, 5.0) == Lag(significant=True)
 
 
 def test_after_a_stall_it_accuses_nobody_for_a_while() -> None:
@@ -86,8 +86,8 @@ def test_ticks_are_dense_only_while_there_is_something_to_judge() -> None:
 
 
 def test_safeguards_can_be_off() -> None:
-    assert lag(stall_protection=False).measure(2.0, 1, 5.0) == Lag(voids=True, felt=True)
-    assert lag(lag_voids=False).measure(2.0, 1, 5.0) == Lag(stalled=True, felt=True)
+    assert lag(stall_protection=False).measure(2.0, 1, 5.0) == Lag(voids=True, significant=True)
+    assert lag(lag_voids=False).measure(2.0, 1, 5.0) == Lag(stalled=True, significant=True)
     ungraceful = lag(grace=False)
     ungraceful.measure(0.5, 1, 5.0)
     assert ungraceful.may_judge(5.0)

@@ -51,13 +51,13 @@ def test_helpers_that_said_nothing_are_told_from_those_that_said_no() -> None:
     probe = Probes().begin("b", (7, 0), now=1.0, due=1.3)
     assert probe.silent_helpers == []
     probe.helpers = ("c", "d")
-    probe.noes["c"] = None
+    probe.nacks["c"] = None
     assert probe.silent_helpers == ["d"]
 
 
 def test_there_is_a_bound() -> None:
     probes = Probes()
-    for number in range(module._MOST):
+    for number in range(module._MAX_PROBES):
         assert not probes.is_full
         probes.relay("b", ("a", number), now=1.0, due=1.3)
     assert probes.is_full

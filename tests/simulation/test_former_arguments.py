@@ -1,0 +1,30 @@
+"""Arguments of the ring, the registry, the cache and topics still work under their former names."""
+
+import pytest
+
+from clusterkit import CacheGroup, ConfigError, Lagged
+from clusterkit.testing import SimCluster
+
+pytestmark = pytest.mark.simulation
+
+
+async def test_most_is_the_limit_of_ring_events_and_of_watched_services() -> None:
+    async with SimCluster(["a"]) as sim:
+        node = sim["a"]
+        events, services = node.ring.events(most=1), node.services.watch(most=1)
+        for name in "abc":
+            await node.services.register(name, "gate")
+        assert isinstance(await anext(services), Lagged)
+        await sim.start("late")
+        assert isinstance(await anext(events), Lagged)
+
+
+async def test_patience_is_the_owner_timeout_of_a_cache() -> None:
+    async with SimCluster(["a"]) as sim:
+        assert await CacheGroup(sim["a"], "names", echo, patience=2.0).get("ada") == "ada"
+        with pytest.raises(ConfigError, match="owner_timeout is 0"):
+            CacheGroup(sim["a"], "other", echo, patience=0)
+
+
+async def echo(key: str) -> str:
+    return key
