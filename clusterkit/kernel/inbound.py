@@ -1,7 +1,7 @@
 """Messages from other nodes, on their way from a link to a mailbox or to the call that waits for them.
 
-Rules: a reply is accepted only from the peer that was asked; a client reaches only the command server; a malformed
-message ends the connection, an unreadable payload only its own call.
+Rules: a reply is accepted only from the peer that was asked; a client reaches only the command server and the
+gateway; a malformed message ends the connection, an unreadable payload only its own call.
 """
 
 from collections.abc import Callable, Iterable
@@ -36,6 +36,7 @@ from clusterkit.wire.segments import PACKED
 from clusterkit.wire.session import Fate, Lane, Notice, Outgoing
 
 COMMAND_SERVER = "clusterkit.command"  # the one actor that a client reaches
+GATEWAY = "clusterkit.gateway"  # one of the `Inbound.handlers`: it answers `clusterkit.connect`
 _QUESTIONS = (ROOM, UNTAKEN, PIECES)  # that kernels ask each other
 _NODE, _CLIENT = Role.NODE, Role.CLIENT  # an enum's attribute costs 100 ns
 _new, _init = object.__new__, Request.__init__  # calling the class does the same, in a third more time
@@ -93,6 +94,8 @@ class Inbound:
         self.handlers: dict[str | int, Callable[[Request, list[Waiter]], object]] = {}
         """Functions that handle the calls of other nodes to a name without an actor. Such a function adds the tasks that
         it wakes to the list: they go on after all messages that came together, and before the answers leave."""
+        self.client_lost: Callable[[Link], object] = lambda _: None
+        """Called when the connection or the session of a client has ended."""
         self._kernel = kernel
         self._now = clock()
         self._cancels: dict[str | int, set[int]] = {}  # of the batch that is being taken: server to numbers of calls
@@ -207,7 +210,7 @@ class Inbound:
         """Return why a call is refused, or None."""
         kernel = self._kernel
         if link.role is _CLIENT:
-            if to != COMMAND_SERVER:
+            if to != COMMAND_SERVER and not (to == GATEWAY and to in self.handlers):
                 return Code.FORBIDDEN, f"a client reaches {COMMAND_SERVER} alone, not {to!r}"
         elif to in _QUESTIONS:
             return None
@@ -365,6 +368,8 @@ class Inbound:
         self._kernel.pushback.look_again(link)
         if self.ring is not None and link.role is _NODE and not link.open:
             self.ring.link_lost(link)
+        elif link.role is _CLIENT:
+            self.client_lost(link)
 
     def session_ended(self, link: Link, written: list[Outgoing], queued: list[Outgoing], why: str) -> None:
         """End the calls of a session, and report its other messages as dead letters."""

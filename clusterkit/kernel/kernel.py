@@ -58,7 +58,7 @@ from clusterkit.transport.link import Link
 from clusterkit.transport.links import Links
 from clusterkit.wire.channel import OVERHEAD, Reason
 from clusterkit.wire.messages import Code, Op, pack, pack_error, pack_ring
-from clusterkit.wire.payload import PayloadError, decode, encode
+from clusterkit.wire.payload import Packed, PayloadError, decode, encode
 from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Party, Role
 from clusterkit.wire.session import Fate, Lane, Outgoing, Unanswered
@@ -72,6 +72,7 @@ _ERROR_HEAD = 64  # bytes of an ERROR beside its payload
 # Plain ints on the path of every message: an enum's attribute costs 100 ns.
 _REPLY_LANE, _CONTROL_LANE = int(Lane.REPLY), int(Lane.CONTROL)
 _NEW, _REPLY = int(Fate.NEW), int(Op.REPLY)
+_PACKED: type = Packed  # takes the place of a tuple of arguments
 
 
 _COUNTED = (
@@ -192,7 +193,7 @@ class Kernel:
         """Ask a server, here or elsewhere, and return its answer.
 
         Raises what the handler raised, or a `CallError`; never waits longer than
-        ``timeout`` seconds, nor past a deadline that it inherits.
+        ``timeout`` seconds, nor past a deadline that it inherits. With `Packed` arguments the answer stays packed too.
         """
         loop = self.loop
         if get_ident() != self.home.thread or task_of(self.loop) is None:
@@ -229,7 +230,7 @@ class Kernel:
             del call.request  # it refers back: without that cycle both are freed at once, and the result is not kept
             return value
         try:
-            return decode(value, "reply", signature.result)
+            return value if type(args) is _PACKED else decode(value, "reply", signature.result)
         except PayloadError as error:
             raise RemoteError("PayloadError", f"the reply of {address} cannot be read: {error}") from None
 
@@ -390,7 +391,7 @@ class Kernel:
             self.home.check()
         try:
             if address.node is None:
-                request = Request(INFO, "info", (value,), {}, self.id)
+                request = Request(INFO, "info", value if type(value) is Packed else (value,), {}, self.id)
                 if (waiting := self._put_here(address, request)) is not None:
                     await self._wait_for_place(*waiting, self._deadline(timeout))
             elif (rest := self._send_there(INFO, address, "info", value, {}, timeout, UNTYPED)) is not None:
@@ -449,8 +450,9 @@ class Kernel:
             return
         link = request.link
         if link is None:
+            value = encode(value, "reply", request.result) if request.packed else value
             request.expects_reply = False
-            request.call.finish((False, True, value))
+            request.call.finish((request.packed, True, value))
             return
         packed = encode(value, "reply", request.result, link.most_body)
         body = pack((_REPLY, request.number, packed))

@@ -12,6 +12,7 @@ from clusterkit.core.identity import NodeId
 from clusterkit.kernel.address import Address
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Op
+from clusterkit.wire.payload import Packed
 from clusterkit.wire.session import Outgoing, Session
 from clusterkit.wire.signatures import LazyCodec
 
@@ -111,7 +112,7 @@ class Request(Outgoing):
         self.handler = handler  # its name
         self.args = args  # the payload, until a handler takes it
         self.kwargs = kwargs
-        self.packed = link is not None  # args and kwargs are bytes
+        self.packed = link is not None or type(args) is Packed  # args and kwargs are bytes
         self.peer = peer
         self.deadline = deadline
         self.expects_reply = kind == CALL

@@ -1,7 +1,7 @@
 """`Actors`: the actors of one class by key, as callers see them."""
 
 from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import check_timeout
@@ -9,16 +9,20 @@ from clusterkit.actors.signals import AlarmInfo
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import StateUnreadable
 from clusterkit.keyed.alarms import describe_alarms
-from clusterkit.keyed.casts import CastOutbox
 from clusterkit.keyed.holder import shown_key
-from clusterkit.keyed.owners import ActorOwners
-from clusterkit.keyed.sender import KeySender
 from clusterkit.keyed.storage import SnapshotStore
 from clusterkit.store.limits import check_key
 from clusterkit.wire.signatures import Signature
 
 A = TypeVar("A", bound=GenServer)
 Send = Callable[..., Coroutine[Any, Any, Any]]
+
+
+class Owners(Protocol):
+    """Knows where the actors of a class run."""
+
+    def find(self, key: str) -> NodeId | None:
+        """Return the owner of a key."""
 
 
 class KeyProxy:
@@ -41,13 +45,13 @@ class KeyProxy:
         return method
 
 
-def proxy_class(cls: type[GenServer], sender: KeySender, casts: CastOutbox, timeout: float) -> type[KeyProxy]:
+def proxy_class(cls: type[GenServer], name: str, call: Send, cast: Send, timeout: float) -> type[KeyProxy]:
     """Make the class of the proxies for ``cls``. Real methods cost a fifth of what ``__getattr__`` does."""
     methods: dict[str, Any] = {"__slots__": ()}
     for event, handler in cls.__handlers__.items():
-        send = casts.cast if handler.kind == "cast" else sender.call
+        send = cast if handler.kind == "cast" else call
         methods[handler.attribute] = KeyProxy._method(send, event, handler.timeout or timeout, handler.signature)  # noqa: SLF001 - of this module
-    return type(f"{sender.name} proxy", (KeyProxy,), methods)
+    return type(f"{name} proxy", (KeyProxy,), methods)
 
 
 class Actors(Generic[A]):
@@ -63,7 +67,7 @@ class Actors(Generic[A]):
     __iter__ = None  # every key has an actor: Python would try 0, 1, 2, ...
 
     def __init__(
-        self, proxy: Callable[..., Any], owners: ActorOwners, store: SnapshotStore, timeout: float | None = None
+        self, proxy: Callable[..., Any], owners: Owners, store: SnapshotStore, timeout: float | None = None
     ) -> None:
         self._proxy = proxy
         self._owners = owners

@@ -29,6 +29,7 @@ from clusterkit.store.stores import Stores
 logger = logging.getLogger("clusterkit.actors")
 
 A = TypeVar("A", bound=GenServer)
+_MAX_ROUTED = 1_000  # classes; clients may make up names
 NOT_STATE = frozenset((*dir(GenServer), "key"))
 """The attributes of an actor that are never saved."""
 
@@ -37,6 +38,15 @@ class StoreHost(Host, Protocol):
     """A node whose stores are open."""
 
     store: Stores
+
+
+class ClassRoutes(NamedTuple):
+    """What a node needs to send to the actors of one class. It needs only the name of the class."""
+
+    store: SnapshotStore
+    owners: ActorOwners
+    sender: KeySender
+    casts: CastOutbox
 
 
 class ClassParts(NamedTuple):
@@ -64,6 +74,7 @@ class ActorClasses:
         """For backups. Not part of the public interface."""
         self._tasks = Tasks(f"actors/{node.kernel.id.name}")
         self._classes: dict[str, ClassParts] = {}
+        self._routes: dict[str, ClassRoutes] = {}  # also for classes that only clients call
         self._needs_members = 0  # how many members its next ring must have before this node holds keys again
         self._is_in_ring = self._is_leaving = self._is_closing = False
         node.ring.presence.follow(self._look)
@@ -106,7 +117,7 @@ class ActorClasses:
         given = {option: value for option, value in options.items() if value is not None}
         if name is None:
             name = next((known for known, parts in self._classes.items() if parts.cls is cls), cls.__name__)
-        if (parts := self._classes.get(_check_name(name))) is None:
+        if (parts := self._classes.get(check_class_name(name))) is None:
             parts = self._classes[name] = self._add(cls, name, ActorOptions(**given))
         if parts.cls is not cls:
             raise ConfigError(f"another class has the name {name!r} on this node: give this one a name=...")
@@ -120,22 +131,38 @@ class ActorClasses:
         """Return what this node has for a class that it was called with. For the testing tools."""
         return next(parts for parts in self._classes.values() if parts.cls is cls)
 
+    def routes_to(self, name: str) -> ClassRoutes:
+        """Return what sends to the actors of a class, which this node need not have. For the gateway of clients."""
+        if name not in self._routes and len(self._routes) >= _MAX_ROUTED:
+            raise ConfigError(
+                f"this member already sends to {_MAX_ROUTED:,} classes of actors, and {name!r} is not one"
+            )
+        return self._routes_to(check_class_name(name))
+
+    def _routes_to(self, name: str) -> ClassRoutes:
+        if (routes := self._routes.get(name)) is None:
+            node, kernel = self._node, self._node.kernel
+            store = SnapshotStore(node.store, name, kernel.config.call_timeout)
+            owners = ActorOwners(node, name, store.ring_key)
+            sender = KeySender(node, name, owners)
+            casts = CastOutbox(kernel, sender, Tasks(f"casts/{kernel.id.name}", self._tasks, logged=False))
+            routes = self._routes[name] = ClassRoutes(store, owners, sender, casts)
+        return routes
+
     def _add(self, cls: type[GenServer], name: str, options: ActorOptions) -> ClassParts:
         node, kernel = self._node, self._node.kernel
         if self._is_closing:
             raise UsageError(f"node {kernel.id.name} is closing or closed: it takes no new class of actors")
         kernel.check_loop()
-        store = SnapshotStore(node.store, name, kernel.config.call_timeout)
+        store, owners, sender, casts = self._routes_to(name)
         persistence = self._persistence(cls, options, store) if options.hold else None
-        owners, holder = ActorOwners(node, name, store.ring_key), None
+        holder = None
         if persistence is not None:
             has_alarms = takes_alarms(cls) and options.save != "never"
             holder = ClassHolder(node, name, options, owners, persistence, has_alarms=has_alarms)
             owners.announce(holds=not self._needs_members)
             node.spawn(holder, owners.server)
-        sender = KeySender(node, name, owners)
-        casts = CastOutbox(kernel, sender, Tasks(f"casts/{kernel.id.name}", self._tasks, logged=False))
-        actors = Actors[Any](proxy_class(cls, sender, casts, kernel.config.call_timeout), owners, store)
+        actors = Actors[Any](proxy_class(cls, name, sender.call, casts.cast, kernel.config.call_timeout), owners, store)
         return ClassParts(cls, options, actors, owners, sender, casts, holder)
 
     def _persistence(self, cls: type[GenServer], options: ActorOptions, store: SnapshotStore) -> Persistence:
@@ -172,21 +199,22 @@ class ActorClasses:
     async def aclose(self) -> None:
         """Deliver the casts of this node, and let its actors save and move, in half of the time that it has to close."""
         self._is_closing = True
-        if not self._classes:
+        if not self._routes:
             return
         began, budget = now(), (self._node.closing_deadline - now()) / 2
-        for parts in self._classes.values():
-            await parts.casts.drain(began + budget / 2)
+        for routes in self._routes.values():
+            await routes.casts.drain(began + budget / 2)
         await self._leave(began + budget)
-        for parts in self._classes.values():
-            if parts.owners.holders:  # for the casts of the handlers that have just finished
-                await parts.casts.drain(began + budget)
-            await parts.casts.aclose()
-            if parts.holder is not None:
+        for name, routes in self._routes.items():
+            if routes.owners.holders:  # for the casts of the handlers that have just finished
+                await routes.casts.drain(began + budget)
+            await routes.casts.aclose()
+            if (parts := self._classes.get(name)) is not None and parts.holder is not None:
                 await parts.holder.aclose()
 
 
-def _check_name(name: str) -> str:
+def check_class_name(name: str) -> str:
+    """Return the name of a class of actors by key. Raises `ConfigError`."""
     if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= MAX_CLASS_NAME:
         raise ConfigError(
             f"invalid name of a class of actors {name!r:.80}: give a name= of 1 to {MAX_CLASS_NAME} bytes"

@@ -3,7 +3,7 @@
 from typing import Any
 
 from clusterkit.wire.codec import SCALARS
-from clusterkit.wire.payload import decode, encode
+from clusterkit.wire.payload import Packed, decode, encode
 from clusterkit.wire.signatures import LazyCodec, Signature
 
 
@@ -14,6 +14,8 @@ def as_received(value: Any, root: str, codec: LazyCodec) -> Any:
 
 def copied(args: Any, kwargs: dict[str, Any], signature: Signature) -> tuple[Any, dict[str, Any]]:
     """Return arguments as another node would get them. Raises `UnsupportedPayload`."""
+    if type(args) is Packed:
+        return args, kwargs
     return as_received(args, "args", signature.arguments), kwargs and as_received(kwargs, "kwargs", signature.named)
 
 

@@ -17,7 +17,7 @@ from clusterkit.store.names import MAX_NAME
 from clusterkit.store.protocol.entries import from_fields
 from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome
 from clusterkit.store.protocol.placement import USUAL_COPIES
-from clusterkit.store.stores import Stores
+from clusterkit.store.stores import StoreFactory
 
 STATES, ALARMS = "clusterkit.actors.", "clusterkit.alarms."
 MAX_CLASS_NAME = MAX_NAME - len(STATES)
@@ -27,7 +27,7 @@ _SHARE = 0.8  # of a call's timeout: the caller learns that there is no majority
 class SnapshotStore:
     """Reads and writes snapshots. All fail with `NoQuorum`; a write over another version has the outcome `CONFLICT`."""
 
-    def __init__(self, stores: Stores, name: str, call_timeout: float) -> None:
+    def __init__(self, stores: StoreFactory, name: str, call_timeout: float) -> None:
         self._stores = stores
         self._timeout = _SHARE * call_timeout
         self._states = stores.find(STATES + name, USUAL_COPIES, self._timeout)

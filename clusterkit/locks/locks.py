@@ -8,6 +8,7 @@
 """
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections import Counter
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
@@ -64,28 +65,15 @@ class LockServer(GenServer):
         await self._locks.end()
 
 
-class Locks:
-    """The locks of a node. All members share them by name: one name is one lock, whichever method uses it."""
+class LockFactory(ABC):
+    """Makes the `Lock` objects of a node or a client."""
 
-    def __init__(self, node: Host) -> None:
-        self._node = node
-        self._kernel = node.kernel
-        self.place = LockPlace(node)
-        self.history = LockHistory(self.client, self.place, self.key, self._kernel.config.call_timeout)
-        """For backups. Not part of the public interface."""
-        if (database := database_of(node)) is not None:
-            self.place.default = partial(open_registers, database)
-        self._tasks = Tasks(f"locks/{self._kernel.id.name}")
-        self._client: LockClient | None = None
-        self._server: Process | None = None
-        self._is_closed = False
-        self._opening = asyncio.Lock()
+    def __init__(self, name: str) -> None:
+        self._tasks = Tasks(f"locks/{name}")
         self.entered: dict[tuple[asyncio.Task[Any] | None, str], Lock] = {}
         """The locks that tasks of this node hold or wait for."""
         self.counters: Counter[str] = Counter(entered=0, lost=0)
         """How many blocks have held a lock here, and how many have lost it."""
-
-    # -- for programs
 
     def lock(self, name: str, *, wait: float | None = None) -> Lock:
         """Hold a lock while a block runs: ``async with node.lock("invoice:7", wait=10) as lock``.
@@ -134,6 +122,32 @@ class Locks:
             await lock.finish()
         return True
 
+    @abstractmethod
+    async def client(self) -> LockClient:
+        """Return what takes locks; raises `ConfigError` if this cluster cannot have any."""
+
+    @abstractmethod
+    def key(self, name: str) -> str:
+        """Return the register of a lock."""
+
+
+class Locks(LockFactory):
+    """The locks of a node. All members share them by name: one name is one lock, whichever method uses it."""
+
+    def __init__(self, node: Host) -> None:
+        super().__init__(node.kernel.id.name)
+        self._node = node
+        self._kernel = node.kernel
+        self.place = LockPlace(node)
+        self.history = LockHistory(self.client, self.place, self.key, self._kernel.config.call_timeout)
+        """For backups. Not part of the public interface."""
+        if (database := database_of(node)) is not None:
+            self.place.default = partial(open_registers, database)
+        self._client: LockClient | None = None
+        self._server: Process | None = None
+        self._is_closed = False
+        self._opening = asyncio.Lock()
+
     # -- for locks
 
     async def client(self) -> LockClient:
@@ -163,7 +177,7 @@ class Locks:
         self._client = LockClient(
             self._kernel.id.name,
             registers,
-            self._notify,
+            self.notify,
             lease=config.lock_lease,
             timeout=config.call_timeout,
             prepare=self.place.agree,
@@ -178,7 +192,8 @@ class Locks:
 
     # -- between nodes
 
-    def _notify(self, node: str, key: str, seen: Versioned) -> None:
+    def notify(self, node: str, key: str, seen: Versioned) -> None:
+        """Tell another member what the register of a lock has now."""
         if (member := self._node.ring.get(node)) is not None:
             self._tasks.spawn(self._send(Address(member, SERVER), (key, *seen)), "notice")
 

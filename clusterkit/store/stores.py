@@ -8,6 +8,7 @@ from typing import cast
 
 from clusterkit.actors.host import Host
 from clusterkit.core.text import one_line
+from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks
 from clusterkit.store.backend import Backend
 from clusterkit.store.backup.files import File
@@ -32,29 +33,19 @@ from clusterkit.wire.payload import decode_plain
 logger = logging.getLogger("clusterkit.store")
 
 
-class Stores:
-    """The stores of a node: call it with a name to get a `Store`. All members hold replicas as soon as one uses a store.
+class StoreFactory:
+    """Makes the `Store` objects of a node or a client, on one back end."""
 
-    A node with a ``database`` keeps its stores there instead, and ignores ``copies``: see docs/storage.md.
-
-    A node with a state directory keeps its replicas there, in ``store.sqlite``; otherwise they are in memory. If it starts with a
-    file that cannot be used, `Node.open` raises `StoreError`. If the file fails later, the node logs an error and holds no
-    replicas until it is restarted; its program continues to use the replicas of the other members.
-    """
-
-    def __init__(self, node: Host) -> None:
-        self._ring = node.ring
-        self._merges: dict[str, Merge] = {}
-        self._copies: dict[str, int] = {}  # of the stores that do not have the usual number
-        database = database_of(node)
-        self.backend: Backend = RingBackend(node, self._merges) if database is None else SqlBackend(node, database)
+    def __init__(self, kernel: Kernel, backend: Backend, merges: dict[str, Merge], *, has_database: bool) -> None:
+        self.backend = backend
         """Where the values are kept. Not part of the public interface."""
-        self.backup_source = Source(cast("BackupHost", node), self.backend, self._merges)
-        self.backup_target = NodeTarget(cast("BackupHost", node), self.backend)
-        self._kernel = node.kernel
-        self._updates = Updates(node.kernel, self.backend)
+        self._kernel = kernel
+        self._merges = merges
+        self._has_database = has_database
+        self._copies: dict[str, int] = {}  # of the stores that do not have the usual number
+        self._updates = Updates(kernel, backend)
         self._checks: dict[tuple[str, int], CopiesCheck] = {}
-        self._tasks = Tasks(f"stores/{node.kernel.id.name}")
+        self._tasks = Tasks(f"stores/{kernel.id.name}")
         self._is_closing = False
 
     def __call__(self, name: str, *, copies: int = USUAL_COPIES, merge: Merge | None = None) -> Store:
@@ -94,7 +85,7 @@ class Stores:
     def _check_of(self, name: str, copies: int) -> CopiesCheck:
         if (check := self._checks.get((name, copies))) is None:
             check = self._checks[name, copies] = CopiesCheck(self._kernel, self.backend, self._tasks, name, copies)
-            if self._is_closing or isinstance(self.backend, SqlBackend):  # a database ignores `copies`
+            if self._is_closing or self._has_database:  # a database ignores `copies`
                 check.stop()
         return check
 
@@ -104,14 +95,42 @@ class Stores:
         return self.backend.max_value
 
     @property
-    def operations(self) -> Counter[tuple[str, int]]:
-        """How many reads and writes of one key this node's program has made, by kind and outcome; without stale reads."""
-        return self.backend.operations
-
-    @property
     def is_used(self) -> bool:
         """Whether this node takes part in the stores of its ring: all members do as soon as one uses them."""
         return self.backend.is_used
+
+    async def aclose(self) -> None:
+        """End listings and watches. Single operations continue, since actors may save their state when they stop."""
+        self._is_closing = True
+        for check in self._checks.values():
+            check.stop()
+        await self._tasks.aclose()
+        await self.backend.aclose()
+
+
+class Stores(StoreFactory):
+    """The stores of a node: call it with a name to get a `Store`. All members hold replicas as soon as one uses a store.
+
+    A node with a ``database`` keeps its stores there instead, and ignores ``copies``: see docs/storage.md.
+
+    A node with a state directory keeps its replicas there, in ``store.sqlite``; otherwise they are in memory. If it starts with a
+    file that cannot be used, `Node.open` raises `StoreError`. If the file fails later, the node logs an error and holds no
+    replicas until it is restarted; its program continues to use the replicas of the other members.
+    """
+
+    def __init__(self, node: Host) -> None:
+        self._ring = node.ring
+        merges: dict[str, Merge] = {}
+        database = database_of(node)
+        backend: Backend = RingBackend(node, merges) if database is None else SqlBackend(node, database)
+        super().__init__(node.kernel, backend, merges, has_database=database is not None)
+        self.backup_source = Source(cast("BackupHost", node), backend, merges)
+        self.backup_target = NodeTarget(cast("BackupHost", node), backend)
+
+    @property
+    def operations(self) -> Counter[tuple[str, int]]:
+        """How many reads and writes of one key this node's program has made, by kind and outcome; without stale reads."""
+        return self.backend.operations
 
     @property
     def may_have_data(self) -> bool:
@@ -185,14 +204,6 @@ class Stores:
     def holding(self) -> Holding | None:
         """Count the replicas and keys on this node; None if it takes no part. O(partitions)."""
         return self.backend.holding()
-
-    async def aclose(self) -> None:
-        """End listings and watches. Single operations continue, since actors may save their state when they stop."""
-        self._is_closing = True
-        for check in self._checks.values():
-            check.stop()
-        await self._tasks.aclose()
-        await self.backend.aclose()
 
 
 def _logged(report: BackupReport) -> BackupReport:

@@ -48,6 +48,7 @@ __all__ = [
     "MAX_WIDTH",
     "MESSAGE_EXT",
     "TYPED_EXT",
+    "Packed",
     "PayloadError",
     "convert",
     "decode",
@@ -100,6 +101,12 @@ _pack_flat = _flat_packer()
 _unpack: Callable[..., Any] = msgpack.unpackb
 
 
+class Packed(bytes):
+    """A payload that a client has packed, which a member passes on without reading it: `encode` keeps it as it is."""
+
+    __slots__ = ()
+
+
 class PayloadError(ValueError):
     """The bytes are not a payload, or exceed the limits; ``path`` leads to the wrong part."""
 
@@ -145,6 +152,8 @@ def encode(value: Any, root: str = "args", codec: LazyCodec | None = None, most:
 
 
 def _encode_any(value: Any, root: str, codec: LazyCodec | None, most: int) -> bytes:
+    if type(value) is Packed:
+        return bytes(value) if len(value) <= most else Detached.of([bytes(value)])
     is_ready = (codec is None or not codec.packs) and is_plain(value, most)
     if not is_ready:
         value = convert(value, root, codec)
