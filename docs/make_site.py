@@ -2,7 +2,7 @@
 
     pip install -e '.[docs]' && python -m docs.make_site      # into build/site; open build/site/index.html
 
-The README is the first page, and its table "Read on" is the menu. The pages are copied to build/pages, with links changed to
+The README is the first page, and its table "Documentation" is the menu. The pages are copied to build/pages, with links changed to
 where the site has their files. A broken link is an error.
 """  # noqa: INP001 - a script beside the pages
 
@@ -63,7 +63,7 @@ show_source = false
 
 EXPORTED = re.compile(r"^ *from (clusterkit[\w.]*) import (\w+) as \2$", re.MULTILINE)
 REFERENCE = {
-    "node": "Node",
+    "node": "Node and the base classes of actors",
     "config": "Settings",
     "actors": "Actors",
     "keyed": "Actors by key",
@@ -87,6 +87,7 @@ REFERENCE = {
     "errors": "Errors",
 }
 """The pages of the reference, by the folder or module that has the names."""
+SUBPACKAGES = ("web", "metrics", "portal", "testing")
 
 
 def menu() -> str:
@@ -101,19 +102,29 @@ def menu() -> str:
     return f'[{{ "clusterkit" = "index.md" }}, {listed}]'
 
 
+def exported() -> dict[str, list[tuple[str, str]]]:
+    """Return the module and name of everything that is exported, by the folder that defines it."""
+    names: dict[str, set[tuple[str, str]]] = {folder: set() for folder in REFERENCE}
+    for package in {package_of(folder) for folder in REFERENCE}:
+        text = (ROOT / package.replace(".", "/") / "__init__.py").read_text(encoding="utf-8")
+        for module, name in EXPORTED.findall(text):
+            if module != "clusterkit" and package_of(folder := module.split(".")[1]) == package:
+                names[folder].add((module, name))
+    return {folder: sorted(found, key=lambda pair: pair[1]) for folder, found in names.items()}
+
+
+def package_of(folder: str) -> str:
+    """Return the package from which programs import the names of a folder."""
+    return f"clusterkit.{folder}" if folder in SUBPACKAGES else "clusterkit"
+
+
 def reference() -> dict[str, str]:
     """Write the pages that are filled with the docstrings, by their place in the site."""
-    names: dict[str, list[str]] = {folder: [] for folder in REFERENCE}
-    for package in ("clusterkit", "clusterkit.web", "clusterkit.metrics", "clusterkit.portal", "clusterkit.testing"):
-        text = (ROOT / package.replace(".", "/") / "__init__.py").read_text(encoding="utf-8")
-        for module, name in sorted(EXPORTED.findall(text), key=lambda each: str(each[1])):
-            names[module.split(".")[1]].append(f"::: {module}.{name}")
-    return {f"api/{folder}.md": _reference_page(folder, listed) for folder, listed in names.items()}
-
-
-def _reference_page(folder: str, listed: list[str]) -> str:
-    package = f"clusterkit.{folder}" if folder in ("web", "metrics", "portal", "testing") else "clusterkit"
-    return "\n\n".join([f"# {REFERENCE[folder]}", f"Import these names from `{package}`.", *listed, ""])
+    return {
+        f"api/{folder}.md": f"# {REFERENCE[folder]}\n\nImport these names from `{package_of(folder)}`.\n"
+        + "".join(f"\n::: {module}.{name}\n" for module, name in names)
+        for folder, names in exported().items()
+    }
 
 
 # -- the pages

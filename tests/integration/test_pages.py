@@ -23,6 +23,7 @@ BLOCKS = [block for page in PAGES for block in blocks_of(page)]
 ELSEWHERE = {
     "await node.run_until_signal()": "integration/test_actor_pages.py",
     "async def test_": "unit/testing/test_examples_of_testing.py",
+    "from cart import": "integration/test_tutorial.py",
     "Namespaces(": "integration/test_namespaces.py",
 }
 # The same for commands.
@@ -88,7 +89,7 @@ def typed() -> list[tuple[str, str]]:
     return [
         (f"{block.page.relative_to(ROOT)}:{block.line + number}", command)
         for block in BLOCKS
-        if block.kind == "console" and block.page.name != "command-line.md"
+        if block.kind == "console" and block.page.name not in ("command-line.md", "tutorial.md")
         for number, line in enumerate(block.text.splitlines())
         if (command := _command(block, line))
     ]

@@ -48,5 +48,14 @@ def test_each_way_to_install_it_works(tmp_path: Path) -> None:
         own.unlink()
 
 
+def test_the_cart_survives_its_process(tmp_path: Path) -> None:
+    program = README.read_text(encoding="utf-8").split("```python\n")[1].split("```")[0]
+    (tmp_path / "cart.py").write_text(program)
+    environment = os.environ | {"CLUSTERKIT_LOCAL_DIR": str(tmp_path / "local")}
+    command = [sys.executable, "cart.py"]
+    runs = [subprocess.check_output(command, cwd=tmp_path, env=environment, text=True, timeout=120) for _ in range(2)]
+    assert runs == ["['pear']\n", "['pear', 'pear']\n"]
+
+
 def test_the_page_stays_short() -> None:
     assert len(README.read_text(encoding="utf-8").splitlines()) <= 100

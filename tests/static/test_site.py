@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 import clusterkit
+from docs import make_api_page
 from docs.make_site import ROOT, build, files, menu, page, reference
 
 
@@ -21,6 +22,10 @@ def test_the_readme_lists_every_page() -> None:
 def test_the_reference_has_everything_that_is_exported() -> None:
     named = set(re.findall(r"^::: clusterkit\.[\w.]+\.(\w+)$", "".join(reference().values()), re.MULTILINE))
     assert named >= {*clusterkit.__all__, "cache_app", "lifespan", "SimCluster"}
+
+
+def test_the_api_page_is_up_to_date() -> None:
+    assert make_api_page.PAGE.read_text() == make_api_page.text(), "run python -m docs.make_api_page"
 
 
 def test_links_lead_to_where_the_site_has_the_files() -> None:
