@@ -17,6 +17,7 @@ pytestmark = pytest.mark.simulation(seed=1)
 # -- how long a value lives
 
 
+@pytest.mark.slow
 async def test_without_a_ttl_a_value_lives_on() -> None:
     async with caches(Source(**{"*": 1})) as them:
         await them["a"].get("x")

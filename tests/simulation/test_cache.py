@@ -54,6 +54,7 @@ async def test_one_seed_to_replay() -> None:
     assert broken_promises(await caches_under_faults()) == []
 
 
+@pytest.mark.slow
 def test_some_seeds() -> None:
     assert broken_under(range(EVERY_RUN), broken) == {}
 
@@ -93,6 +94,7 @@ SCENES: list[Scene] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scene", SCENES, ids=lambda scene: scene.__name__)
 def test_all_is_well_with(scene: Scene) -> None:
     assert simulate(scene) == []
@@ -328,12 +330,14 @@ BY_HAND: list[tuple[Plant, Scene]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("plant", "sentence"), BY_CHANCE, ids=[plant.__name__ for plant, _ in BY_CHANCE])
 def test_a_fault_is_found_by_chance(monkeypatch: pytest.MonkeyPatch, plant: Plant, sentence: str) -> None:
     plant(monkeypatch)
     assert found_within(SEEDS, lambda seed: broken_promises(simulate(caches_under_faults, seed=seed)), sentence) < SEEDS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "scene"), BY_HAND, ids=[f"{plant.__name__}-{scene.__name__}" for plant, scene in BY_HAND]
 )
