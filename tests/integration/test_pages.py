@@ -63,7 +63,7 @@ def test_the_python_of_a_page_runs(page: Path, tmp_path: Path, monkeypatch: pyte
     )
 
 
-GUIDES = ["start", "actors-by-key", "locks", "web"]
+GUIDES = ["start", "actors-by-key", "locks", "web", "actors", "deployment", "membership", "cache", "registry"]
 
 
 @pytest.mark.slow

@@ -32,10 +32,8 @@ PATIENCE = 60.0
 
 GIVEN = {
     "cache.md": """
-from types import SimpleNamespace
 from starlette.applications import Starlette
-async def fetch(query, key): return 97, 1
-database, app = SimpleNamespace(fetch=fetch), Starlette()
+app = Starlette()
 """,
     "locks.md": """
 from asyncio import sleep
