@@ -19,7 +19,7 @@ dot always has the same value. So a node must never count a dot twice: if it has
 needs a new name. Values are compared with ``==`` and never hashed.
 """
 
-# ruff: noqa: SLF001  # a value looks into others of its own class
+# ruff: noqa: SLF001  # methods read the private fields of other instances of this class
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Generic, Self, TypeVar
@@ -115,7 +115,7 @@ class DottedVersionVectorSet(Generic[Value]):
     def discard(self, context: VectorClock) -> Self:
         """Return the set without the values that ``context`` covers; their dots stay known.
 
-        Use it to delete: a copy that still has the values drops them at the next `sync`.
+        Use it to delete: a replica that still has the values drops them at the next `sync`.
 
         >>> stored = DottedVersionVectorSet.new("v").update("a")
         >>> emptied = stored.discard(stored.join())

@@ -1,4 +1,4 @@
-"""`HybridClock`, a hybrid logical clock: stamps that follow the time and never go back.
+"""`HybridClock`, a hybrid logical clock: timestamps that follow the wall clock and never go backwards.
 
 A stamp is a 64-bit integer: milliseconds since the Unix epoch in the upper 48 bits,
 a counter in the lower 16 (Kulkarni et al., "Logical Physical Clocks", 2014). Stamps
@@ -7,17 +7,16 @@ carries into the milliseconds, and the order stays correct.
 
 Rules:
 
-- A new stamp is greater than every stamp drawn or observed before.
+- A new stamp is greater than every stamp issued or observed before.
 - A stamp that is more than ``max_skew`` ahead of the reader's time is reported
-  and not followed: one wrong clock must not move all others into the future.
-- Time is an argument, in seconds since the Unix epoch; it may go back.
+  and not followed, because one wrong clock must not move all others into the future.
+- Time is an argument, in seconds since the Unix epoch. It may go backwards.
 
 Not promised: that stamps of different nodes are never equal (add the node to
 break ties), or that a greater stamp means knowledge of the smaller one.
 """
 
-from math import isfinite
-
+from clusterkit.clocks.vector import checked_time
 from clusterkit.errors import ConfigError
 
 _COUNTER_BITS = 16
@@ -28,7 +27,7 @@ _LATEST = 2.0**48 / 1000  # seconds; the last time with a stamp
 class HybridClock:
     """The hybrid clock of one node.
 
-    ``max_skew`` is how many seconds ahead of the node's own time a stamp may be to be followed.
+    Stamps from other nodes are followed only if they are at most ``max_skew`` seconds ahead of this node's time.
 
     >>> clock = HybridClock(max_skew=60.0)
     >>> first = clock.tick(1000.0)
@@ -44,13 +43,13 @@ class HybridClock:
 
     def __init__(self, max_skew: float = 60.0) -> None:
         if not max_skew >= 0:
-            raise ConfigError(f"max_skew must be a number of seconds from 0, not {max_skew}")
+            raise ConfigError(f"max_skew must be 0 or more seconds, not {max_skew}")
         self._max_skew = max_skew
         self._last = 0
 
     @property
     def last(self) -> int:
-        """The greatest stamp drawn or followed so far; 0 at first.
+        """The greatest stamp issued or followed so far; 0 at first.
 
         >>> HybridClock().last
         0
@@ -58,7 +57,7 @@ class HybridClock:
         return self._last
 
     def tick(self, now: float, after: int = 0) -> int:
-        """Return a new stamp, greater than ``after`` and than all drawn or followed before.
+        """Return a new stamp, greater than ``after`` and than all stamps issued or followed before.
 
         ``after`` is the greatest stamp that the new event replaces. If it is too far
         ahead of ``now``, the new stamp still exceeds it, but the clock does not follow.
@@ -71,7 +70,7 @@ class HybridClock:
         >>> clock.tick(1000.0) < far
         True
         """
-        if type(now) is float and 0.0 <= now < _LATEST and type(after) is int and after == 0:  # nearly always
+        if type(now) is float and 0.0 <= now < _LATEST and type(after) is int and after == 0:  # the fast path
             stamp = int(now * 1000) << _COUNTER_BITS
             if stamp <= self._last:
                 stamp = self._last + 1
@@ -86,16 +85,15 @@ class HybridClock:
         return drawn
 
     def observe(self, stamp: int, now: float) -> float:
-        """Follow the stamp of another node; return 0.0, or by how many seconds it is ahead if that is too far.
+        """Follow the stamp of another node and return 0.0. If it is too far ahead, return by how many seconds.
 
         Raises `TypeError` or `ConfigError` for an invalid stamp.
 
         >>> HybridClock(max_skew=60.0).observe(stamp_at(1100.0), 1000.0)
         100.0
         """
-        if (type(stamp) is int and type(now) is float and 0 <= stamp < _STAMPS and 0.0 <= now < _LATEST) and (
-            stamp >> _COUNTER_BITS
-        ) - int(now * 1000) <= 1000 * self._max_skew:  # nearly always
+        is_valid = type(stamp) is int and type(now) is float and 0 <= stamp < _STAMPS and 0.0 <= now < _LATEST
+        if is_valid and (stamp >> _COUNTER_BITS) - int(now * 1000) <= 1000 * self._max_skew:  # the fast path
             self._last = max(self._last, stamp)
             return 0.0
         excess = self._excess(_checked(stamp), now)
@@ -114,11 +112,7 @@ def stamp_at(now: float) -> int:
     >>> stamp_at(1.5) == 1500 << 16
     True
     """
-    if isinstance(now, bool) or not isinstance(now, int | float):
-        raise TypeError(f"a time must be a number of seconds, not {type(now).__name__}: {now!r}")
-    if not isfinite(now):
-        raise ConfigError(f"a time must be a finite number of seconds, not {now}")
-    return _checked(max(0, int(now * 1000)) << _COUNTER_BITS)
+    return _checked(max(0, int(checked_time(now) * 1000)) << _COUNTER_BITS)
 
 
 def time_of(stamp: int) -> float:

@@ -14,7 +14,7 @@ Rules:
 - Any str may name a node.
 """
 
-# ruff: noqa: SLF001  # a value looks into others of its own class
+# ruff: noqa: SLF001  # methods read the private fields of other instances of this class
 
 from collections.abc import Iterator, Mapping
 from enum import Enum
@@ -50,7 +50,7 @@ class Trimmed(NamedTuple):
 class VectorClock:
     """An immutable vector clock: the number of known events per node.
 
-    ``counts`` maps nodes to ints from 0 up. Raises `TypeError` if a node is not a str
+    ``counts`` maps nodes to non-negative ints. Raises `TypeError` if a node is not a str
     or a count not an int, `ConfigError` for a count below 0.
 
     >>> a = VectorClock().increment("a")
@@ -94,7 +94,7 @@ class VectorClock:
         counts = {**self._counts, _checked_node(node): self._counts.get(node, 0) + 1}
         if now is None:
             return self._of(counts, self._stamps)
-        first, last = self._stamps.get(node, (now, _checked_time(now)))
+        first, last = self._stamps.get(node, (now, checked_time(now)))
         return self._of(counts, {**self._stamps, node: Stamp(first, max(last, now))})
 
     def merge(self, other: "VectorClock") -> Self:
@@ -120,7 +120,7 @@ class VectorClock:
     def remove(self, *nodes: str) -> Self:
         """Return the clock without ``nodes``, and without their events; unknown nodes are ignored.
 
-        For nodes that are gone permanently. Remove them on all replicas: a merge with a clock that still has
+        Use it for nodes that are gone permanently. Remove them on all replicas: a merge with a clock that still has
         a node brings it back.
 
         >>> VectorClock({"a": 2, "b": 1}).remove("a").to_dict()
@@ -153,7 +153,7 @@ class VectorClock:
         >>> trimmed.to_dict(), dropped
         ({'b': [1, 90.0, 90.0]}, {'a': 1})
         """
-        _checked_time(now)
+        checked_time(now)
         _check_bounds(lower_bound, young_bound, upper_bound, old_bound)
         left = len(self._counts)
         dropped: dict[str, int] = {}
@@ -277,7 +277,7 @@ class VectorClock:
             for node, entry in data.items():
                 if isinstance(entry, list | tuple):
                     counts[node], first, last = entry
-                    stamps[node] = Stamp(_checked_time(first), _checked_time(last))
+                    stamps[node] = Stamp(checked_time(first), checked_time(last))
                 else:
                     counts[node] = entry
             clock = cls(counts)
@@ -346,7 +346,8 @@ def _checked_count(count: int) -> int:
     return count
 
 
-def _checked_time(now: float) -> float:
+def checked_time(now: float) -> float:
+    """Return a time in seconds. Raises `TypeError` unless it is a number, and `ConfigError` unless it is finite."""
     if isinstance(now, bool) or not isinstance(now, int | float):
         raise TypeError(f"a time must be a number of seconds, not {type(now).__name__}: {now!r}")
     if not isfinite(now):

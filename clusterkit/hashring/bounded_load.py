@@ -3,11 +3,11 @@
 A plain ring gives each node the share of keys that its tokens cover, which can be far from the
 mean if there are few keys. Here a key goes to the first node clockwise that is not
 full: a node is full at ``ceil(c * keys * weight / sum of weights)`` keys, with ``c`` at least 1. The
-price is memory: this object has to remember where each key is, because no hash can tell.
+price is memory: this object must remember where each key is, because that cannot be computed from a hash.
 
-Every load is within its capacity at every moment. If a capacity falls (a key was
-released, a node was added), the surplus moves on, the newest key first; if one rises,
-nothing moves back. So loads depend on the history, and are equal for equal histories.
+Every load is within its capacity at every moment. If a capacity falls (a key was released, or a node was added), the
+surplus keys move to other nodes, the newest first. If a capacity rises, nothing moves back. Loads therefore depend on
+the history of calls, and are equal for equal histories.
 
 Source: Mirrokni, Thorup, Zadimoghaddam, "Consistent Hashing with Bounded Loads" (2016).
 """
@@ -24,8 +24,8 @@ from clusterkit.hashring.tokens import Key
 class BoundedLoad(Generic[RingNode]):
     """Assigns keys to the nodes of a ring, so that no node gets more than ``c`` times its share.
 
-    ``c`` is a finite number from 1; 1.25 is usual, and 1 gives the most even loads. The closer to 1, the
-    more keys are not at their owner in the ring (about 3 % at 1.25, 9 % at 1.1 with 100
+    ``c`` is a finite number of at least 1. 1.25 is usual, and 1 gives the most even loads. The closer it is to 1, the
+    more keys are placed away from their owner in the ring (about 3 % at 1.25, 9 % at 1.1 with 100
     keys per node). Raises `ConfigError` for other values. The ring is copied: call
     `move_to` when it changes.
 
@@ -77,7 +77,7 @@ class BoundedLoad(Generic[RingNode]):
     def move_to(self, ring: HashRing[RingNode]) -> dict[Key, tuple[str, str]]:
         """Switch to a changed ring; return the keys that moved, with the ids (from, to).
 
-        Keys of nodes that are gone are assigned again, then keys above a capacity move on.
+        Keys of removed nodes are assigned again, and then keys above a capacity move to other nodes.
         Raises `EmptyRing`, and changes nothing, if keys are assigned and ``ring`` has no nodes.
 
         >>> loads = BoundedLoad(HashRing(["a", "b"]), c=1)
@@ -148,10 +148,10 @@ class BoundedLoad(Generic[RingNode]):
         raise EmptyRing("the hash ring has no nodes")
 
     def _shed(self) -> None:
-        """Move the keys above a capacity on, the newest first, nodes in order of id."""
+        """Move the keys above a capacity to other nodes: the newest keys first, and nodes in order of id."""
         total = len(self._placed)
         for name in sorted(self._keys):
-            most = self._capacity(self._weights[name], total)
-            while len(self._keys[name]) > most:
+            capacity = self._capacity(self._weights[name], total)
+            while len(self._keys[name]) > capacity:
                 key, _ = self._keys[name].popitem()
                 self._place(key, total)

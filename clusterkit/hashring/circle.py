@@ -185,7 +185,7 @@ def _indexed(tokens: "array[int]", owners: list[RingNode], bits: int) -> TokenCi
 def _reindexed(
     circle: TokenCircle[RingNode], tokens: "array[int]", owners: list[RingNode], changed: list[int], step: int
 ) -> TokenCircle[RingNode]:
-    """Update the index: behind each changed token, all buckets start ``step`` later."""
+    """Update the index: all buckets after a changed token start ``step`` later."""
     bits, width = _bits(circle), _width(circle.index)
     if abs(_width_for(tokens, bits) - width) > 1:
         return _indexed(tokens, owners, bits)
@@ -278,5 +278,5 @@ def _quota(n: int, sizes: Counter[Hashable]) -> tuple[int, list[int]]:
 
 def _zone_key(node: object) -> Hashable:
     zone = zone_of(node)
-    # A tuple stands for a node without a zone: it cannot equal a zone of the user's by accident.
+    # A node without a zone gets a tuple, which cannot accidentally equal one of the user's zones.
     return zone if zone is not None else (_zone_key, node_id(node))

@@ -6,9 +6,9 @@ digests each on average, in proportion to their memory: ``floor(share * 40 * ser
 the first point *not below* its hash; here it belongs to the first point *above* its
 token, so the token of a key is its hash minus one.
 
-Use it to take over keys from such a client, not for a new ring: 32-bit points
-collide, MD5 is not allowed everywhere, and since a server's points follow from its
-share of the whole, any change of memory moves points of unrelated servers.
+Use it to take over keys from such a client, but not for a new ring. 32-bit points collide, and MD5 is not allowed
+everywhere. Also, a server's points depend on its share of the total, so any change of memory moves the points of
+unrelated servers.
 """
 
 from collections.abc import Mapping

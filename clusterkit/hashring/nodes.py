@@ -2,13 +2,13 @@
 
 A node is a string, or an object with these attributes:
 
-- the *id*: the string itself, else the ``id`` attribute, else the ``name``
+- the *id*: the string itself, or the ``id`` attribute, or failing that the ``name``
   attribute (as in `NodeId`). Two nodes with the same id are the same node;
 - the *zone*: the ``zone`` attribute, unless it is None. Nodes in one zone (a rack, a
   site) fail together, so replicas are spread over zones;
 - the *rank* decides between two nodes with the same id when rings are merged: the
   higher ``incarnation`` wins, then the greater ``repr``. So the ``repr`` of a node type should
-  show all its fields, as that of a dataclass does.
+  show all its fields, as a dataclass's does.
 
 A ring stores its nodes as *entries*, ``{id: (node, weight)}``. Weights are ints from 1 to 1000; a
 node that should own no keys is not in the ring. `join` and `meet` form a lattice, so
@@ -81,7 +81,7 @@ Entries = dict[str, tuple[RingNode, int]]
 
 
 def gather(nodes: Iterable[RingNode] | Mapping[RingNode, int]) -> Entries[RingNode]:
-    """Return entries for nodes (with weight 1) or a mapping to weights; of two nodes with one id the first stays.
+    """Return entries for nodes (with weight 1) or a mapping to weights. If an id repeats, the first node is kept.
 
     >>> gather({"a": 2})
     {'a': ('a', 2)}
@@ -141,7 +141,7 @@ def read(description: Iterable[Any]) -> Entries[Any]:
 
 
 def checked_weight(weight: int) -> int:
-    """Return ``weight`` if it is an int from 1 to 1000, else raise `TypeError` or `ConfigError`.
+    """Return ``weight`` if it is an int from 1 to 1000. Otherwise raise `TypeError` or `ConfigError`.
 
     >>> checked_weight(2)
     2
@@ -150,7 +150,7 @@ def checked_weight(weight: int) -> int:
 
 
 def checked_count(n: int) -> int:
-    """Return ``n`` if it is an int above 0, else raise `TypeError` or `ConfigError`.
+    """Return ``n`` if it is an int above 0. Otherwise raise `TypeError` or `ConfigError`.
 
     >>> checked_count(3)
     3
@@ -158,11 +158,11 @@ def checked_count(n: int) -> int:
     return _checked(n, "number of nodes", None)
 
 
-def _checked(value: int, what: str, most: int | None) -> int:
-    wanted = f"a {what} must be an int from 1" if most is None else f"a {what} must be an int from 1 to {most}"
-    if type(value) is not int:  # a bool is an int for isinstance, and a mistake here
+def _checked(value: int, what: str, maximum: int | None) -> int:
+    wanted = f"a {what} must be an int from 1" if maximum is None else f"a {what} must be an int from 1 to {maximum}"
+    if type(value) is not int:  # isinstance would accept a bool
         raise TypeError(f"{wanted}, not {type(value).__name__}: {value!r}")
-    if value < 1 or (most is not None and value > most):
+    if value < 1 or (maximum is not None and value > maximum):
         raise ConfigError(f"{wanted}, not {value}")
     return value
 

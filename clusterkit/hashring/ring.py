@@ -1,22 +1,22 @@
 """`HashRing`, a consistent hash ring: which node owns a key, and which nodes hold its replicas.
 
 Each node has 128 tokens (virtual nodes) per unit of weight on a circle of
-integers. A key belongs to the node of the first token *above* its own token, after the
-last one to the first. Adding or removing a node moves only the keys next to
+integers. A key belongs to the node of the first token *above* its own token, wrapping around from the
+last token to the first. Adding or removing a node moves only the keys next to
 its tokens (Karger et al. 1997; weights and preference lists as in Dynamo, 2007).
 
 Rules:
 
 - The state depends only on {id: (node, weight)}, not on the history.
 - The circle is never changed in place: copies share it, and running iterators keep theirs.
-- ``_replicas`` holds, per position, the longest answer of `range` so far. It is
+- ``_replicas`` caches, per position, the longest result of `range` so far. It is
   dropped at each change and filled on demand, so n replicas cost one bisection. Keeping the
-  answers that are still right would cost each change another 1.5 ms at 1,000 nodes.
+  results that are still valid would cost each change another 1.5 ms at 1,000 nodes.
 
 Not thread-safe: change a ring and look up keys in it from one thread, or use a copy.
 """
 
-# ruff: noqa: SLF001  # a value looks into others of its own class
+# ruff: noqa: SLF001  # methods read the private fields of other instances of this class
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -57,7 +57,7 @@ from clusterkit.hashring.tokens import SHA256, Key, TokenScheme
 if TYPE_CHECKING:
     from array import array
 
-# Longer answers of `range` are not kept: one for every token would take too much memory.
+# Longer results of `range` are not cached, because one for every token would take too much memory.
 _LONGEST_KEPT = 8
 
 
@@ -199,10 +199,10 @@ class HashRing(Generic[RingNode]):
     def range(self, key: Key, n: int = 3) -> tuple[RingNode, ...]:
         """Return the first ``n`` distinct nodes clockwise from ``key``: its owner, then its replicas.
 
-        Returns all nodes if there are fewer. The answer for a smaller ``n`` is a prefix of
-        the one for a greater. If nodes have zones, a second node of a zone comes only
-        when every zone has one. After the first call, a part of the ring
-        answers about as fast as `find` for ``n`` up to 8; otherwise O(n) to O(T).
+        Returns all nodes if there are fewer. The result for a smaller ``n`` is a prefix of the result for a larger
+        one. If nodes have zones, a second node of a zone is chosen only when every zone has one. For ``n`` up to 8,
+        results are cached, and repeated lookups in the same token range are about as fast as `find`. Otherwise the
+        cost is O(n) to O(T).
 
         >>> HashRing(["a", "b", "c"]).range("some key", 5)
         ('c', 'a', 'b')
@@ -213,7 +213,7 @@ class HashRing(Generic[RingNode]):
         here = bisect_right(self._tokens, token, self._index[bucket], self._index[bucket + 1])
         try:
             known = self._replicas[here]
-        except IndexError:  # no answer is kept yet
+        except IndexError:  # nothing is cached yet
             known = ()
         if len(known) == n and known and type(n) is int:
             return known
@@ -250,7 +250,7 @@ class HashRing(Generic[RingNode]):
     def next(self, node: RingNode | str, n: int = 2) -> tuple[RingNode, ...]:
         """Return the first ``n`` distinct other nodes clockwise from the first token of ``node``.
 
-        Raises `UnknownNode`. O(n) to O(T). Zones are not regarded.
+        Raises `UnknownNode`. O(n) to O(T). Zones are ignored.
 
         >>> HashRing(["a", "b", "c"]).next("a", 1)
         ('c',)
@@ -384,7 +384,7 @@ class HashRing(Generic[RingNode]):
     def __and__(self, other: "HashRing[RingNode]") -> Self:
         return self.copy().intersect(other)
 
-    # -- as a collection: of nodes to len() and in, of (token, node) to iteration
+    # -- as a collection: len() and `in` count nodes, and iteration yields (token, node)
 
     def __len__(self) -> int:
         """Return the number of nodes."""
@@ -407,7 +407,7 @@ class HashRing(Generic[RingNode]):
     def __repr__(self) -> str:
         return f"<HashRing of {len(self)} nodes, {self.size} tokens ({self.scheme.name})>"
 
-    # -- inside
+    # -- internals
 
     def _draw(self, name: str, weight: int) -> "array[int]":
         return drawn_tokens(self.scheme.of_node(name, weight), self.scheme.bits)
@@ -426,13 +426,13 @@ class HashRing(Generic[RingNode]):
         self._entries = entries
         self._drawn = drawn
         self._circle = circle
-        # A lookup needs all four: one attribute each saves a step.
+        # A lookup needs all four, and separate attributes save it one indirection.
         self._tokens, self._owners = circle.tokens, circle.owners
         self._index, self._shift = circle.index, circle.shift
         self._replicas: list[tuple[RingNode, ...]] = []
 
     def _replicas_at(self, here: int, n: int) -> tuple[RingNode, ...]:
-        """Return the kept answer of `range` for the position, or walk and keep it."""
+        """Return the cached result of `range` for the position, or compute and cache it."""
         if not self._tokens:
             raise self._no_owner()
         if not self._replicas:
@@ -469,6 +469,6 @@ class HashRing(Generic[RingNode]):
     def _no_owner(self) -> Exception:
         if self._tokens:
             return ConfigError(
-                f"the token of a key is not in range(2**{self.scheme.bits}), as {self.scheme.name!r} says"
+                f"token scheme {self.scheme.name!r} returned a token not in range(2**{self.scheme.bits})"
             )
         return EmptyRing("the hash ring has no nodes")

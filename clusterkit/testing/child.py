@@ -1,10 +1,10 @@
 """The main program of the child processes of `clusterkit.testing.processes`.
 
 ``python -m clusterkit.testing.child module:function argument`` imports the function, calls it with the argument (JSON)
-and runs the returned coroutine. The function sends facts to its parent with `report`: each is one line on stdout, written
-at once, so it survives a kill -9 right after it.
+and runs the returned coroutine. The function sends results to its parent with `report`. Each report is one line on
+stdout that is written immediately, so it survives a kill -9 right afterwards.
 
-A child ends when its parent does: its stdin is a pipe that the parent holds open.
+A child exits when its parent does, because its stdin is a pipe that the parent holds open.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from typing import Any
 from clusterkit.node import Node
 
 REPORT = "@clusterkit "
-ORPHANED = 86  # the exit status of a child whose parent has ended
+ORPHANED = 86  # the exit status of a child whose parent has exited
 
 
 def report(**facts: Any) -> None:
@@ -34,7 +34,7 @@ def find(target: str) -> Callable[[Any], Coroutine[Any, Any, object]]:
 
 
 async def run(target: str, argument: Any) -> None:
-    """Run the function. End the process when the parent ends."""
+    """Run the function, and exit when the parent exits."""
     asyncio.get_running_loop().add_reader(sys.stdin.fileno(), _end_with_the_parent)
     await find(target)(argument)
 

@@ -1,7 +1,7 @@
 """The environment of a simulated program: seeded randomness, a virtual clock, a table of hosts.
 
-`clusterkit.runtime` uses it on a `SimulationLoop`, so the product's code runs unchanged. Every random stream has a name,
-made of the machine and the caller, so one more draw in one place does not change the others.
+`clusterkit.runtime` uses it on a `SimulationLoop`, so the product's code runs unchanged. Each random stream is named
+after its machine and its caller, so an additional draw in one place does not change the other streams.
 """
 
 import asyncio

@@ -1,14 +1,14 @@
 """A process that has imported clusterkit, and is forked to start Python programs.
 
-A new interpreter takes half a second of processor time to import a node; a fork takes some milliseconds. `request` starts
+A new interpreter takes half a second of CPU time to import a node, but a fork takes a few milliseconds. `request` starts
 ``python -m module``, ``python -c program`` or ``python file``. The program is a process like any other, with its own pid,
 session, streams, environment, directory and ``sys.path``.
 
-Differences from a new interpreter: modules that clusterkit needs are loaded already, ``/proc/PID/environ`` and
-``cmdline`` are the server's, and programs share the seed of `hash`. Programs whose ``PYTHON...`` variables differ have
-servers of their own, because an interpreter reads these variables when it starts.
+It differs from a new interpreter in three ways: the modules that clusterkit needs are already loaded,
+``/proc/PID/environ`` and ``cmdline`` are the server's, and all programs share the seed of `hash`. Programs with different
+``PYTHON...`` variables get separate servers, because an interpreter reads these variables when it starts.
 
-The server ends with the process that started it, and kills the programs that still run.
+The server exits with the process that started it, and kills the programs that are still running.
 """
 
 import atexit
@@ -35,11 +35,11 @@ from types import ModuleType
 from typing import Any, NoReturn, TextIO
 
 AVAILABLE = sys.platform == "linux"
-"""Other systems do not let a process that has loaded their frameworks be forked, or have no sockets that keep records."""
+"""Other systems cannot fork a process that has loaded their frameworks, or lack SOCK_SEQPACKET sockets."""
 
 _NUMBER = struct.Struct("=i")
 _REQUEST_LIMIT = 1 << 18
-_PATIENCE = 60.0  # seconds in which a server kills its programs and ends
+_EXIT_TIMEOUT = 60.0  # seconds for a server to kill its programs and exit
 _DESCRIPTORS = 4096  # the server has fewer
 _FLUSH_FAILED = 120  # the exit code of an interpreter that could not write all of its output
 
@@ -54,8 +54,8 @@ def request(
 ) -> int:
     """Start a program, and return a pipe from which `read_number` reads its pid, and later its wait status.
 
-    The caller closes the pipe and its ``streams``. A terminal as stdin controls the program. The server imports ``modules``
-    before it forks. Returns at once; the first request of a process starts the server.
+    The caller closes the pipe and its ``streams``. If stdin is a terminal, it becomes the controlling terminal. The
+    server imports ``modules`` before it forks. Returns immediately. The first request of a process starts the server.
     """
     status, theirs = os.pipe()
     settings = {key: value for key, value in environment.items() if key.startswith("PYTHON") and key != "PYTHONPATH"}
@@ -83,7 +83,7 @@ def has_number(status: int) -> bool:
 
 
 def read_number(status: int) -> int | None:
-    """Read the next number from the pipe of a program; None if the server has ended. Blocks until it is there."""
+    """Read the next number from the pipe of a program, blocking until it arrives. None if the server has exited."""
     data = os.read(status, _NUMBER.size)
     return int(_NUMBER.unpack(data)[0]) if data else None
 
@@ -107,10 +107,10 @@ def _server(settings: tuple[tuple[str, str], ...]) -> socket.socket:
 
 
 def _end(server: socket.socket, process: subprocess.Popen[bytes], owner: int) -> None:
-    if os.getpid() == owner:  # else a forked child ends
+    if os.getpid() == owner:  # otherwise it is a forked child that exits
         server.shutdown(socket.SHUT_RDWR)
         server.close()
-        process.wait(_PATIENCE)
+        process.wait(_EXIT_TIMEOUT)
 
 
 # -- in the server
@@ -118,7 +118,7 @@ def _end(server: socket.socket, process: subprocess.Popen[bytes], owner: int) ->
 
 def _serve(requests: socket.socket) -> None:
     """Fork for each request until the other end is closed."""
-    ended, wakes = os.pipe()  # readable when a program has ended
+    ended, wakes = os.pipe()  # readable when a program has exited
     os.set_blocking(wakes, False)
     signal.set_wakeup_fd(wakes)
     signal.signal(signal.SIGCHLD, lambda *_: None)
@@ -148,13 +148,13 @@ def _fork(asked: dict[str, Any], descriptors: list[int], running: dict[int, int]
             with contextlib.suppress(Exception):  # the program will raise it
                 importlib.import_module(name)
         gc.collect()
-        gc.freeze()  # a program need not look through what it shares
+        gc.freeze()  # so that the program's garbage collector skips the shared objects
     *streams, status = descriptors
     pid = os.fork() or _become(asked, streams)
     running[pid] = status
     _tell(status, pid)
-    for each in streams:
-        os.close(each)
+    for stream in streams:
+        os.close(stream)
 
 
 def _report_ended(running: dict[int, int]) -> None:
@@ -168,7 +168,7 @@ def _report_ended(running: dict[int, int]) -> None:
 
 
 def _tell(status: int, number: int) -> None:
-    with contextlib.suppress(BrokenPipeError):  # nobody waits for it
+    with contextlib.suppress(BrokenPipeError):  # the requester is no longer listening
         os.write(status, _NUMBER.pack(number))
 
 
@@ -176,7 +176,7 @@ def _tell(status: int, number: int) -> None:
 
 
 def _become(asked: dict[str, Any], streams: list[int]) -> NoReturn:
-    """Be the program."""
+    """Turn this forked process into the requested program."""
     code = 1
     try:
         signal.set_wakeup_fd(-1)
@@ -199,7 +199,7 @@ def _become(asked: dict[str, Any], streams: list[int]) -> NoReturn:
 
 
 def _open_streams() -> None:
-    """Open the standard streams as the interpreter does; the server's have the encoding that its variables ask for."""
+    """Open the standard streams as the interpreter does, with the encodings of the server's streams."""
     unbuffered = bool(os.environ.get("PYTHONUNBUFFERED"))
 
     def writer(number: int, like: TextIO, *, lines: bool) -> io.TextIOWrapper:
@@ -213,7 +213,7 @@ def _open_streams() -> None:
 
 
 def _run(arguments: list[str]) -> int:
-    """Run the program to the end of its threads and exit handlers; return its exit code."""
+    """Run the program, wait for its threads, run its exit handlers, and return its exit code."""
     code = 0
     try:
         _execute(arguments)

@@ -1,7 +1,8 @@
-"""Records the operations of clients and their outcomes, as the evidence of a workload.
+"""Records the operations of clients and their outcomes, so that a checker can verify them.
 
-A `History` derives each outcome from what the product promises: an error with ``executed`` "no" had no effect, any other
-error may have had one. So a checker that finds a lost or doubled effect has found a broken promise.
+A `History` derives each outcome from the product's guarantees: an error whose ``executed`` is "no" had no effect, and
+any other error may have had one. A checker that finds a lost or duplicated effect has therefore found a broken
+guarantee.
 """
 
 import itertools
@@ -51,7 +52,7 @@ class Operation:
 
 
 class History:
-    """Operations in the order in which they ended."""
+    """Operations in the order in which they finished."""
 
     def __init__(self) -> None:
         self._operations: list[Operation] = []
@@ -84,10 +85,10 @@ class History:
 
     def named(self, *names: str) -> list[Operation]:
         """Return the operations with these names."""
-        return [each for each in self if each.name in names]
+        return [operation for operation in self if operation.name in names]
 
     def __iter__(self) -> Iterator[Operation]:
-        """Yield all operations. Those that have not ended are unknown."""
+        """Yield all operations. Unfinished operations have an unknown outcome."""
         yield from self._operations
         yield from self._pending.values()
 

@@ -1,8 +1,8 @@
-"""What `clusterkit.testing.isolated` needs for actors by key.
+"""Support for actors by key in `clusterkit.testing.isolated`.
 
-`start_key` runs the real machinery on a ring of one member. A class does not say whether it is meant for ``node.actors``,
-so an actor that is isolated without a key runs as a `KeyLikeProcess`: an ordinary actor that may also use what only
-actors by key have.
+`start_key` runs the real implementation on a ring of one member. A class does not declare whether it is meant for
+``node.actors``. So an actor that is isolated without a key runs as a `KeyLikeProcess`: an ordinary actor that may also
+use the features of actors by key.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ A = TypeVar("A", bound=GenServer)
 
 
 class KeyLikeProcess(Process):
-    """An ordinary run of an actor, with a key, the defaults of its fields, and alarms that last as long as it does."""
+    """An ordinary actor process with a key, default values for its fields, and alarms that last until it stops."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -50,7 +50,7 @@ class KeyLikeProcess(Process):
         return describe_alarms(self.alarms)
 
     def delete_state(self) -> None:
-        """End after the current handler."""
+        """Stop after the current handler."""
         self.alarms.clear()
         self.stop(NORMAL, drain=False)
 
@@ -63,7 +63,7 @@ class KeyLikeProcess(Process):
             )
 
     def _take(self, tag: str, alarm: Alarm) -> bool:
-        """Return whether an alarm that has rung is still set, and schedule its next time."""
+        """Return whether an alarm that has fired is still set, and schedule its next occurrence."""
         if self.alarms.get(tag) is not alarm:
             return False
         end_alarm(self.alarms, tag, alarm)
@@ -77,7 +77,7 @@ class KeyLikeProcess(Process):
 
 
 async def start_key(node: Node, actor: A, key: str, **options: Any) -> Ref[A]:
-    """Run ``actor`` as the actor of a key, and return a reference that reaches each later run of that key too."""
+    """Run ``actor`` as the actor of a key. The returned reference also reaches later activations of that key."""
     template, is_first = _copied(actor), False
 
     def make() -> A:
@@ -87,7 +87,7 @@ async def start_key(node: Node, actor: A, key: str, **options: Any) -> Ref[A]:
 
     await node.ring.join("isolated", alone=True)
     node.actors(type(actor), **{"factory": make, **options}).owner(key)  # raises for an invalid key
-    is_first = True  # the class has made its sample
+    is_first = True  # registering the class has already created a sample instance
     router = KeyRouter(node.kernel, node.actors.parts_of(type(actor)), key)
     await (run := await router.current_run()).started
     return Ref(cast("Kernel", router), type(actor), run.ref.address)
@@ -98,13 +98,13 @@ def _copied(actor: A) -> A:
     made = copy(actor)
     for name, value in vars(actor).items():
         if not name.startswith("_"):
-            with suppress(Exception):  # it is no state then, and `node.actors` says so
+            with suppress(Exception):  # it cannot be state then, which `node.actors` reports
                 vars(made)[name] = deepcopy(value)
     return made
 
 
 class KeyRouter:
-    """Stands for the kernel in a `Ref`, and sends its messages to whichever run a key has."""
+    """Replaces the kernel in a `Ref`, and routes its messages to the current activation of a key."""
 
     def __init__(self, kernel: Kernel, parts: ClassParts, key: str) -> None:
         self.id, self.config = kernel.id, kernel.config
@@ -125,7 +125,7 @@ class KeyRouter:
         await self._kernel.info((await self.current_run()).ref.address, value, timeout)
 
     async def current_run(self) -> Process:
-        """Return the run of the key, and start one if necessary."""
+        """Return the key's activation, and start one if necessary."""
         began = now()
         while True:
             address = await self._parts.sender.locate(self._key, began + self.config.call_timeout, began)

@@ -34,18 +34,20 @@ _COOKIE = "the cookie of an isolated actor"
 async def isolated(
     actor: A, *, name: str | None = None, key: str | None = None, config: Config | None = None, **options: Any
 ) -> AsyncIterator[Ref[A]]:
-    """Start an actor on a new node without a network, and stop both at the end.
+    """Start an actor on a new node without a network, and stop both when the block exits.
 
-    With a ``key`` it runs as it does under ``node.actors``, whose ``options`` may be given too: its state is saved in
-    memory, and the reference reaches it again after it was idle or has crashed. Without one it runs once, and nothing is
-    saved; it still has the defaults of its annotated fields, alarms, and a ``self.key``, which is ``name`` or "test".
+    With a ``key``, it runs as it does under ``node.actors``, whose ``options`` may be passed too. Its state is saved in
+    memory, and the reference reaches it again after it was idle or has crashed.
 
-    Raises the errors of its ``init``. Without a key, the actor's ``self.node`` is in no ring.
+    Without a key, it runs once and nothing is saved. It still has the defaults of its annotated fields, alarms, and a
+    ``self.key``, which is ``name`` or "test". Its ``self.node`` is not in a ring.
+
+    Raises any error from the actor's ``init``.
     """
     if not isinstance(actor, GenServer):
         raise UsageError(f"isolated takes a GenServer object, not {actor!r:.80}")
     if options and key is None:
-        raise ConfigError(f"isolated got {next(iter(options))}=, which is for actors by key: give a key= too")
+        raise ConfigError(f"isolated got {next(iter(options))}=, which is for actors by key: pass key= too")
     async with Node(_ADDRESS, cookie=_COOKIE, config=config, network=_Nowhere(), database="") as node:
         look_remote(node)
         LockService().attach(node)

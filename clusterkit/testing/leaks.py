@@ -1,7 +1,7 @@
 """The leak check: finds tasks, timers and streams that a test left on its loop.
 
-The check first runs a few turns of the loop, for things that are about to end. Then it reports each thing that is left,
-and the line where it waits.
+The check first runs a few iterations of the loop, so that work which is about to finish can do so. Then it reports
+everything that remains, with the line where it waits.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ _TURNS = 20  # enough for a cancelled task, its transport and the transport's ca
 
 
 class LeakError(ClusterError, AssertionError):
-    """A test left something running; the text lists it."""
+    """A test left something running. The message lists it."""
 
 
 def check_leaks(runner: asyncio.Runner) -> None:
@@ -25,7 +25,7 @@ def check_leaks(runner: asyncio.Runner) -> None:
 
 
 def find_leaks(runner: asyncio.Runner) -> list[str]:
-    """Return a description of everything left on the runner's loop, after a few turns."""
+    """Return a description of everything that remains on the runner's loop after a few iterations."""
     loop = runner.get_loop()
     for _ in range(_TURNS):
         if not _left(loop):

@@ -65,7 +65,7 @@ class Register:
 
 
 class _Event:
-    """A call or a return, in the linked list of those that are not explained yet."""
+    """A call or a return, in the linked list of events that are not explained yet."""
 
     __slots__ = ("after", "before", "bit", "operation", "returned")
 
@@ -95,9 +95,9 @@ def linearizable(history: Iterable[Operation], model: Model) -> bool:
     >>> linearizable([write, overlapping], Register(initial=0))
     True
     """
-    operations = [each for each in history if not each.failed]
+    operations = [operation for operation in history if not operation.failed]
     head = _link(operations)
-    awaited = sum(1 << number for number, each in enumerate(operations) if not each.unknown)
+    awaited = sum(1 << number for number, operation in enumerate(operations) if not operation.unknown)
     return _search(head, awaited, model)
 
 

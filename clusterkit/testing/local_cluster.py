@@ -8,7 +8,7 @@
 Use it for what a simulation cannot test: real sockets, real time, uvloop. The system chooses the ports. Nodes can be
 stopped, but not killed; `ProcessCluster` does that.
 
-Each cluster has its own locks, in memory. Voters get state directories in a temporary folder that ends with the cluster.
+Each cluster has its own locks, in memory. Voters get state directories in a temporary folder that is deleted afterwards.
 """
 
 import asyncio
@@ -53,7 +53,7 @@ class LocalCluster:
     def __getitem__(self, name: str) -> Node:
         """Return a running node by name; raises `UsageError` if it is not running."""
         if name not in self._nodes:
-            raise UsageError(f"node {name!r} is not running; running are: {', '.join(self._nodes) or 'none'}")
+            raise UsageError(f"node {name!r} is not running (running nodes: {', '.join(self._nodes) or 'none'})")
         return self._nodes[name]
 
     @property

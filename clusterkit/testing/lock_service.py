@@ -11,7 +11,7 @@ _FREE = Versioned(0, None)
 
 
 class LockService:
-    """The registers that the nodes of a cluster share. They outlive the nodes, as those in an etcd do."""
+    """The registers that the nodes of a cluster share. They outlive the nodes, as they would in etcd."""
 
     def __init__(self) -> None:
         self._registers: dict[str, Versioned] = {}

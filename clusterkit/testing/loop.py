@@ -1,15 +1,15 @@
-"""An event loop on virtual time, decided by a seed.
+"""A deterministic event loop on virtual time.
 
-Nothing waits: when no callback is ready, the clock jumps to the next deadline. So an hour of heartbeats takes only as long
-as its callbacks, and the same seed gives the same run. The order is that of asyncio: ready callbacks run first in, first
-out. Where asyncio leaves the order open, between timers with equal deadlines, the seed decides.
+Nothing waits: when no callback is ready, the clock jumps to the next deadline. So an hour of heartbeats takes only as
+long as its callbacks, and the same seed gives the same run. Ready callbacks run first in, first out, as in asyncio.
+Where asyncio leaves the order open, between timers with equal deadlines, the seed decides.
 
 Rules:
 
 - There are no descriptors, threads or signals. Methods that need them raise `UsageError` and name the replacement in
-  `clusterkit.runtime`: during the real milliseconds of an executor, all virtual timeouts would fire.
-- A program that would hang gets an error: `Deadlock` if tasks wait and nothing is scheduled, `Livelock` if callbacks run
-  forever and no time passes, `OutOfTime` after ``limit`` seconds.
+  `clusterkit.runtime`, because all virtual timeouts would fire during the real milliseconds that an executor takes.
+- A program that would hang gets an error: `Deadlock` if tasks wait and nothing is scheduled, `Livelock` if callbacks
+  run forever and no time passes, `OutOfTime` after ``limit`` seconds.
 
 ``_ready``, ``_run_once`` and ``_timer_handle_cancelled`` are private to asyncio. Only this file uses them, and
 tests/unit/testing/test_loop.py checks that they keep asyncio's documented order.
@@ -41,15 +41,15 @@ _FEW_TIMERS = 100  # with fewer timers, cancelled ones are not removed early
 
 
 class Deadlock(ClusterError, RuntimeError):
-    """Tasks wait, and nothing is scheduled that could wake them; the text lists them."""
+    """Tasks are waiting, and nothing is scheduled that could wake them. The message lists them."""
 
 
 class Livelock(ClusterError, RuntimeError):
-    """Callbacks schedule callbacks, and no time passes; the text lists the next ones."""
+    """Callbacks keep scheduling callbacks, and no time passes. The message lists the next ones."""
 
 
 class OutOfTime(ClusterError, RuntimeError):
-    """The simulation passed its limit of virtual time; the text lists the waiting tasks."""
+    """The simulation exceeded its limit of virtual time. The message lists the waiting tasks."""
 
 
 class SimulationLoop(asyncio.BaseEventLoop):
@@ -105,7 +105,7 @@ class SimulationLoop(asyncio.BaseEventLoop):
         return timer
 
     def timers(self) -> Iterator[asyncio.TimerHandle]:
-        """Return the timers that a test must end, in no order. Those of the network do not count."""
+        """Return the timers that a test must clean up, in no particular order. The network's timers are excluded."""
         return (timer for *_, timer in self._timers if context_of(timer) is not self.wire)
 
     def _run_once(self) -> None:
@@ -153,7 +153,9 @@ class SimulationLoop(asyncio.BaseEventLoop):
             self._timer_cancelled_count -= 1
 
     def _waiting(self) -> str:
-        held = [f"  machine {each.name} is halted, with {len(each.held)} callbacks held" for each in self._halted]
+        held = [
+            f"  machine {machine.name} is halted, with {len(machine.held)} callbacks held" for machine in self._halted
+        ]
         tasks = waiting_tasks(self)
         return "\n".join([f"{len(tasks)} tasks wait:", *(f"  {task}" for task in tasks), *held])
 
@@ -165,7 +167,7 @@ class SimulationLoop(asyncio.BaseEventLoop):
         self._halted[machine] = None
 
     def resume(self, machine: Machine) -> None:
-        """Let a machine continue: its held callbacks run now, late, in their order."""
+        """Resume a machine. Its held callbacks run now, in their original order."""
         machine.halted = False
         self._halted.pop(machine, None)
         self._ready.extend(machine.held)

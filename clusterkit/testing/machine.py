@@ -4,7 +4,7 @@ All nodes of a simulated cluster share a loop. The tasks of each run in a contex
 the context with every handle, so the loop knows the machine of each callback and can hold it back while that machine is
 halted. A machine also has its own wall clock, which may be wrong.
 
-A machine is one life of a node: after a crash it never runs again, and a restart makes a new machine of the same name.
+A machine is one incarnation of a node. After a crash it never runs again, and a restart creates a new machine.
 The monotonic clock continues while a machine is paused, as for a stopped process.
 """
 
@@ -19,7 +19,7 @@ _HERE: "ContextVar[Machine | None]" = ContextVar("clusterkit.testing.machine", d
 
 
 class Machine:
-    """One life of a node: its name, the error of its wall clock, and whether it is halted.
+    """One incarnation of a node: its name, the skew of its wall clock, and whether it is halted.
 
     Invariant: ``held`` is empty unless ``halted``.
     """

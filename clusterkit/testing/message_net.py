@@ -1,9 +1,9 @@
-"""A network of messages for a hundred machines and more, without links, sockets or an event loop.
+"""A simulated message network for a hundred nodes or more, without links, sockets or an event loop.
 
-In a cluster of that size, the machines without I/O (`clusterkit.gossip.membership`) decide what happens. Simulating a
+In a cluster of that size, the pure state machines (`clusterkit.gossip.membership`) decide what happens. Simulating a
 link for each of the thousands of pairs would take minutes and show nothing new. So whole messages travel between
-`MessageHost` objects, each a thin wrapper of one machine. Virtual time is a heap of deliveries, and the seed decides
-how long each takes::
+`MessageHost` objects, each a thin wrapper around one state machine. Virtual time is a heap of deliveries, and the seed
+decides how long each takes::
 
     net = MessageNet(seed=7, delivery=Delivery(breaks=0.01))
     for name in names:
@@ -15,10 +15,10 @@ how long each takes::
 
 Rules:
 
-- Two hosts have a *contact* if one of them wants it and both can reach each other. It opens at both ends, keeps the order
-  of messages in each direction, and is lost at both ends, with all messages on their way.
-- A lost contact is redialled indefinitely: at once if it had lasted a second, else with back-off. The dialling host learns
-  of each failed dial. If there is no new contact within ``patience``, the peer is reported down.
+- Two hosts have a *contact* (a simulated connection) if one of them wants it and both can reach each other. It opens at
+  both ends, and keeps the order of messages in each direction. When it is lost, all messages in flight are lost too.
+- A lost contact is redialled indefinitely: immediately if it had lasted a second, otherwise with back-off. The dialling
+  host learns of each failed dial. If there is no new contact within ``down_after``, the peer is reported down.
 - With ``loss``, single messages vanish unnoticed, as if an outbox were full.
 - A paused host keeps its contacts for ``silence`` seconds. It gets all waiting messages when it resumes.
 """
@@ -33,6 +33,7 @@ from typing import Generic, Protocol, TypeVar
 
 from clusterkit.core.backoff import Backoff
 from clusterkit.errors import UsageError
+from clusterkit.moved import former_arguments
 
 M = TypeVar("M")
 M_contra = TypeVar("M_contra", contravariant=True)
@@ -41,36 +42,41 @@ REFUSED = "refused"
 """Why a dial failed: no host of this name is running."""
 UNANSWERED = "no answer"
 """Why a dial failed: the path is cut, or the host is paused."""
-_STABLE = 1.0  # seconds after which a lost contact is redialled at once
+_STABLE = 1.0  # a contact that lasted this many seconds is redialled immediately
 _FIRST_REDIAL = 0.1  # seconds
 
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """How messages travel; durations in seconds, chances from 0 to 1.
+    """How messages travel. Durations are in seconds, and probabilities are from 0 to 1.
 
     >>> Delivery(latency=0.1)
-    Delivery(latency=0.1, jitter=0.01, loss=0.0, breaks=0.0, redial=1.0, patience=3.0, silence=15.0)
+    Delivery(latency=0.1, jitter=0.01, loss=0.0, breaks=0.0, redial=1.0, down_after=3.0, silence=15.0)
     """
 
     latency: float = 0.001
-    """The minimum time of a message."""
+    """The minimum travel time of a message."""
     jitter: float = 0.01
-    """The maximum random addition to it."""
+    """The maximum random addition to the latency."""
     loss: float = 0.0
-    """The chance that a message is lost without notice."""
+    """The probability that a message is silently lost."""
     breaks: float = 0.0
-    """The chance that a message breaks its contact. All messages on their way are then lost."""
+    """The probability that a message breaks its contact. All messages in flight are then lost."""
     redial: float = 1.0
     """The maximum time until a contact is redialled."""
-    patience: float = 3.0
+    down_after: float = 3.0
     """The time without a contact after which a peer is reported down."""
     silence: float = 15.0
     """The time after which a contact with a paused or unreachable host is lost."""
 
+    patience = property(lambda self: self.down_after)  # its name in earlier releases
+
+
+Delivery.__init__ = former_arguments(patience="down_after")(Delivery.__init__)  # type: ignore[method-assign]  # generated
+
 
 class MessageHost(Protocol[M_contra]):
-    """A wrapper of one machine. The network calls these methods; the host acts through its `Door`."""
+    """Wraps one state machine. The network calls these methods, and the host acts through its `Door`."""
 
     def opened(self, peer: str, now: float) -> None:
         """Handle a new contact; the peer's `opened` is called too."""
@@ -85,7 +91,7 @@ class MessageHost(Protocol[M_contra]):
         """Handle a peer that had no contact for too long."""
 
     def parted(self, peer: str, now: float) -> None:
-        """Handle a peer that left: its contact has ended."""
+        """Handle a peer that left and closed its contact."""
 
     def refuses(self, caller: str) -> str:
         """Return why a dial of ``caller`` is refused, or an empty str to accept it."""
@@ -101,8 +107,8 @@ class MessageHost(Protocol[M_contra]):
 Host = MessageHost  # its name in earlier releases
 
 
-class _Life(Generic[M]):
-    """One life of a host, from its start to its end."""
+class _Incarnation(Generic[M]):
+    """One incarnation of a host, from its start until it crashes or leaves."""
 
     host: MessageHost[M]
 
@@ -116,7 +122,7 @@ class _Life(Generic[M]):
 
 
 class Door(Generic[M]):
-    """The actions of one host. They have no effect after it has crashed."""
+    """A host's handle on the network. Its methods have no effect after the host has crashed."""
 
     def __init__(self, net: "MessageNet[M]", name: str) -> None:
         self._net = net
@@ -131,15 +137,15 @@ class Door(Generic[M]):
         self._net.want(self, peer)
 
     def forget(self, peer: str) -> None:
-        """End a contact, and stop redialling it."""
+        """Close a contact, and stop redialling it."""
         self._net.unwant(self, peer)
 
     def part(self, peer: str) -> None:
-        """End a contact after the messages sent so far, and stop redialling it."""
+        """Close a contact after the messages sent so far, and stop redialling it."""
         self._net.part(self, peer)
 
     def hurry(self, peer: str) -> None:
-        """Redial a wanted contact at once."""
+        """Redial a wanted contact immediately."""
         self._net.hurry(self, peer)
 
     def wake(self, at: float) -> None:
@@ -156,7 +162,7 @@ class MessageNet(Generic[M]):
         self.counts: Counter[str] = Counter()
         """Counters: delivered, discarded, lost, broken, opened."""
         self._chance = random.Random(f"{seed}:messages")  # noqa: S311 - a simulation's chance
-        self._lives: dict[str, _Life[M]] = {}
+        self._lives: dict[str, _Incarnation[M]] = {}
         self._cuts: dict[Pair, None] = {}
         self._losses: dict[Pair, float] = {}
         self._events: list[tuple[float, int, Callable[[], None]]] = []
@@ -172,17 +178,17 @@ class MessageNet(Generic[M]):
         if name in self._lives:
             raise UsageError(f"host {name} is running already")
         door = Door(self, name)
-        life = self._lives[name] = _Life(door)
+        life = self._lives[name] = _Incarnation(door)
         life.host = make(door)
         return life.host
 
     def crash(self, name: str) -> None:
-        """End a host without notice."""
+        """Stop a host without notifying its peers."""
         for peer in self._end(name).open:
             self._lose(peer, name)
 
     def leave(self, name: str) -> None:
-        """End a host after a goodbye, which reaches its contacts after its last messages."""
+        """Stop a host after a goodbye, which reaches its contacts after its last messages."""
         for peer, number in self._end(name).open.items():
             self._farewell(name, peer, number)
 
@@ -207,7 +213,7 @@ class MessageNet(Generic[M]):
         """Return whether a host is paused."""
         return self._life(name).unread is not None
 
-    def _silent(self, name: str, life: _Life[M], unread: list[Callable[[], None]]) -> None:
+    def _silent(self, name: str, life: _Incarnation[M], unread: list[Callable[[], None]]) -> None:
         if self._lives.get(name) is life and life.unread is unread:
             for peer in list(life.open):
                 self._break(name, peer)
@@ -221,28 +227,28 @@ class MessageNet(Generic[M]):
         """Return a running host."""
         return self._life(name).host
 
-    def _of(self, door: Door[M]) -> _Life[M] | None:
-        """Return the life that a door belongs to, or None if it has ended."""
+    def _of(self, door: Door[M]) -> _Incarnation[M] | None:
+        """Return the incarnation that a door belongs to, or None if it has stopped."""
         life = self._lives.get(door.name)
         return life if life is not None and life.door is door else None
 
-    def _life(self, name: str) -> _Life[M]:
+    def _life(self, name: str) -> _Incarnation[M]:
         if name not in self._lives:
             raise UsageError(f"host {name!r} is not running")
         return self._lives[name]
 
-    def _end(self, name: str) -> _Life[M]:
+    def _end(self, name: str) -> _Incarnation[M]:
         life = self._lives.pop(name, None) or self._life(name)
         for pair in [pair for pair in self._apart if pair[0] == name]:
             del self._apart[pair]
         return life
 
-    # -- faults -------------------------------------------------------------------------
+    # Block all messages from ``src`` to ``dst``. Their contact is lost at the next one or after ``down_after``.
 
     def cut(self, src: str, dst: str) -> None:
-        """Block all messages from ``src`` to ``dst``. Their contact is lost with the next one, or after ``patience``."""
+        """Block all messages from ``src`` to ``dst``. Their contact is lost at the next one or after ``down_after``."""
         self._cuts[src, dst] = None
-        self._after(self.delivery.patience, lambda: self._cut_contact(src, dst))
+        self._after(self.delivery.down_after, lambda: self._cut_contact(src, dst))
 
     def partition(self, *sides: Iterable[str]) -> None:
         """Cut all paths between the sides, in both directions."""
@@ -251,9 +257,9 @@ class MessageNet(Generic[M]):
                 self.cut(*pair)
 
     def lose(self, src: str, dst: str, chance: float) -> None:
-        """Lose messages from ``src`` to ``dst`` with a chance, without notice.
+        """Silently lose messages from ``src`` to ``dst`` with the given probability.
 
-        With 1 they cannot dial each other, and their contact is lost after ``silence``.
+        With probability 1 they cannot dial each other, and their contact is lost after ``silence``.
         """
         self._losses[src, dst] = chance
         if chance >= 1:
@@ -312,7 +318,7 @@ class MessageNet(Generic[M]):
                 self._try(door.name, peer, 0.0)
 
     def unwant(self, door: Door[M], peer: str) -> None:
-        """End a contact; see `Door.forget`."""
+        """Close a contact; see `Door.forget`."""
         if (life := self._of(door)) is None:
             return
         life.wants.pop(peer, None)
@@ -321,7 +327,7 @@ class MessageNet(Generic[M]):
             self._lose(peer, door.name)
 
     def part(self, door: Door[M], peer: str) -> None:
-        """End a contact in order; see `Door.part`."""
+        """Close a contact gracefully; see `Door.part`."""
         if (life := self._of(door)) is None:
             return
         life.wants.pop(peer, None)
@@ -347,7 +353,7 @@ class MessageNet(Generic[M]):
 
         self._after(max(0.0, at - self.now), lambda: self._notify(life, ring))
 
-    def _notify(self, life: _Life[M], act: Callable[[], None]) -> None:
+    def _notify(self, life: _Incarnation[M], act: Callable[[], None]) -> None:
         """Call an event handler of a host, now or when it resumes."""
         if life.unread is None:
             act()
@@ -356,8 +362,8 @@ class MessageNet(Generic[M]):
 
     # -- contacts -------------------------------------------------------------------------
 
-    def _travel(self, pair: Pair, number: int, act: Callable[[_Life[M]], None]) -> None:
-        """Deliver after the messages that are on their way already, unless the contact is lost before."""
+    def _travel(self, pair: Pair, number: int, act: Callable[[_Incarnation[M]], None]) -> None:
+        """Deliver after the messages that are already in flight, unless the contact is lost first."""
         due = self.now + self.delivery.latency + self.delivery.jitter * self._chance.random()
         due = self._last[pair, number] = max(due, self._last.get((pair, number), 0.0))
 
@@ -375,7 +381,7 @@ class MessageNet(Generic[M]):
         self._after(due - self.now, arrive)
 
     def _farewell(self, name: str, peer: str, number: int) -> None:
-        def part(life: _Life[M]) -> None:
+        def part(life: _Incarnation[M]) -> None:
             if life.open.get(name) == number:
                 del life.open[name]
                 if name in life.wants:
@@ -390,7 +396,7 @@ class MessageNet(Generic[M]):
         self._lose(other, one)
 
     def _lose(self, name: str, peer: str) -> None:
-        """Let one end lose its contact: its `lost` is called, and it redials. After ``patience`` the peer is reported down."""
+        """Make one end lose its contact and redial. After ``down_after``, the peer is reported down."""
         life = self._lives.get(name)
         if life is None or life.open.pop(peer, None) is None:
             return
@@ -403,7 +409,7 @@ class MessageNet(Generic[M]):
     def _miss(self, name: str, peer: str) -> None:
         if (name, peer) not in self._apart:
             self._apart[name, peer] = self.now
-            self._after(self.delivery.patience, lambda: self._give_up(name, peer))
+            self._after(self.delivery.down_after, lambda: self._give_up(name, peer))
 
     def _try(self, name: str, peer: str, delay: float) -> None:
         """Dial after a delay and the time of a handshake. A wanted contact is redialled indefinitely."""
@@ -452,5 +458,5 @@ class MessageNet(Generic[M]):
 
     def _give_up(self, name: str, peer: str) -> None:
         since, life = self._apart.get((name, peer)), self._lives.get(name)
-        if since is not None and life is not None and self.now >= since + self.delivery.patience:
+        if since is not None and life is not None and self.now >= since + self.delivery.down_after:
             self._notify(life, lambda: life.host.down(peer, self.now))

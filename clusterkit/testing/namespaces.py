@@ -9,7 +9,7 @@ root, ``ip`` and ``iptables``::
         await hosts.heal()
 
 The switch is a namespace too, so no address, interface or rule of the machine itself changes, and nothing outside can be
-reached. Names contain the pid of their owner; the next run removes those of a killed one.
+reached. Namespace names contain the pid of their owner, so the next run can remove the ones left by a killed process.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ _MOUNTED = Path("/run/netns")
 
 
 class NamespaceError(ClusterError, OSError):
-    """A command for a namespace failed; the text has the command and its output."""
+    """A command for a namespace failed. The message has the command and its output."""
 
 
 def why_unavailable() -> str | None:
@@ -86,7 +86,7 @@ class Namespaces:
     # -- faults ---------------------------------------------------------------------
 
     async def cut(self, src: str, dst: str) -> None:
-        """Drop all packets from ``src`` to ``dst``, but none of the other direction."""
+        """Drop all packets from ``src`` to ``dst``, but not in the other direction."""
         await _run(*self.within(dst), "iptables", "-I", "INPUT", "-s", self.address(src), "-j", "DROP")
 
     async def partition(self, one: str, other: str) -> None:
@@ -130,7 +130,7 @@ class Namespaces:
         await self._introduce()
 
     async def _introduce(self) -> None:
-        """Enter all MAC addresses on each host: the kernel's shared table of learned ones is too small for 32 hosts."""
+        """Add static ARP entries on each host, because the kernel's shared table is too small for 32 hosts."""
         known = [
             f"neigh add {self.address(name)} lladdr {self._station(name)} dev eth0 nud permanent" for name in self.names
         ]
@@ -155,7 +155,7 @@ class Namespaces:
 
 def left_behind() -> list[str]:
     """Return the remaining namespaces of this process."""
-    return [each for each in _existing() if _owner(each) == os.getpid()]
+    return [space for space in _existing() if _owner(space) == os.getpid()]
 
 
 async def _run(*command: str) -> None:
@@ -169,7 +169,7 @@ async def _run(*command: str) -> None:
 
 
 def _existing() -> list[str]:
-    return sorted(each.name for each in _MOUNTED.iterdir()) if _MOUNTED.exists() else []
+    return sorted(path.name for path in _MOUNTED.iterdir()) if _MOUNTED.exists() else []
 
 
 def _owner(space: str) -> int | None:
@@ -183,7 +183,7 @@ def _runs(pid: int) -> bool:
 
 
 async def _sweep_dead() -> None:
-    """Delete the namespaces of processes that have ended."""
+    """Delete the namespaces of processes that have exited."""
     for space in _existing():
         if (owner := _owner(space)) is not None and not _runs(owner):
             with contextlib.suppress(NamespaceError):  # another run may delete it at the same time

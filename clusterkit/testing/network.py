@@ -69,7 +69,7 @@ class World:
 
     @property
     def quiet(self) -> bool:
-        """Whether no connection is being opened, and no byte is unsent, in flight or unread. Those held up by a fault do not count."""
+        """Whether no connection is opening and no byte is unsent, in flight or unread, ignoring delays by faults."""
         dialling = any(not (who.stands_still or to.blocked or fro.blocked) for who, to, fro in self._dials.values())
         return not (dialling or any(stream.busy for stream in self._streams))
 
@@ -102,7 +102,8 @@ class World:
     def partition(self, *sides: str | Iterable[str], reset: bool = False) -> None:
         """Cut all paths between the sides, in both directions. A single side is cut off from all other nodes.
 
-        Packets are delayed, as in TCP. With ``reset``, the connections between the sides are lost at once, at both ends.
+        Packets are delayed, as in TCP. With ``reset``, the connections between the sides are reset immediately, at both
+        ends.
         """
         groups = [[side] if isinstance(side, str) else list(side) for side in sides]
         if len(groups) == 1:
@@ -114,7 +115,7 @@ class World:
                     self.reset(src, dst)
 
     def heal(self, *names: str) -> None:
-        """Undo all cuts, or those of the given nodes. Delayed packets are sent again."""
+        """Undo all cuts, or only the cuts that involve the given nodes. Delayed packets are sent again."""
         self._trace("heal", *names)
         for src, dst in list(self._cuts):
             if not names or src in names or dst in names:
@@ -122,9 +123,9 @@ class World:
                 self._refresh(src, dst)
 
     def reset(self, one: str, other: str, *, seen_by: str | None = None) -> None:
-        """Reset every connection between two nodes; data in flight are lost.
+        """Reset every connection between two nodes. Data in flight is lost.
 
-        With ``seen_by`` only that node notices at once. The other one notices when it sends.
+        With ``seen_by``, only that node notices immediately. The other one notices when it sends.
         """
         self._trace("reset", one, other, *([seen_by] if seen_by else []))
         for stream in self._between(one, other):
@@ -132,7 +133,7 @@ class World:
                 stream.lose(f"the connection of {one} and {other} was reset")
 
     def forget(self, one: str, other: str) -> None:
-        """Make every connection between two nodes dead without notice, as a restarted middlebox does.
+        """Silently kill every connection between two nodes, as a restarted middlebox does.
 
         New connections work.
         """
@@ -141,18 +142,19 @@ class World:
             stream.lose_touch()
 
     def crash(self, name: str, *, reset: bool = False) -> None:
-        """End all connections and listeners of a node.
+        """Close all connections and listeners of a node.
 
         By default this is silent, like a power failure: peers notice nothing, and connects hang until `revive`. With
-        ``reset`` it is like a killed process: peers see resets, and connects are refused. The node's code is not stopped
-        (`SimulationLoop.halt` does that), but its network stays dead. `network` returns a new one for its next life.
+        ``reset`` it is like a killed process: peers see resets, and connects are refused. The node's code is not
+        stopped (`SimulationLoop.halt` does that), but its network stays dead. `network` returns a new one for its next
+        incarnation.
         """
         self._trace("crash", name, "reset" if reset else "silence")
         if (network := self._networks.pop(name, None)) is not None:
             network.dead = True
-        for listener in [each for each in self._listeners.values() if each.network.name == name]:
+        for listener in [listener for listener in self._listeners.values() if listener.network.name == name]:
             listener.close()
-        for stream in [each for each in self._streams if each.ends[0] == name]:
+        for stream in [stream for stream in self._streams if stream.ends[0] == name]:
             if reset:
                 stream.send_reset(f"{name} was killed")
             stream.vanish()
@@ -329,7 +331,7 @@ class MemoryListener:
         return self.address[1]
 
     def take(self, stream: MemoryStream) -> None:
-        """Pass on a complete connection, or reset it if this listener is closed."""
+        """Hand over an established connection, or reset it if this listener is closed."""
         if self._open:
             asyncio.get_running_loop().call_soon(self._hand_over, stream, context=self._context)
         else:

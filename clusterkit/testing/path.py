@@ -13,22 +13,22 @@ from clusterkit.testing.loop import SimulationLoop
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """The conditions of a path. Durations are in seconds, chances from 0 to 1.
+    """The conditions of a path. Durations are in seconds, and probabilities are from 0 to 1.
 
     >>> Conditions(latency=0.02, jitter=0.01)
     Conditions(latency=0.02, jitter=0.01, loss=0.0, retransmission=0.2, fragmentation=0.05, window=262144)
     """
 
     latency: float = 0.001
-    """The minimum time of a segment."""
+    """The minimum travel time of a segment."""
     jitter: float = 0.001
-    """The maximum random addition to it."""
+    """The maximum random addition to the latency."""
     loss: float = 0.0
-    """The chance that a segment is lost and arrives after a retransmission. This may happen several times in a row."""
+    """The probability that a segment is lost and must be retransmitted. This may happen several times in a row."""
     retransmission: float = 0.2
     """The time until TCP sends a segment again. After a heal, the maximum time until it does."""
     fragmentation: float = 0.05
-    """The chance that a segment arrives in two parts."""
+    """The probability that a segment arrives in two parts."""
     window: int = 256 * 1024
     """Bytes that a connection accepts before the receiver has read any."""
 
@@ -76,7 +76,7 @@ class Path:
             act()
 
     async def travel(self) -> None:
-        """Wait for the time in which a segment arrives."""
+        """Wait for as long as a segment takes to arrive."""
         arrived = self.loop.create_future()
 
         def arrive() -> None:
@@ -89,7 +89,7 @@ class Path:
         await arrived
 
     def block(self, blocked: bool) -> None:
-        """Cut or open the path. Opening it continues all that waited for it."""
+        """Cut or open the path. Opening it resumes everything that was waiting for it."""
         self.blocked = blocked
         if not blocked:
             waiting, self._waiting = self._waiting, []

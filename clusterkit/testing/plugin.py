@@ -15,7 +15,7 @@ fixtures, on a `SimulationLoop`. The plugin needs pytest-asyncio 1.5 or newer, i
 ``--seeds 1000``  run every simulation with this many seeds
 ================  ============================================================
 
-After a test and its fixtures, nothing may be left on the loop, else the test has an error. This check always runs for
+If a test and its fixtures leave anything on the loop, the test is reported as an error. This check always runs for
 simulations, and for all async tests with the ini option ``clusterkit_leaks = all``.
 """
 
@@ -104,7 +104,7 @@ def _marked(collector: Any, obj: object, name: str) -> bool:
 
 @pytest.hookimpl(wrapper=True, optionalhook=True)
 def pytest_asyncio_loop_factories(item: pytest.Item) -> Generator[None, Any, Mapping[str, LoopFactory]]:
-    """Return the loops of a simulation. Other tests keep the loops of other plugins, or those of asyncio."""
+    """Return the loops of a simulation. Other tests keep the loops of other plugins, or asyncio's default loop."""
     others = yield
     plan = _Plan.of(item)
     return plan.factories() if plan else others or {"asyncio": asyncio.new_event_loop}

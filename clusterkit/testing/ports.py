@@ -1,14 +1,14 @@
-"""A port that stays a process's own while that is dead: no other program gets it in the meantime."""
+"""Reserves a port for a process, so that no other program gets it while that process is down."""
 
 import socket
 import sys
 
 AVAILABLE = sys.platform == "linux"
-"""Elsewhere a program cannot listen at a port that another socket is bound to."""
+"""On other systems, a program cannot listen on a port that another socket is bound to."""
 
 
 def hold_port(host: str = "127.0.0.1") -> socket.socket:
-    """Bind a free port. Until the socket is closed, only programs that ask for this port can listen at it, as nodes do.
+    """Bind a free port. Until the socket is closed, only programs that ask for exactly this port can listen on it.
 
     >>> with hold_port() as held:
     ...     held.getsockname()[0]

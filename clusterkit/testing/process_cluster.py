@@ -8,7 +8,7 @@
             await cluster.restart("b")
 
 ``app`` names an ``async def app(node: Node)`` in an importable module. Each process awaits it before its node joins. The
-output of the processes is kept, and added to an error that leaves the block. See `clusterkit.testing.processes`.
+output of the processes is kept, and added to any exception raised from the block. See `clusterkit.testing.processes`.
 
 The processes get a temporary ``CLUSTERKIT_LOCAL_DIR``, so their locks and groups belong to this cluster alone.
 """
@@ -36,7 +36,7 @@ from clusterkit.testing.sim_cluster import names
 _COOKIE_SIZE = 32
 _MEETING = 30.0  # seconds in which an observer must know every node
 _POLL = 0.01
-# These lead to the user's real cluster.
+# These variables would point to the user's real cluster.
 _NOT_INHERITED = {"CLUSTERKIT_STATE_DIR": "", "CLUSTERKIT_SEEDS": "", "CLUSTERKIT_DATABASE": ""}
 
 
@@ -70,7 +70,7 @@ class ProcessCluster:
         self._held: dict[str, socket.socket] = {}
 
     def __getitem__(self, name: str) -> ChildProcess:
-        """Return the process of a node, with ``kill``, ``stop``, ``go_on`` and ``reports``."""
+        """Return the process of a node, with ``kill``, ``stop``, ``resume`` and ``reports``."""
         return self.processes[name]
 
     def address(self, name: str) -> str:
@@ -108,7 +108,7 @@ class ProcessCluster:
             node.locks.place.default = partial(node.locks.place.open_file, find_folder(self._environment))
             await node.ring.join(self._ring, list(self._addresses.values()))
             async with asyncio.timeout(_MEETING):
-                while not all(each in node.ring for each in self._addresses):  # noqa: ASYNC110 - there is no event for it
+                while not all(member in node.ring for member in self._addresses):  # noqa: ASYNC110 - there is no event for it
                     await asyncio.sleep(_POLL)
             yield node
 

@@ -6,11 +6,11 @@ A child runs an async function of an importable module and reports facts, for ex
     async with Processes() as processes:
         child = await processes.start("a", "tests.apps:serve", {"host": "127.0.0.1"})
         port = (await child.reported("port"))["port"]
-        child.kill()                                    # SIGKILL; stop() and go_on() are SIGSTOP and SIGCONT
+        child.kill()                                    # SIGKILL; stop() and resume() are SIGSTOP and SIGCONT
         child = await processes.restart("a")
 
-Every wait has a timeout, and its error shows the output of the child. The output of each life of a child is kept in its own
-file, and the ends of all files are added to an error that leaves the block. Leaving the block kills all running children.
+Every wait has a timeout, and its error shows the output of the child. Each run of a child has its own log file, and the
+tails of all logs are added to any exception raised from the block. Leaving the block kills all running children.
 
 On Linux, children are forked from a process that has imported clusterkit (`clusterkit.testing.fork_server`), which takes
 a tenth of the processor time of a new interpreter. ``Processes(fork=False)`` starts a new interpreter for each child.
@@ -39,11 +39,11 @@ _LINE_LIMIT = 1 << 20
 
 
 class ChildError(ClusterError, RuntimeError):
-    """A child did not report or end in time; the text has the end of its log."""
+    """A child did not report or exit in time. The message has the tail of its log."""
 
 
 class _Process(Protocol):
-    """What is used of an `asyncio.subprocess.Process`."""
+    """The interface that `asyncio.subprocess.Process` and `_ForkedProcess` share."""
 
     @property
     def stdout(self) -> asyncio.StreamReader | None: ...
@@ -56,12 +56,12 @@ class _Process(Protocol):
 
 
 class ChildProcess:
-    """One life of one child process."""
+    """One run of one child process."""
 
     def __init__(self, name: str, process: _Process, log: Path) -> None:
         self.name = name
         self.log = log
-        """The file with its output, of stdout and stderr."""
+        """The file with its stdout and stderr."""
         self.reports: list[dict[str, Any]] = []
         """Its reports, in order."""
         self._process = process
@@ -88,16 +88,18 @@ class ChildProcess:
         self._signal(signal.SIGKILL)
 
     def terminate(self) -> None:
-        """Ask it to end, with SIGTERM."""
+        """Ask it to exit, with SIGTERM."""
         self._signal(signal.SIGTERM)
 
     def stop(self) -> None:
         """Pause it, with SIGSTOP: its sockets stay open, but it does not answer."""
         self._signal(signal.SIGSTOP)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resume it, with SIGCONT."""
         self._signal(signal.SIGCONT)
+
+    go_on = resume  # its name in earlier releases
 
     def _signal(self, which: signal.Signals) -> None:
         if self.status is None:
@@ -106,15 +108,15 @@ class ChildProcess:
     # -- waiting --------------------------------------------------------------------
 
     async def reported(self, key: str, *, timeout: float = 30.0) -> dict[str, Any]:
-        """Return the first report with ``key``; raises `ChildError` if none comes in time or the child ends."""
+        """Return the first report with ``key``. Raises `ChildError` if none arrives in time or the child exits."""
         await self._until(lambda: self._finished or self._first(key) is not None, f"a report of {key!r}", timeout)
         if (found := self._first(key)) is not None:
             return found
-        raise ChildError(f"{self} ended without a report of {key!r}\n{self.tail()}")
+        raise ChildError(f"{self} exited without a report of {key!r}\n{self.tail()}")
 
     async def ended(self, *, timeout: float = 30.0) -> int:
-        """Wait for the end of the child, and return its exit status; raises `ChildError` after ``timeout`` seconds."""
-        await self._until(lambda: self._finished, "its end", timeout)
+        """Wait for the child to exit, and return its exit status. Raises `ChildError` after ``timeout`` seconds."""
+        await self._until(lambda: self._finished, "it to exit", timeout)
         return await self._process.wait()
 
     def tail(self) -> str:
@@ -123,7 +125,7 @@ class ChildProcess:
         return f"--- {self.log.name} ---\n{text[-_TAIL:].strip() or '(nothing)'}"
 
     def _first(self, key: str) -> dict[str, Any] | None:
-        return next((each for each in self.reports if key in each), None)
+        return next((report for report in self.reports if key in report), None)
 
     async def _until(self, condition: Callable[[], bool], what: str, timeout: float) -> None:
         try:
@@ -133,7 +135,7 @@ class ChildProcess:
             raise ChildError(f"{self}: waited {timeout:g} s for {what}\n{self.tail()}") from None
 
     async def follow(self) -> None:
-        """Read its output until it ends. `Processes` runs this as a task."""
+        """Read its output until it exits. `Processes` runs this as a task."""
         assert self._process.stdout is not None
         with self.log.open("wb", buffering=0) as log:
             async for line in self._process.stdout:
@@ -182,7 +184,7 @@ class _ForkedProcess:
             await self._readable()
             self.pid = self._read()
         except BaseException:
-            os.close(parents_end)  # so it ends
+            os.close(parents_end)  # this makes the child exit
             os.close(status)
             raise
         return self
@@ -197,12 +199,12 @@ class _ForkedProcess:
         return self._code
 
     def send_signal(self, signal: int) -> None:
-        """Send a signal, unless it has ended."""
+        """Send a signal, unless the process has exited."""
         if self.returncode is None:
             os.kill(self.pid, signal)
 
     async def wait(self) -> int:
-        """Wait for its end, in one task at a time."""
+        """Wait for the process to exit. Only one task may wait at a time."""
         while (code := self.returncode) is None:
             await self._readable()
         return code
@@ -217,7 +219,7 @@ class _ForkedProcess:
 
     def _read(self) -> int:
         if (number := fork_server.read_number(self._status)) is None:
-            raise ChildError("the process that forks children has ended; try `Processes(fork=False)`")
+            raise ChildError("the process that forks children has exited; try `Processes(fork=False)`")
         return number
 
 
@@ -239,11 +241,11 @@ class Processes:
         self._tasks: runtime.Tasks | None = None
 
     def __getitem__(self, name: str) -> ChildProcess:
-        """Return the latest life of a child."""
+        """Return the latest run of a child."""
         return self._lives[name][-1]
 
     def lives(self, name: str) -> list[ChildProcess]:
-        """Return all lives of a child, the first one first. Their logs and reports stay readable."""
+        """Return all runs of a child, the oldest first. Their logs and reports stay readable."""
         return list(self._lives[name])
 
     async def start(self, name: str, target: str, argument: Any = None, *, within: Sequence[str] = ()) -> ChildProcess:
@@ -264,7 +266,7 @@ class Processes:
         return child
 
     async def restart(self, name: str, *, timeout: float = 30.0) -> ChildProcess:
-        """Kill a child if it is running, wait for its end, and start it again with the same arguments."""
+        """Kill a child if it is running, wait for it to exit, and start it again with the same arguments."""
         self[name].kill()
         await self[name].ended(timeout=timeout)
         target, argument, within = self._commands[name]

@@ -1,11 +1,11 @@
-"""A TCP proxy that injects faults, decided by a seed.
+"""A TCP proxy that injects reproducible faults.
 
-Put it between two real processes. It treats bytes like a bad network or middlebox: it delays them, stalls, forwards them one
-by one, flips bits, and resets connections in the middle of a record.
+Put it between two real processes. It treats bytes like a bad network or middlebox: it delays them, stalls, forwards
+them one by one, flips bits, and resets connections in the middle of a record.
 
-Faults depend on byte offsets, not on chunks or times. So the same bytes on the same connection meet the same faults,
-however the kernel splits them. Each direction of each connection has its own random stream. A reset is a real one
-(SO_LINGER 0), visible at both ends.
+Faults depend on the seed and on byte offsets, not on chunks or times. So the same bytes on the same connection meet the
+same faults, however the kernel splits them. Each direction of each connection has its own random stream. A reset is a
+real one (SO_LINGER 0), visible at both ends.
 """
 
 import asyncio
@@ -86,16 +86,18 @@ class ChaosProxy:
             passage.reset()
 
     def stall(self) -> None:
-        """Forward nothing until `go_on`. Connections stay open, as when packets are lost."""
+        """Forward nothing until `resume`. Connections stay open, as when packets are lost."""
         self._passing.clear()
 
-    def go_on(self) -> None:
-        """End a `stall` and a `refuse`."""
+    def resume(self) -> None:
+        """Undo `stall` and `refuse`."""
         self._accepting = True
         self._passing.set()
 
+    go_on = resume  # its name in earlier releases
+
     def refuse(self) -> None:
-        """Reset all open and new connections, until `go_on`."""
+        """Reset all open and new connections, until `resume`."""
         self._accepting = False
         self.reset()
 
@@ -222,6 +224,6 @@ class _Passage:
             await writer.wait_closed()
 
     def abort(self) -> None:
-        """Close both sides at once."""
+        """Close both sides immediately."""
         for writer in self.writers:
             writer.transport.abort()

@@ -30,7 +30,7 @@ from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.signatures import UNTYPED, Signature
 
 _SIGNALS = (Down, Exit, TimerFired, MemberUp, MemberDown, Lagged)  # a test may send them to a ``handle_info``
-_MOST_DIGITS = 1 << 32  # a call's number as wide as any that a long run draws
+_WIDEST_CALL_NUMBER = 1 << 32  # the widest call number that a long-running node uses
 
 
 def _supervises(inbox: Inbox | None) -> bool:
@@ -44,7 +44,7 @@ def _asks_supervisor(request: Request) -> bool:
 
 
 def look_remote(node: Node) -> None:
-    """From now on pack what this started node sends to its own actors."""
+    """Make a started node pack the messages that it sends to its own actors from now on."""
     kernel = node.kernel
     kernel.__class__ = PackingKernel
 
@@ -52,7 +52,7 @@ def look_remote(node: Node) -> None:
 class PackingKernel(Kernel):
     """A kernel whose local requests and replies are packed, as remote ones are."""
 
-    _signature = UNTYPED  # of the handler to which a request goes: nothing comes between `call` and `_put_here`
+    _signature = UNTYPED  # of the request's handler; nothing else runs between `call` and `_put_here`
 
     async def call(
         self,
@@ -63,7 +63,7 @@ class PackingKernel(Kernel):
         timeout: float,
         signature: Signature = UNTYPED,
     ) -> Any:
-        """Ask a server; its signature says how the arguments cross."""
+        """Call an actor. ``signature`` determines how the arguments are packed."""
         self._signature = signature
         return await super().call(address, handler, args, kwargs, timeout, signature)
 
@@ -76,7 +76,7 @@ class PackingKernel(Kernel):
         timeout: float,
         signature: Signature = UNTYPED,
     ) -> None:
-        """Send without an answer; the signature says how the arguments cross."""
+        """Cast to an actor. ``signature`` determines how the arguments are packed."""
         self._signature = signature
         await super().cast(address, handler, args, kwargs, timeout, signature)
 
@@ -85,12 +85,12 @@ class PackingKernel(Kernel):
             size = LargeMessage(self._pack(address, request)).size
             target = f"{address.to}.{request.handler}"
             self._check_size(size, f"a message of {size} bytes to {address}", target)
-            if size > self._most:
+            if size > self._max_body:
                 request.__class__ = LargeRequest
         return super()._put_here(address, request, call)
 
     def _stays_here(self, address: Address, request: Request) -> bool:
-        """Whether a request never crosses: one of the runtime's own, or one to a supervisor."""
+        """Whether a request is never packed: a message of the runtime, or a request to a supervisor."""
         if request.kind == INFO:
             return isinstance(request.args[0], _SIGNALS)
         return request.handler in Supervisor.__handlers__ and _supervises(self.find(address.to))
@@ -104,24 +104,24 @@ class PackingKernel(Kernel):
             return INFO, to, request.args
         request.args = encode(args, "args", self._signature.arguments)
         request.kwargs = encode(kwargs, "kwargs", self._signature.named) if kwargs else None
-        head = (CALL, _MOST_DIGITS, to, handler, 1_000) if request.kind == CALL else (CAST, to, handler)
+        head = (CALL, _WIDEST_CALL_NUMBER, to, handler, 1_000) if request.kind == CALL else (CAST, to, handler)
         return (*head, request.args, request.kwargs) if kwargs else (*head, request.args)
 
     def reply(self, request: Request, value: Any) -> None:
-        """Answer a call with what the value is on the other side."""
+        """Answer a call with the value as a remote caller would receive it."""
         if request.link is not None or not request.expects_reply or _asks_supervisor(request):
             super().reply(request, value)
             return
         payload = encode(value, "reply", request.result)
-        size = LargeMessage((int(Op.REPLY), _MOST_DIGITS, payload)).size
+        size = LargeMessage((int(Op.REPLY), _WIDEST_CALL_NUMBER, payload)).size
         self._check_size(size, f"a reply of {size} bytes", "reply")
         request.expects_reply = False
         request.call.finish((True, True, payload))
 
     def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
-        """End a call with the error that the other side would rebuild."""
+        """Fail a call with the error that a remote caller would rebuild."""
         if request.link is None and isinstance(error, BaseException):
-            error = unpack_exception(pack_exception(error, self._most))
+            error = unpack_exception(pack_exception(error, self._max_body))
         super().fail(request, code, error, maybe=maybe)
 
     def _check_size(self, size: int, what: str, target: str) -> None:
@@ -129,5 +129,5 @@ class PackingKernel(Kernel):
             raise MessageTooLarge(f"{what}: the maximum is {self.max_message}", node=self.id, target=target)
 
     @property
-    def _most(self) -> int:
+    def _max_body(self) -> int:
         return self.config.message_limit - OVERHEAD

@@ -1,4 +1,4 @@
-"""`SimCluster`: a cluster on virtual time and a network in memory, decided by a seed.
+"""`SimCluster`: a deterministic cluster on virtual time, with an in-memory network.
 
 ::
 
@@ -14,11 +14,11 @@
 Rules:
 
 - Each node runs on its own `Machine`, which can be paused, can crash, and can have a wrong clock.
-- Calls of a test on ``sim["a"]`` run as code of the test; only their network traffic belongs to the node. `SimCluster.run`
-  runs a coroutine as code of the node.
-- A crashed node does nothing until the cluster is left. Then its remains are cleaned up, unnoticed by the other nodes.
-- A node also packs messages to its own actors, so the place of an actor changes no payload.
-- Locks are kept in memory, whatever place ``config`` names. The nodes on the larger side of a network split can reach them.
+- A test's calls on ``sim["a"]`` run as the test's code, and only their network traffic belongs to the node.
+  `SimCluster.run` runs a coroutine as the node's code.
+- A crashed node does nothing until the block exits. Then it is cleaned up, without the other nodes noticing.
+- A node also packs messages to its own actors, so payloads are the same wherever an actor runs.
+- Locks are kept in memory, whichever backend ``config`` names. Nodes on the larger side of a network split can use them.
 """
 
 import asyncio
@@ -46,15 +46,15 @@ App = Callable[[Node], Awaitable[object]]
 PORT = 7022
 COOKIE = "the cookie of a simulated cluster"
 _POLL = 0.05  # seconds between two checks in `settle`: longer than an acknowledgement is delayed
-_CLEAN_UP = 60.0  # seconds in which the tasks of a node must end
+_CLEAN_UP = 60.0  # seconds in which the tasks of a node must finish
 
 
 class NotSettled(ClusterError, TimeoutError):
-    """The cluster did not settle in time; the text lists what still differs or moves."""
+    """The cluster did not settle in time. The message lists the remaining differences or activity."""
 
 
 class Crashed(ClusterError, RuntimeError):
-    """The node crashed before the awaited work had ended."""
+    """The node crashed before the awaited work had finished."""
 
 
 def names(nodes: int | Iterable[str]) -> list[str]:
@@ -68,8 +68,8 @@ def names(nodes: int | Iterable[str]) -> list[str]:
     return [chr(ord("a") + number) if nodes <= 26 else f"n{number}" for number in range(nodes)]
 
 
-class _Life:
-    """One life of a node: its machine, its network, and the task that keeps it open."""
+class _Incarnation:
+    """One incarnation of a node: its machine, its network, and the task that keeps it open."""
 
     def __init__(self, name: str, network: HostNetwork, machine: Machine) -> None:
         self.name = name
@@ -95,7 +95,7 @@ class SimCluster:
     """A ring of simulated nodes. Raises `UsageError` outside a simulation.
 
     Inside the block, all nodes know each other. ``app(node)`` is awaited for each node before it joins, and starts its
-    actors. ``conditions`` are those of the network, ``config`` is for every node.
+    actors. ``conditions`` describe the network, and ``config`` applies to every node.
     """
 
     def __init__(
@@ -115,8 +115,8 @@ class SimCluster:
         self._ring = ring
         self._config = config and replace(config, voters=(), etcd="")
         self._locks = LockService()
-        self._lives: dict[str, _Life] = {}
-        self._dead: list[_Life] = []
+        self._lives: dict[str, _Incarnation] = {}
+        self._dead: list[_Incarnation] = []
 
     @property
     def trace(self) -> Trace:
@@ -139,9 +139,9 @@ class SimCluster:
         """All nodes that have not crashed or stopped, including paused ones."""
         return [life.node for life in self._lives.values() if life.node is not None]
 
-    def _life(self, name: str) -> _Life:
+    def _life(self, name: str) -> _Incarnation:
         if name not in self._lives:
-            raise UsageError(f"node {name!r} is not running; running are: {', '.join(self._lives) or 'none'}")
+            raise UsageError(f"node {name!r} is not running (running nodes: {', '.join(self._lives) or 'none'})")
         return self._lives[name]
 
     # -- faults of the network ------------------------------------------------------
@@ -155,7 +155,7 @@ class SimCluster:
         self.world.cut(src, dst)
 
     def heal(self, *nodes: str) -> None:
-        """Undo all cuts, or those of the given nodes."""
+        """Undo all cuts, or only the cuts that involve the given nodes."""
         self.world.heal(*nodes)
 
     # -- faults of nodes --------------------------------------------------------------
@@ -183,7 +183,7 @@ class SimCluster:
         life.crashed.set_result(None)
         self._dead.append(life)
 
-    # -- lives ------------------------------------------------------------------------
+    # -- starting and stopping ---------------------------------------------------------
 
     async def start(self, name: str, *, seeds: Iterable[str] | None = None, skew: float = 0.0) -> Node:
         """Start a node. If no seed answers in time, it keeps dialling. Raises `Crashed` if it crashes before it is ready.
@@ -195,7 +195,7 @@ class SimCluster:
             raise UsageError(f"node {name} is running already")
         self.world.revive(name)
         addresses = [self.address(seed) for seed in (self._lives if seeds is None else seeds)]
-        life = self._lives[name] = _Life(name, self.world.network(name), Machine(name, skew))
+        life = self._lives[name] = _Incarnation(name, self.world.network(name), Machine(name, skew))
         ready: asyncio.Future[Node] = self.loop.create_future()
         task = life.begin(self._live(life, addresses, ready))
         await life.first_of(ready, task)
@@ -205,7 +205,7 @@ class SimCluster:
         life.node = ready.result()
         return life.node
 
-    async def _live(self, life: _Life, seeds: list[str], ready: "asyncio.Future[Node]") -> None:
+    async def _live(self, life: _Incarnation, seeds: list[str], ready: "asyncio.Future[Node]") -> None:
         address = f"{life.name}@{life.network.host}:{PORT}"
         async with Node(address, cookie=COOKIE, config=self._config, network=life.network, database="") as node:
             look_remote(node)
@@ -241,7 +241,7 @@ class SimCluster:
         try:
             await life.first_of(task)
         except BaseException:
-            task.cancel()  # on a dead or paused machine it ends once that resumes
+            task.cancel()  # on a crashed or paused machine, the task finishes when the machine resumes
             raise
         return await task
 
@@ -282,8 +282,8 @@ class SimCluster:
             islands.append(island)
         return islands
 
-    def _is_with_majority(self, life: _Life) -> bool:
-        """Return whether a node runs and can talk to most running nodes. Of two equal sides, the side with the first name wins."""
+    def _is_with_majority(self, life: _Incarnation) -> bool:
+        """Return whether a node runs and can reach most running nodes. In a tie, the side with the first name wins."""
         if life.crashed.done():
             return False
         running = sorted({life.name, *self._lives})
@@ -291,7 +291,7 @@ class SimCluster:
         return 2 * len(near) + (near[0] == running[0]) > len(running)
 
     def _can_hear(self, name: str, peer: str) -> bool:
-        both = [self._lives.get(each) for each in (name, peer)]
+        both = [self._lives.get(side) for side in (name, peer)]
         return all(life is not None and not life.machine.halted for life in both) and self._connected(name, peer)
 
     def _connected(self, one: str, other: str) -> bool:
@@ -333,8 +333,8 @@ class SimCluster:
             raise failed[0]
 
 
-async def _ended(lives: list[_Life]) -> list[BaseException]:
-    """Wait for the end of some lives, and return their errors."""
+async def _ended(lives: list[_Incarnation]) -> list[BaseException]:
+    """Wait for some nodes to stop, and return their errors."""
     tasks = [life.task for life in lives if life.task is not None]
     if not tasks:
         return []

@@ -3,9 +3,12 @@
 A connection has two pipes, one for each direction. A pipe accepts bytes up to its window; the rest stays unsent with the
 sender. Accepted bytes arrive in order, whole or in parts, when the path allows it, and wait until the receiver reads them.
 
-Rules. A reset overtakes bytes in flight and drops unread ones, as the worst TCP does. It is sent only once: on a cut path it
-is lost, and the other end stays half open until it sends to an end that is gone. The end of a stream is sent like data, and
-sent again like data. If this end is closed, bytes that had arrived can still be read, as from asyncio's streams.
+Rules:
+
+- A reset overtakes bytes in flight and drops unread ones, which is the worst case in TCP.
+- A reset is sent only once. On a cut path it is lost, and the other end stays half open until it sends something.
+- The end of a stream is sent and retransmitted like data.
+- After this end is closed, bytes that had already arrived can still be read, as with asyncio's streams.
 """
 
 import asyncio
@@ -202,7 +205,7 @@ class MemoryStream:
         return None
 
     async def established(self) -> None:
-        """Return at once: there is no TLS handshake."""
+        """Return immediately: there is no TLS handshake."""
 
     async def proven(self) -> None:
         """Do nothing: the window limits unread data."""
@@ -223,7 +226,8 @@ class MemoryStream:
 
     def write(self, data: bytes) -> None:
         """Send bytes. They are dropped if the connection is lost or closed."""
-        if self._machine is not None and self.halted:  # called by code of another machine: write once this one runs
+        # called by another machine's code: write when this machine resumes
+        if self._machine is not None and self.halted:
             self._loop.call_soon(self.write, data, context=self._machine.context())
         elif data and not (self._fault or self._closed):
             self._out.send(data)

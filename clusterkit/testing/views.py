@@ -8,10 +8,10 @@ View = tuple[str, ...]
 
 
 def view(node: Node) -> View:
-    """Return what a node knows of each member, one line for each."""
+    """Return a node's view of the ring, with one line for each member."""
     return tuple(
-        f"{each.node}/{each.node.incarnation} {each.state} {'ready' if each.ready else 'not ready'} x{each.weight}"
-        for each in node.ring.members
+        f"{m.node}/{m.node.incarnation} {m.state} {'ready' if m.ready else 'not ready'} x{m.weight}"
+        for m in node.ring.members
     )
 
 

@@ -1,7 +1,7 @@
 """Checkers of four small workloads, as in Jepsen's Maelstrom: echo, unique ids, broadcast and counter.
 
-A workload uses the public API and records a `History`. Its checker reads only the history, which is what clients saw, and
-returns one sentence for each fault.
+A workload uses the public API and records a `History`. Its checker reads only that history, which is the clients' view,
+and returns one sentence for each violation.
 
 ==============  =============================================================
 operation       argument -> result
@@ -24,24 +24,24 @@ from clusterkit.testing.history import History, Operation
 def check_echo(history: History) -> list[str]:
     """Check that every answer is the sent value."""
     return [
-        f"{each.client} sent {each.argument!r} and got {each.result!r} back"
-        for each in history.named("echo")
-        if each.ok and each.result != each.argument
+        f"{operation.client} sent {operation.argument!r} and got {operation.result!r} back"
+        for operation in history.named("echo")
+        if operation.ok and operation.result != operation.argument
     ]
 
 
 def check_unique_ids(history: History) -> list[str]:
     """Check that no id was returned twice."""
-    counts = Counter(each.result for each in history.named("generate") if each.ok)
+    counts = Counter(operation.result for operation in history.named("generate") if operation.ok)
     return [f"id {value!r} was handed out {count} times" for value, count in counts.items() if count > 1]
 
 
 def check_broadcast(history: History) -> list[str]:
     """Check that every final read has all acknowledged values, and no read has unsent or duplicate ones."""
     sent = history.named("broadcast")
-    reads = [each for each in history.named("read", "final_read") if each.ok]
-    final = [each for each in reads if each.name == "final_read"]
-    acknowledged = [each.argument for each in sent if each.ok]
+    reads = [operation for operation in history.named("read", "final_read") if operation.ok]
+    final = [operation for operation in reads if operation.name == "final_read"]
+    acknowledged = [operation.argument for operation in sent if operation.ok]
     lost = [
         f"{value!r} was acknowledged, and the final read of {read.client} at {read.called:g} s lacks it"
         for read in final
@@ -54,9 +54,11 @@ def check_broadcast(history: History) -> list[str]:
 def _made_up(sent: list[Operation], reads: list[Operation]) -> list[str]:
     wrong = []
     for read in reads:
-        possible = {each.argument for each in sent if each.called <= read.returned and not each.failed}
+        possible = {
+            operation.argument for operation in sent if operation.called <= read.returned and not operation.failed
+        }
         wrong += [
-            f"{read.client} read {value!r} at {read.called:g} s, which nobody had sent, or whose sending had failed"
+            f"{read.client} read {value!r} at {read.called:g} s, which no client had sent, or whose sending had failed"
             for value in dict.fromkeys(read.result)
             if value not in possible
         ]
@@ -74,8 +76,8 @@ def _doubled(reads: Iterable[Operation]) -> list[str]:
 
 def check_counter(history: History) -> list[str]:
     """Check that final reads are the sum of all acknowledged and some unknown additions, and other reads are possible."""
-    adds = [each for each in history.named("add") if not each.failed]
-    final = [each for each in history.named("final_read") if each.ok]
+    adds = [operation for operation in history.named("add") if not operation.failed]
+    final = [operation for operation in history.named("final_read") if operation.ok]
     sums = _possible_sums(adds)
     wrong = [
         f"the final read of {read.client} is {read.result!r}; possible are {_shown(sums)}"
@@ -86,10 +88,10 @@ def check_counter(history: History) -> list[str]:
 
 
 def _possible_sums(adds: list[Operation]) -> set[int]:
-    sums = {sum(each.argument for each in adds if each.ok)}
-    for each in adds:
-        if each.unknown:
-            sums |= {value + each.argument for value in sums}
+    sums = {sum(operation.argument for operation in adds if operation.ok)}
+    for operation in adds:
+        if operation.unknown:
+            sums |= {value + operation.argument for value in sums}
     return sums
 
 
@@ -97,8 +99,8 @@ def _out_of_bounds(adds: list[Operation], reads: list[Operation]) -> list[str]:
     """Check that reads contain no more than was added before they returned. They may lag behind."""
     wrong = []
     for read in reads:
-        known = [each.argument for each in adds if each.called <= read.returned]
-        low, high = sum(min(each, 0) for each in known), sum(max(each, 0) for each in known)
+        known = [operation.argument for operation in adds if operation.called <= read.returned]
+        low, high = sum(min(amount, 0) for amount in known), sum(max(amount, 0) for amount in known)
         if read.ok and not low <= read.result <= high:
             wrong.append(f"{read.client} read {read.result!r} at {read.called:g} s; possible are {low} to {high}")
     return wrong

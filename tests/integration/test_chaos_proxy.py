@@ -126,7 +126,7 @@ async def test_a_stall_by_hand_lasts_until_it_goes_on() -> None:
         talking = asyncio.get_running_loop().create_task(talk(proxy.port, DATA))
         done, _ = await asyncio.wait([talking], timeout=0.2)
         assert not done
-        proxy.go_on()
+        proxy.resume()
         assert await talking == (DATA, "end")
 
 

@@ -92,7 +92,7 @@ async def test_leaving_the_block_kills_all_even_those_that_stand_still() -> None
 async def test_a_child_that_dies_is_told_with_its_log() -> None:
     async with Processes() as processes:
         child = await processes.start("a", FAIL, "no such thing")
-        with pytest.raises(ChildError, match=r"ended without a report of 'port'(.|\n)*ValueError: no such thing"):
+        with pytest.raises(ChildError, match=r"exited without a report of 'port'(.|\n)*ValueError: no such thing"):
             await child.reported("port")
         assert await child.ended() == 1
 
@@ -103,7 +103,7 @@ async def test_a_wait_is_bounded_and_says_what_it_waited_for() -> None:
         await child.reported("port")
         with pytest.raises(ChildError, match=r"waited 0.05 s for a report of 'miracle'(.|\n)*hello from ada"):
             await child.reported("miracle", timeout=0.05)
-        with pytest.raises(ChildError, match=r"waited 0.05 s for its end"):
+        with pytest.raises(ChildError, match=r"waited 0.05 s"):
             await child.ended(timeout=0.05)
 
 

@@ -35,7 +35,7 @@ async def test_a_local_node_that_stopped_is_not_there() -> None:
         await cluster.stop("b")
         await cluster.settle()
         assert [node.name for node in cluster["a"].ring.nodes] == ["a"]
-        with pytest.raises(UsageError, match="node 'b' is not running; running are: a"):
+        with pytest.raises(UsageError, match="node 'b' is not running.*: a"):
             _ = cluster["b"]
 
 

@@ -53,7 +53,7 @@ async def test_nodes_start_in_one_ring_and_call_each_other() -> None:
 async def test_names_are_the_users() -> None:
     async with SimCluster(["foo", "bar"]) as sim:
         assert {node.id.name for node in sim.running} == {"foo", "bar"}
-        with pytest.raises(UsageError, match="node 'baz' is not running; running are: foo, bar"):
+        with pytest.raises(UsageError, match="node 'baz' is not running.*: foo, bar"):
             _ = sim["baz"]
 
 

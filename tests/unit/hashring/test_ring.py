@@ -376,7 +376,7 @@ class TestBadInput:
     def test_a_token_of_a_key_out_of_range_is_told_from_an_empty_ring(self) -> None:
         wide = TokenScheme("wide", 4, lambda _key: 1 << 20, SHA256.of_node)
         narrow = TokenScheme("narrow", 4, wide.of_key, lambda _name, _weight: [3])
-        with pytest.raises(ConfigError, match="the token of a key"):
+        with pytest.raises(ConfigError, match="returned a token not in range"):
             HashRing(["a"], tokens=narrow).find("k")
 
 

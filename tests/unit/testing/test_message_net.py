@@ -101,7 +101,7 @@ def test_a_contact_that_breaks_takes_what_is_on_its_way_and_opens_again() -> Non
 
 
 def test_a_cut_one_way_breaks_the_contact_and_both_are_told_after_their_patience() -> None:
-    net, a, b = pair(Delivery(patience=3.0))
+    net, a, b = pair(Delivery(down_after=3.0))
     net.cut("a", "b")
     net.run(5)
     assert len(a.told) == len(b.told) == 1
@@ -314,3 +314,8 @@ def test_something_may_be_planned() -> None:
     began = net.now
     net.run(2)
     assert times == [began + 1.5]
+
+
+def test_patience_is_the_former_name_of_down_after() -> None:
+    assert Delivery(patience=7.0) == Delivery(down_after=7.0)
+    assert Delivery(down_after=7.0).patience == 7.0
