@@ -1,4 +1,4 @@
-"""Ask all nodes at once, and send classes of your own.
+"""Call all nodes in parallel, and send your own classes.
 
 python examples/ask_all_nodes.py
 """
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from clusterkit import GenServer, Node, call, cast, message
 
 
-@message  # may cross the wire; checked against its annotations on arrival
+@message  # can be sent to other nodes, and is checked against its annotations on arrival
 @dataclass
 class Price:
     sku: str
@@ -39,7 +39,7 @@ async def main() -> None:
         print("put on:", ", ".join(sorted(peer.name for peer in told.ok)))
         got = await one.multicall(one.ring.alive, "prices", Prices.get, "apple")  # Replies[Price]
         print("cents:", sorted((peer.name, price.cents) for peer, price in got.ok.items()))
-        for peer, error in got.failed.items():  # partial results are results
+        for peer, error in got.failed.items():  # a node that fails does not hide the other results
             print(f"no answer from {peer.name}: {error}")
 
 

@@ -1,4 +1,4 @@
-"""Call an actor on another node. Two nodes of one program stand for two machines.
+"""Call an actor on another node. Two nodes in one program stand in for two machines.
 
 python examples/call_another_node.py
 """
@@ -9,7 +9,7 @@ from clusterkit import From, GenServer, Node, on
 
 
 class Greeter(GenServer):
-    @on("hello")  # an event, its data, who asked
+    @on("hello")  # handles the event "hello", with its data and its sender
     async def hello(self, data: str, frm: From) -> str:
         return f"world, {data} from {frm.peer.name}"  # the return value is the reply of a call
 

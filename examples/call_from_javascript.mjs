@@ -1,24 +1,24 @@
-// A client of clusterkit in node.js, of node's own modules alone, written from docs/wire.md: "§" is a section there.
+// A clusterkit client for Node.js that uses only built-in modules. It follows docs/wire.md; "§" names a section there.
 //
 //   CLUSTERKIT_COOKIE=... node examples/call_from_javascript.mjs HOST PORT ping | members | ask NODE SERVER EVENT [JSON]
 //
-// One call makes one session, which outlives its connections. Left out: TLS, timestamps, what a sender checks of its
-// payloads (§6.1), and the timers of §5.1, as nothing here waits longer than DEADLINE.
+// Each call opens one session, which survives lost connections. It leaves out TLS, timestamps, the sender's checks of
+// payloads (§6.1), and the timers of §5.1, because nothing here waits longer than DEADLINE.
 
 import { createHash, createHmac, hkdfSync, randomBytes, timingSafeEqual } from "node:crypto";
 import { connect } from "node:net";
 
-const [DEADLINE, MAX] = [5000, 1 << 20]; // ms for a call with all that it needs; bytes of a record that we take
+const [DEADLINE, MAX] = [5000, 1 << 20]; // ms for a whole call, including connecting; bytes of the largest accepted record
 const join = (...parts) => Buffer.concat(parts);
 const u = (size, n) => Buffer.from(BigInt.asUintN(8 * size, BigInt(n)).toString(16).padStart(2 * size, "0"), "hex");
 
-/** Of what is `lost` nobody is proven guilty: the session goes on over another connection. Else it ends. */
+/** With `lost`, only the connection failed, and the session continues on a new one. Otherwise the session ends. */
 const fail = (name, message, lost = false) => {
   throw Object.assign(new Error(message), { name, lost });
 };
 
 // -- Payloads (§6.1), in msgpack
-/** Packs what JSON knows, and Buffers; not in the shortest forms, as any legal one is taken. */
+/** Packs JSON values and Buffers. It does not use the shortest forms, since nodes accept any valid one. */
 export function pack(value) {
   if (value === null || typeof value === "boolean") return u(1, { null: 0xc0, false: 0xc2, true: 0xc3 }[value]);
   if (Number.isSafeInteger(value)) return join(u(1, 0xd3), u(8, value));
@@ -30,7 +30,7 @@ export function pack(value) {
   return join(u(1, 0xdf), u(4, entries.length), ...entries.flat().map(pack));
 }
 
-/** Unpacks all but extensions. An integer that is too large for a number becomes text. */
+/** Unpacks everything except extensions. An integer that is too large for a number becomes a string. */
 export function unpack(bytes) {
   let at = 0;
   const take = (size) => bytes.subarray(at, (at += size)); // fewer at the end, which the last line sees
@@ -69,7 +69,7 @@ const twoKeys = (cookie, label, transcript) => {
   return [Buffer.from(both, 0, 32), Buffer.from(both, 32)];
 };
 
-/** Tells who answered, and the two keys of the records. `known`: the node that the session has met, if any. */
+/** Returns the node that answered, and the two record keys. `known` is the node of this session so far, if any. */
 export async function handshake({ read, write }, cookie, me, known, nonce = randomBytes(32)) {
   const hello = join(Buffer.from("CKT1\x01"), nonce);
   write(hello);
@@ -85,11 +85,11 @@ export async function handshake({ read, write }, cookie, me, known, nonce = rand
   const size = length.readUInt16BE();
   if (size < 46 || size > 173) fail("ProtocolError", "a proof of a wrong length", true);
   const authR = join(length, await read(size));
-  const [told, mac] = [authR.subarray(0, -32), authR.subarray(-32)];
-  if (!timingSafeEqual(mac, hmac(theirs, authI, told))) fail("AuthFailed", "the node does not know the cookie", true);
-  const [kind, version, status, boot, nameAt] = [told[2], told[3], told[4], told.readBigUInt64BE(5), 14 + told[13]];
-  const [ring, name] = [told.toString("latin1", 14, nameAt), told.toString("latin1", nameAt + 1)];
-  const legal = /^[\w.-]{0,64}$/.test(ring) && /^[\w.-]{1,64}$/.test(name) && told[nameAt] === name.length;
+  const [reply, mac] = [authR.subarray(0, -32), authR.subarray(-32)];
+  if (!timingSafeEqual(mac, hmac(theirs, authI, reply))) fail("AuthFailed", "the node does not know the cookie", true);
+  const [kind, version, status, boot, nameAt] = [reply[2], reply[3], reply[4], reply.readBigUInt64BE(5), 14 + reply[13]];
+  const [ring, name] = [reply.toString("latin1", 14, nameAt), reply.toString("latin1", nameAt + 1)];
+  const legal = /^[\w.-]{0,64}$/.test(ring) && /^[\w.-]{1,64}$/.test(name) && reply[nameAt] === name.length;
   if (kind !== 4 || !boot || !legal || !STATUS[status]) fail("ProtocolError", "a proof with malformed fields");
   const who = `node ${name}, version ${version}, ring ${ring || "none"}`;
   if (status !== 0) fail("Refused", `${STATUS[status]} by ${who}`);
@@ -136,7 +136,7 @@ export function records({ read, write }, [keyOut, keyIn]) {
 const [CALL, REPLY, ERROR] = [1, 4, 5];
 
 function dial(host, port) {
-  const socket = connect({ host, port, noDelay: true }).on("error", () => {}); // read tells it
+  const socket = connect({ host, port, noDelay: true }).on("error", () => {}); // read() reports errors
   const chunks = socket[Symbol.asyncIterator]();
   let came = Buffer.alloc(0);
   const read = async (size) => {
@@ -151,10 +151,10 @@ function dial(host, port) {
   return { read, write: (bytes) => socket.write(bytes), cut: (why) => socket.destroy(new Error(why)) };
 }
 
-/** One link of the session, from HELLO to GOODBYE if it lasts so long; returns the answer. */
+/** Runs one connection of the session, from HELLO to GOODBYE unless it breaks first. Returns the answer. */
 async function converse(stream, cookie, me, session) {
   const [node, keys] = await handshake(stream, cookie, me, session.node);
-  if (session.node && node.boot > session.node.boot) fail("NodeDown", "the node was started anew (executed: maybe)");
+  if (session.node && node.boot > session.node.boot) fail("NodeDown", "the node has restarted (executed: maybe)");
   const { send, receive } = records(stream, keys);
   const acknowledge = (n) => (session.acked <= n && n <= 1n ? (session.acked = n) : fail("ProtocolError", `ACK ${n}`));
   send([RESUME, join(u(8, 1), u(8, session.peer), u(8, session.received), u(4, MAX))]);
@@ -189,7 +189,7 @@ async function converse(stream, cookie, me, session) {
   return answer;
 }
 
-/** Calls the command server of a node. A connection that is lost meanwhile is made anew. */
+/** Calls the command server of a node, and reconnects if the connection is lost. */
 export async function call(host, port, cookie, handler, args, ring = "") {
   if (Buffer.byteLength(cookie) < 16) fail("ConfigError", "a cookie has at least 16 bytes (§1)");
   const boot = (BigInt(Date.now() - Date.UTC(2020)) << 22n) | BigInt(randomBytes(4).readUInt32BE() >>> 10);
@@ -201,9 +201,9 @@ export async function call(host, port, cookie, handler, args, ring = "") {
     setTimeout(stream.cut, end - Date.now(), `no answer within ${DEADLINE} ms (executed: maybe)`).unref();
     try {
       const [op, , ...rest] = await converse(stream, cookie, me, session);
-      const told = unpack(rest.at(-1));
-      if (op === REPLY) return told;
-      const text = rest[0] === "raised" ? `${told.type}: ${told.text}` : told; // §6.2, §6.3
+      const reply = unpack(rest.at(-1));
+      if (op === REPLY) return reply;
+      const text = rest[0] === "raised" ? `${reply.type}: ${reply.text}` : reply; // §6.2, §6.3
       fail("CallFailed", `${rest[0]}: ${text} (executed: ${rest[1] ? "maybe" : "no"})`);
     } catch (error) {
       stream.cut();
@@ -217,9 +217,9 @@ async function main([host, port, command, ...rest]) {
   const usage = "HOST PORT ping | members | ask NODE SERVER EVENT [JSON]";
   if (!{ __proto__: null, ping: [0], members: [0], ask: [3, 4] }[command]?.includes(rest.length)) fail("usage", usage);
   const args = command === "ask" ? [...rest.slice(0, 3), JSON.parse(rest[3] ?? "null"), DEADLINE / 1000 - 0.5] : [];
-  const told = await call(host, Number(port), process.env.CLUSTERKIT_COOKIE ?? "", command, args);
-  if (command === "ask" && !told.ok) fail(told.error, `${told.message} (executed: ${told.executed})`);
-  console.log(JSON.stringify(command === "ask" ? told.value : told, null, 2));
+  const reply = await call(host, Number(port), process.env.CLUSTERKIT_COOKIE ?? "", command, args);
+  if (command === "ask" && !reply.ok) fail(reply.error, `${reply.message} (executed: ${reply.executed})`);
+  console.log(JSON.stringify(command === "ask" ? reply.value : reply, null, 2));
 }
 
 if (process.argv[1]?.endsWith("call_from_javascript.mjs")) {

@@ -33,7 +33,7 @@ async def use(node: Node) -> None:
     await ada.note("paid")  # a cast: awaiting it means that it is queued for sending
     try:
         await ada.withdraw(1_000)
-    except ValueError as error:  # the type that was raised over there
+    except ValueError as error:  # the same type that the other node raised
         print("refused:", error)
         print("its cause begins:", str(error.__cause__).strip().splitlines()[0])
 

@@ -1,13 +1,13 @@
-"""A client of clusterkit in Python, written from docs/wire.md alone, and a small member of a ring.
+"""A Python client for clusterkit, and a minimal ring member, written from docs/wire.md alone.
 
 python examples/call_without_clusterkit.py 127.0.0.1:7022 [RING]
 
-It prints the members that the node lists; with the id of its ring it is a member itself for five seconds.
-The client checks macs and tags and does not resume. The member has no actors, and takes over the state of
-the node that it joined through; a full member also listens, dials the others, probes them and merges states.
+It prints the members that the node lists. Given the id of the node's ring, it also joins as a member for five seconds.
+The client checks MACs and tags, but does not resume sessions. The member has no actors, and adopts the state of the
+node that it joined through. A full member would also listen, dial the others, probe them and merge states.
 """
 
-# ruff: noqa: TID251 - nothing of clusterkit is used, not even its clock
+# ruff: noqa: TID251 - this file uses nothing from clusterkit, not even its clock
 
 import hashlib
 import hmac
@@ -189,7 +189,7 @@ class Member(Link):
         return [self.ring, claims]
 
     def run(self, seconds: float) -> None:
-        """Be a member for so long; raises `ConnectionError` when this run is over."""
+        """Act as a member for ``seconds``. Raises `ConnectionError` if this incarnation is removed or superseded."""
         end = time.monotonic() + seconds
         while time.monotonic() < end:
             for op, *rest in self.receive():
@@ -220,8 +220,8 @@ class Member(Link):
             self.say(ASKED, *args, args[1] == self.name)
         elif kind == DELTA:
             table, _, clock, items = args[0]
-            fences = [each for name, _, _, fence, _ in items for each in (name, fence)]
-            self.take(table, clock, [each[:2] for each in items], fences, [(each[0], each[4]) for each in items])
+            fences = [value for name, _, _, fence, _ in items for value in (name, fence)]
+            self.take(table, clock, [item[:2] for item in items], fences, [(item[0], item[4]) for item in items])
         elif kind == FULL:
             self.take_full(args[0])
         elif kind == CLAIMS:
@@ -248,7 +248,7 @@ class Member(Link):
         self.pull()
 
     def pull(self) -> None:
-        self.say(PULL, [[[], []], [[], []]], self.digests)  # what knows nothing is told all
+        self.say(PULL, [[[], []], [[], []]], self.digests)  # an empty clock asks for the whole state
 
     def take_full(self, state: Sequence[Any]) -> None:
         table, clock, entries, fences, _log, _forgotten, claims = state
@@ -267,7 +267,7 @@ class Member(Link):
         for name, siblings in entries:
             for actor, n, *_ in siblings:
                 self.ring ^= hash64("dot", names[name], *actors[actor], n)
-        self.boots = {names[name]: max(each[2] for each in siblings) for name, siblings in entries if siblings}
+        self.boots = {names[name]: max(sibling[2] for sibling in siblings) for name, siblings in entries if siblings}
         self.believe([(names[name], claim) for name, claim in claims if claim])
         known = [boot for name, boot in actors if name == self.name]
         known += [boot for name, boot in pairs(fences) if names[name] == self.name]

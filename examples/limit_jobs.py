@@ -1,6 +1,6 @@
-"""Limit how many jobs run at once: an actor lends permits, and gets back that of a job that died.
+"""Limit how many jobs run concurrently: an actor lends permits, and reclaims the permit of a job that died.
 
-It has the callbacks of OTP: replies given later, a timer, monitors.
+It uses OTP-style callbacks: deferred replies, a timer, and monitors.
 
 python examples/limit_jobs.py
 """
@@ -12,7 +12,7 @@ from clusterkit import NOREPLY, Down, From, GenServer, Node, Stop, TimerFired
 
 
 class Pool(GenServer):
-    """Lends permits to actors; the permit of one that ends comes back."""
+    """Lends permits to actors, and takes a permit back when its holder stops."""
 
     def __init__(self, size: int) -> None:
         self.free, self.waiting = size, dict[From, str]()
@@ -50,7 +50,7 @@ class Pool(GenServer):
 
     def lend(self, holder: str) -> str:
         self.free -= 1
-        self.monitor(self.node.ref(GenServer, holder))  # whatever ends it, we get one Down
+        self.monitor(self.node.ref(GenServer, holder))  # however it stops, we get exactly one Down
         return f"lent to {holder}"
 
 

@@ -15,7 +15,7 @@ class Clerk(GenServer):
 
     @call
     async def ask(self) -> str:
-        print(*self.node.inspect(), sep="\n")  # every actor: what waits, what runs, since when
+        print(*self.node.inspect(), sep="\n")  # every actor, with its queued messages and its running handler
         return "done"
 
     @call
@@ -48,7 +48,7 @@ async def main() -> None:
         print(await clerk.call(Clerk.ask))
         await clerk.call(Clerk.hold_up, 0.6)
         try:
-            for number in range(3):  # of which two may wait
+            for number in range(3):  # the mailbox holds only two
                 await clerk.cast(Clerk.note, f"note {number}")
         except MailboxFull as error:
             print("refused:", error)

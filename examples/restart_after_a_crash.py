@@ -1,4 +1,4 @@
-"""Restart an actor that crashed, and those that were started after it. Their names lead to the new ones.
+"""Restart an actor that crashed, and the actors that were started after it. References by name reach the new ones.
 
 python examples/restart_after_a_crash.py
 """
@@ -31,13 +31,13 @@ class App(Supervisor):
 async def main() -> None:
     async with Node("work") as node:
         app = await node.start(App(), name="app")  # returns when all children run
-        workers = [node.ref(Worker, f"w{number}") for number in range(3)]  # names: whoever bears them
+        workers = [node.ref(Worker, f"w{number}") for number in range(3)]  # each reaches the current actor of that name
         print([await worker.proxy.work() for worker in workers])
         async with node.monitor(workers[1]) as down, node.monitor(workers[2]) as next_down:
-            await node.stop("w1", "boom")  # a crash: all but "normal" and "shutdown" is, for a transient child
+            await node.stop("w1", "boom")  # for a transient child, any reason except "normal" and "shutdown" is a crash
             print("w1 went down:", (await down).reason)
             print("w2 went down:", (await next_down).reason)
-        print([await worker.proxy.work() for worker in workers])  # the names have the new ones already
+        print([await worker.proxy.work() for worker in workers])  # the names already refer to the new actors
         for child in await app.proxy.which_children():
             print(child.name, child.state, child.restart)
 

@@ -1,4 +1,4 @@
-"""Log in at one web worker and be logged in at all of them, also after any one has died.
+"""Log in at one web worker and be logged in at all of them, even after one of them has died.
 
 $ pip install starlette uvicorn
 $ uvicorn examples.sessions:app --workers 4
@@ -6,7 +6,7 @@ $ curl -c cookies -X POST 'http://127.0.0.1:8000/login?name=Ada'
 $ curl -b cookies http://127.0.0.1:8000
 """
 
-from secrets import token_urlsafe  # noqa: TID251 - nobody may guess a session
+from secrets import token_urlsafe  # noqa: TID251 - session ids must be unguessable
 from typing import Any
 
 from starlette.applications import Starlette
@@ -27,7 +27,7 @@ def sessions_of(request: Request) -> tuple[Store, str]:
 
 async def login(request: Request) -> Response:
     sessions, _ = sessions_of(request)
-    user = {"name": request.query_params.get("name", "somebody"), "visits": 0}
+    user = {"name": request.query_params.get("name", "guest"), "visits": 0}
     session = token_urlsafe()
     await sessions.put(session, user, ttl=HALF_AN_HOUR)  # returns when a second worker has it too
     answer = Response(status_code=204)
@@ -36,7 +36,8 @@ async def login(request: Request) -> Response:
 
 
 async def visit(request: Request) -> Response:
-    def count(user: dict[str, Any] | None) -> dict[str, Any]:  # called again if another request came between
+    # called again if another request changed the session first
+    def count(user: dict[str, Any] | None) -> dict[str, Any]:
         if user is None:
             raise HTTPException(401, "log in first")
         return {**user, "visits": user["visits"] + 1}

@@ -4,8 +4,8 @@
     python examples/show_key_shares.py --nodes 20 --weights 1 2 4
     python examples/show_key_shares.py --plot balance.svg      # needs matplotlib
 
-Shares are exact: the arcs of the ring, not a sample of keys. The movement is shown
-beside that of ``hash(key) % nodes``, where nearly every key goes elsewhere.
+The shares are exact: they are computed from the arcs of the ring, not from a sample of keys. The movement is
+compared with ``hash(key) % nodes``, which moves nearly every key.
 """
 
 import argparse
@@ -25,13 +25,13 @@ def members(count: int, weights: Sequence[int]) -> dict[str, int]:
 
 
 def shares(ring: HashRing[str]) -> dict[str, float]:
-    """Return each node's share of all keys: what it would get from a ring without nodes."""
+    """Return each node's share of all keys, computed as the difference from an empty ring."""
     taken = HashRing[str]().diff(ring).fractions()
     return {name: taken[None, name] for name in ring.weights}
 
 
 def losses(before: HashRing[str], after: HashRing[str]) -> dict[str, float]:
-    """Return which share of all keys each node hands on when ``after`` takes over."""
+    """Return the share of all keys that each node loses when ``after`` replaces ``before``."""
     moved = dict.fromkeys(before.weights, 0.0)
     for (source, _), fraction in before.diff(after).fractions().items():
         if source is not None:
@@ -57,7 +57,7 @@ def draw(title: str, values: Mapping[str, float], fair: Mapping[str, float]) -> 
 
 
 def report(before: HashRing[str], after: HashRing[str], joiner: str) -> str:
-    """Put the two drawings and what they say into words."""
+    """Return both charts, with their summaries, as text."""
     share, moved = shares(before), losses(before, after)
     total = sum(before.weights.values())
     fair = {name: weight / total for name, weight in before.weights.items()}
@@ -113,7 +113,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--plot", metavar="FILE", help="write a picture too: .svg, .png or .pdf")
     options = parser.parse_args(arguments)
     if options.nodes < 1:
-        parser.error("--nodes is at least 1")
+        parser.error("--nodes must be at least 1")
     if options.plot and not importlib.util.find_spec("matplotlib"):
         parser.error("--plot needs matplotlib: pip install matplotlib")
     before = HashRing(members(options.nodes, options.weights))

@@ -1,4 +1,4 @@
-"""How to test your own actor: three lines of test, alone, over half an hour, and on two simulated nodes.
+"""How to test your own actor: in isolation, over half an hour of virtual time, and on two simulated nodes.
 
 python -m pytest examples/test_my_actor.py
 """
@@ -39,7 +39,7 @@ async def test_payloads_are_what_a_remote_caller_would_see() -> None:
 
 
 class Session(GenServer):
-    """Ends when nobody came for ten minutes."""
+    """Stops after ten minutes without a call."""
 
     async def init(self) -> None:
         self.timer = self.send_after(600.0, "idle")

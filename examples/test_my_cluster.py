@@ -1,4 +1,4 @@
-"""How to test your own cluster: ten lines that cut it apart for ten minutes, under as many seeds as you like."""
+"""How to test your own cluster: split its network for ten minutes, with as many random seeds as you like."""
 
 import asyncio
 

@@ -21,13 +21,13 @@ class Till(GenServer):
 
 async def pay(till: Ref[Till], amount: int, takes: float = 0.0) -> int | None:
     try:
-        with deadline(0.5):  # for every call made inside, and those that these lead to; the block is not cancelled
+        with deadline(0.5):  # applies to all calls in the block and to their nested calls; the block is not cancelled
             return await till.call(Till.pay, amount, takes)
     except (CallTimeout, NodeDown) as error:
         print(f"{type(error).__name__}, executed: {error.executed}")
         if error.executed == "no":  # proven: no handler ran
             return await till.with_(timeout=10.0).call(Till.pay, amount)
-        return None  # "maybe": only you know whether once more is harmless
+        return None  # "maybe": only you know whether a second attempt is harmless
     except (NoSuchServer, MailboxFull) as error:
         print("not now:", error)
         return None
@@ -38,7 +38,7 @@ async def first(tills: list[Ref[Till]]) -> int:
         tasks = [group.create_task(till.call(Till.pay, 1, 0.1 * nth)) for nth, till in enumerate(tills)]
         done, rest = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in rest:
-            task.cancel()  # what still queues leaves its mailbox
+            task.cancel()  # a call that is still queued is removed from its mailbox
     return done.pop().result()
 
 

@@ -14,12 +14,12 @@ async def main() -> None:
         ring.on(MemberUp, lambda event: print("up:", event.member.name))
         ring.on(RingChanged, lambda event: print(f"{event.moved:.0%} of all keys have another owner"))
         async with Node("keys") as two, Node("keys"):
-            await ring.converged()  # every live member knows what this one knows
+            await ring.converged()  # all live members now have the same view
 
             key = next(key for key in map(str, range(1_000)) if ring.find(key).name == "keys-2")
             print("who may own the key, in order:", ", ".join(node.name for node in ring.range(key)))
 
-            events = ring.events()  # all of them from now on, in order
+            events = ring.events()  # all events from now on, in order
             await two.aclose(leave=False)  # it stays a member, as for a restart
             async for event in events:
                 if isinstance(event, MemberDown):

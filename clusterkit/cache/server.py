@@ -12,7 +12,7 @@ key that its sender knows, and they are applied first.
     drop   invalidations               ->  true                               apply these
     relay  name, invalidations         ->  whether that node has them now     the sender cannot reach it
     missed after, age                  ->  [after, invalidation ...]          those made here, as many as fit
-    lately after                       ->  [after, invalidation ...]          those of all nodes in the last ten minutes
+    lately after                       ->  [after, invalidation ...]          all nodes, in the last ten minutes
     offer  keys                        ->  how many were fetched              the sender leaves, and has their values
     give   keys, invalidations         ->  [key, kind, body, left, ...]       held values, as many as fit
 

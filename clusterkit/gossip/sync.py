@@ -47,7 +47,7 @@ Peers = dict[str, Peer]
 
 
 class AntiEntropy:
-    """Compares this node's state with that of its peers, and repairs differences.
+    """Compares this node's state with its peers' states, and repairs differences.
 
     ``send`` sends a message to a peer; ``wall`` returns Unix time, for stamps.
     """

@@ -243,7 +243,7 @@ class MessageNet(Generic[M]):
             del self._apart[pair]
         return life
 
-    # Block all messages from ``src`` to ``dst``. Their contact is lost at the next one or after ``down_after``.
+    # -- faults -------------------------------------------------------------------------
 
     def cut(self, src: str, dst: str) -> None:
         """Block all messages from ``src`` to ``dst``. Their contact is lost at the next one or after ``down_after``."""

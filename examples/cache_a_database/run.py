@@ -1,4 +1,4 @@
-"""Four cache servers, one API front, a slow database: who asks it, how often, and what a dead server changes.
+"""Four cache servers, an API front end and a slow database: how often it is queried, even after a server dies.
 
 python -m examples.cache_a_database.run
 """
@@ -23,11 +23,11 @@ from clusterkit.cli.ask.cookie import new_cookie
 ROOT = Path(__file__).parents[2]
 LOADER = "scores=examples.cache_a_database.database:load"
 SCORES = {"Tom": 630, "Jack": 589, "Sam": 567, "Zoë": 701, "AC/DC": 333} | {f"student {n}": 400 + n for n in range(20)}
-AT_ONCE = 50
+CONCURRENT = 50
 
 
 class Database:
-    """The file, as the one sees it who made it."""
+    """Creates the database file, and counts the queries that the cache servers make."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -38,13 +38,13 @@ class Database:
 
     @property
     def asked(self) -> Counter[str]:
-        """How often it was asked for each student that there is."""
+        """How often each existing student was queried."""
         with closing(sqlite3.connect(self.path)) as database:
             return Counter(student for (student,) in database.execute("SELECT student FROM asked") if student in SCORES)
 
 
 class Server:
-    """One process: a `clusterkit cache serve`."""
+    """One process that runs `clusterkit cache serve`."""
 
     def __init__(self, name: str, process: asyncio.subprocess.Process) -> None:
         self.name = name
@@ -56,14 +56,14 @@ class Server:
         pipe = asyncio.subprocess.PIPE
         return cls(name, await asyncio.create_subprocess_exec(sys.executable, *command, cwd=ROOT, stdout=pipe))
 
-    async def told(self, words: str) -> str:
-        """Read until it says these words; return what comes after them."""
+    async def read(self, words: str) -> str:
+        """Read its output until it prints these words, and return the rest of that line."""
         assert self.process.stdout is not None
         async for line in self.process.stdout:
             _, found, after = line.decode().strip().partition(words)
             if found:
                 return after
-        raise SystemExit(f"{self.name} ended before it said {words!r}")
+        raise SystemExit(f"{self.name} exited before it printed {words!r}")
 
     async def end(self) -> None:
         if self.process.returncode is None:
@@ -72,14 +72,14 @@ class Server:
 
 
 class Api:
-    """The API, as a program of any language asks it."""
+    """A client of the HTTP API. A program in any language could do the same."""
 
     def __init__(self, url: str) -> None:
         self.url = url
-        self._threads = ThreadPoolExecutor(AT_ONCE)
+        self._threads = ThreadPoolExecutor(CONCURRENT)
 
     async def get(self, student: str) -> str:
-        """Ask for a score; return it with where it came from, or why there is none."""
+        """Request a score. Return it with its source, or the reason why there is none."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, self._get, student)
 
     def _get(self, student: str) -> str:
@@ -91,7 +91,7 @@ class Api:
                 return f"{error.code} ({json.load(error)['code']})"
 
     async def get_all(self, students: Iterable[str]) -> list[str]:
-        """Ask for many at once."""
+        """Request many scores concurrently."""
         return await asyncio.gather(*map(self.get, students))
 
 
@@ -102,8 +102,8 @@ async def show(api: Api, servers: list[Server], database: Database) -> None:
         start = now()
         print(f"  {student}: {await api.get(student)}, {(now() - start) * 1000:.0f} ms")
 
-    print(f"{AT_ONCE} at once ask for Jack, whom no server has yet")
-    await api.get_all(["Jack"] * AT_ONCE)
+    print(f"{CONCURRENT} concurrent requests for Jack, whom no server has yet")
+    await api.get_all(["Jack"] * CONCURRENT)
     print(f"  the database was asked for Jack: {database.asked['Jack']}")
 
     print("everybody is asked for, twice")
@@ -120,21 +120,21 @@ async def show(api: Api, servers: list[Server], database: Database) -> None:
 
 
 async def main() -> None:
-    os.environ["CLUSTERKIT_COOKIE"] = await new_cookie()  # for the processes; so is the next
+    os.environ["CLUSTERKIT_COOKIE"] = await new_cookie()  # the child processes inherit these variables
     with tempfile.TemporaryDirectory() as folder:
         os.environ["SCORES_DATABASE"] = str(Path(folder, "scores.db"))
         database = Database(Path(folder, "scores.db"))
         servers: list[Server] = []
         try:
             servers.append(await Server.start("cache1", "--group", LOADER))
-            seed = ("--seed", await servers[0].told("listens on "))
+            seed = ("--seed", await servers[0].read("listens on "))
             names = ("cache2", "cache3", "cache4")
             servers += [await Server.start(name, *seed, "--group", LOADER) for name in names]
             for server in servers:
-                await server.told("caches scores")
+                await server.read("caches scores")
             front = await Server.start("api", *seed, "--group", "scores", "--no-own", "--http", "127.0.0.1:0")
             servers.append(front)
-            await show(Api(await front.told("answers HTTP on ")), servers, database)
+            await show(Api(await front.read("answers HTTP on ")), servers, database)
         finally:
             await asyncio.gather(*(server.end() for server in servers))
     print("done")

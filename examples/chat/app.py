@@ -1,4 +1,4 @@
-"""A chat with rooms. Its workers are a cluster, so all browsers of a room read the same messages.
+"""A chat with rooms. Its workers form a cluster, so all browsers in a room receive the same messages.
 
 $ pip install fastapi uvicorn
 $ uvicorn examples.chat.app:app --workers 4
@@ -51,4 +51,4 @@ async def read(
 
 @app.get("/rooms/{room}/people")
 async def people(room: Room) -> list[dict[str, str | None]]:
-    return [{"name": each.name, "worker": each.node} for each in room.subscribers()]
+    return [{"name": subscriber.name, "worker": subscriber.node} for subscriber in room.subscribers()]

@@ -1,6 +1,6 @@
 """An actor to deploy: `clusterkit start --app counter:main` runs it on every node.
 
-With the files beside it it runs under systemd, in a container, and on Kubernetes: docs/deployment.md.
+The other files in this folder run it under systemd, in a container, and on Kubernetes. See docs/deployment.md.
 """
 
 from clusterkit import GenServer, Node, call

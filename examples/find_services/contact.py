@@ -1,4 +1,4 @@
-"""The data service's contact: others reach data through it, and need not know where data is.
+"""The contact of the data service. Other services reach the data through it, without knowing where it is stored.
 
 CLUSTERKIT_COOKIE=... python -m examples.find_services.contact
 """
@@ -11,7 +11,7 @@ from examples.find_services.role import Role, main
 class DataContact(Role):
     module, resource, requires = "contact", "data_contact", (DataService.resource,)
 
-    @call(concurrent=True)  # a slow answer holds up nobody else
+    @call(concurrent=True)  # a slow answer does not delay other callers
     async def load(self, player: str) -> int:
         return await self.one(DataService).call(DataService.load, player)
 

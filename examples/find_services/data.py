@@ -1,4 +1,4 @@
-"""The data service: keeps the players' best scores in a file, so that they outlive it.
+"""The data service. It keeps the players' best scores in a file, so that they survive a restart.
 
 CLUSTERKIT_COOKIE=... python -m examples.find_services.data
 """
@@ -20,12 +20,12 @@ class DataService(Role):
 
     @call
     async def load(self, player: str) -> int:
-        """A player's best score; 0 for one that is new."""
+        """Return a player's best score, or 0 for a new player."""
         return await in_thread(lambda: self.read(player))
 
     @call
     async def save(self, player: str, score: int) -> int:
-        """Keep a score if it is the best, and return what that is now: saving twice is as saving once."""
+        """Store a score if it is the player's best, and return the best score. Repeating the call is harmless."""
         return await in_thread(lambda: self.write(player, score))
 
     def read(self, player: str) -> int:

@@ -1,4 +1,4 @@
-"""A gate server: players play here. There may be any number of them.
+"""A gate server, where players play. There may be any number of them.
 
 CLUSTERKIT_COOKIE=... python -m examples.find_services.gate gate1
 """
@@ -16,14 +16,14 @@ class GateServer(Role):
 
     def __init__(self) -> None:
         self.best: dict[str, int] = {}
-        """The scores of those who play here."""
+        """The best scores of the players at this gate."""
 
     async def init(self) -> None:
         await super().init()
         self.create_task(self.greet_managers())
 
     async def greet_managers(self) -> None:
-        """Tell each manager that comes who plays here, the one that is there already first of all."""
+        """Send this gate's players to the current manager, and to each manager that starts later."""
         async with aclosing(self.node.services.watch(GateManager.resource)) as events:
             async for event in events:
                 if isinstance(event, ServiceOnline):
@@ -35,7 +35,7 @@ class GateServer(Role):
 
     @call(concurrent=True)
     async def login(self, player: str) -> int:
-        """Let a player in; the best score so far. While data is out of reach, those who play here play on."""
+        """Log a player in, and return their best score. Known players can continue while the data service is down."""
         try:
             self.best[player] = await self.one(DataContact).call(DataContact.load, player)
         except (CallError, NoOffer):
@@ -45,7 +45,7 @@ class GateServer(Role):
 
     @call(concurrent=True)
     async def score(self, player: str, score: int) -> int:
-        """Note a score; it counts when it is saved."""
+        """Record a score. It counts once it is saved."""
         self.best[player] = await self.one(DataContact).call(DataContact.save, player, score)
         return self.best[player]
 

@@ -1,4 +1,4 @@
-"""The gate manager: seats each player at the gate that has the fewest.
+"""The gate manager. It seats each player at the gate with the fewest players.
 
 CLUSTERKIT_COOKIE=... python -m examples.find_services.manager
 """
@@ -14,11 +14,11 @@ class GateManager(Role):
 
     def __init__(self) -> None:
         self.seats: dict[str, str] = {}
-        """By player the gate's node."""
+        """The node of each player's gate."""
 
     @call
     async def enter(self, player: str) -> str:
-        """The node whose gate a player is to use; one that is seated keeps the seat."""
+        """Return the node whose gate a player should use. A seated player keeps their seat."""
         gates = [offer.peer.name for offer in self.node.services.get_requirements()]
         if not gates:
             raise NoOffer("no gate is open", self.requires)
@@ -29,7 +29,7 @@ class GateManager(Role):
 
     @call
     async def seated(self, gate: str, players: list[str]) -> None:
-        """Hear from a gate who plays there: a manager that was started anew knows nobody."""
+        """Record the players of a gate. A restarted manager learns all seats this way."""
         self.seats.update(dict.fromkeys(players, gate))
 
     def lost(self, node: str) -> None:

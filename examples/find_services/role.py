@@ -1,4 +1,4 @@
-"""What all roles of the game share: a node of its own, one service, and the services that it requires."""
+"""Code that all roles of the game share. Each role has its own node and one service, and may require others."""
 
 import argparse
 import asyncio
@@ -37,10 +37,10 @@ class Role(GenServer):
                 await super().handle_info(info)
 
     def lost(self, node: str) -> None:
-        """Forget what was known of a node that is down."""
+        """Forget any state about a node that is down."""
 
     async def wait(self) -> None:
-        """Wait for all that this role requires, and say meanwhile what is missing."""
+        """Wait for all resources that this role requires, and report the missing ones in the meantime."""
         while True:
             try:
                 found = await self.node.services.wait_for(*self.requires, timeout=5.0)
@@ -52,39 +52,39 @@ class Role(GenServer):
                 return
 
     def one(self, cls: type[R]) -> Ref[R]:
-        """Refer to one that offers what ``cls`` does now; raises `NoOffer`."""
+        """Return a reference to a service that currently offers the resource of ``cls``. Raises `NoOffer`."""
         offer = self.node.services.resolve(cls.resource)
         return self.node.ref(cls, offer.module, on=offer.peer).with_(retry=2)
 
     @call
     async def found(self) -> dict[str, list[str]]:
-        """The nodes that offer what this role requires, as its own node sees it."""
+        """Return the nodes that offer this role's requirements, in this node's view."""
         found: dict[str, list[str]] = {resource: [] for resource in self.requires}
         for offer in self.node.services.get_requirements():
             found[offer.resource].append(offer.peer.name)
         return found
 
     def say(self, text: str) -> None:
-        print(f"{self.node.id.name}: {text}\n", end="", flush=True)  # one write: others print beside it
+        print(f"{self.node.id.name}: {text}\n", end="", flush=True)  # a single write, because other processes print too
 
 
 def addresses(folder: Path, but: str = "") -> list[str]:
-    """Where the game's nodes listen, or did before they were killed."""
+    """Return the addresses of the game's nodes, including nodes that have been killed."""
     return [file.read_text() for file in folder.glob("*.address") if file.stem != but]
 
 
 async def meet(node: Node, folder: Path) -> None:
-    """Say where this node listens, and join through whoever has said so too; alone it is a ring of one."""
+    """Publish this node's address, and join through the other published ones. The first node starts the ring."""
     name = node.id.name
     new = folder / f"{name}.new"
     new.write_text(node.id.address)
-    new.replace(folder / f"{name}.address")  # at once: nobody reads half of it
-    with suppress(JoinTimeout):  # those that have said so run no more: others will come
+    new.replace(folder / f"{name}.address")  # atomic, so that no reader sees half an address
+    with suppress(JoinTimeout):  # the published nodes are no longer running, but others will join
         await node.ring.join(RING, addresses(folder, but=name), timeout=2.0)
 
 
 async def play(role: Role, name: str, folder: Path) -> None:
-    """Run a role on a node of its own until a signal comes."""
+    """Run a role on its own node until a signal arrives."""
     async with Node(f"{name}@127.0.0.1:0") as node:
         await node.start(role, name=role.module)
         await node.services.register(role.module, role.resource, role.requires)
@@ -95,7 +95,7 @@ async def play(role: Role, name: str, folder: Path) -> None:
 def main(name: str, make: Callable[[Path], Role]) -> None:
     """Read the command line, and play a role."""
     parser = argparse.ArgumentParser()
-    parser.add_argument("name", nargs="?", default=name, help=f"of the node (default: {name})")
+    parser.add_argument("name", nargs="?", default=name, help=f"the name of the node (default: {name})")
     parser.add_argument("--folder", type=Path, default=FOLDER, help=f"where the nodes meet (default: {FOLDER})")
     arguments = parser.parse_args()
     arguments.folder.mkdir(parents=True, exist_ok=True)

@@ -20,14 +20,14 @@ from examples.find_services.manager import GateManager
 from examples.find_services.role import Role, meet
 
 NODES = {"gate1": "gate", "gate2": "gate", "manager": "manager", "contact": "contact", "data": "data"}
-"""The nodes; each runs the module of its role, and so is called its actor."""
-SOON = 30.0  # seconds that anything may take, on a machine that has much else to do
-LOOK = 0.05
+"""The role of each node, which is also the name of its module and of its actor."""
+TIMEOUT = 30.0  # seconds that any step may take, even on a busy machine
+POLL = 0.05
 ROOT = Path(__file__).parents[2]
 
 
 class Game:
-    """The processes, and a node of this one, which plays."""
+    """The game's processes, and a node in this process that acts as the players."""
 
     def __init__(self, node: Node, folder: Path) -> None:
         self.node = node
@@ -45,34 +45,34 @@ class Game:
         for name in names:
             await self.processes.pop(name).wait()
 
-    # -- what is seen from here
+    # -- the view from this node
 
     def where(self) -> dict[str, list[str]]:
-        """By resource the nodes that offer it."""
+        """Return the nodes that offer each resource."""
         found: dict[str, list[str]] = {}
         for offer in self.node.services.offers():
             found.setdefault(offer.resource, []).append(offer.peer.name)
         return found
 
     async def found(self, name: str) -> dict[str, list[str]]:
-        """What a node says that it has found of what it requires."""
+        """Ask a node which nodes offer its requirements."""
         return await self.node.ref(Role, NODES[name], on=name).call(Role.found)
 
     async def is_complete(self) -> bool:
-        """Whether all are there, and have found whom they require, as we have."""
+        """Return whether all nodes are up, and see the same services as this node."""
         here = self.where()
         if {name for where in here.values() for name in where} != set(NODES):
             return False
         found = [await self.found(name) for name in NODES]
-        return all(where == here[resource] for each in found for resource, where in each.items())
+        return all(where == here[resource] for view in found for resource, where in view.items())
 
     async def is_gone(self, name: str) -> bool:
-        """Whether nobody finds a node any more, here or on any other."""
+        """Return whether a node has disappeared from the view of every other node."""
         found = [self.where(), *[await self.found(other) for other in NODES if other != name]]
-        return not any(name in where for each in found for where in each.values())
+        return not any(name in where for view in found for where in view.values())
 
     async def play(self, player: str, score: int) -> str:
-        """Enter at the gate that the manager names, or where one played before, and score."""
+        """Enter at the gate that the manager names, or at the player's previous gate, and record a score."""
         try:
             offer = self.node.services.resolve(GateManager.resource)
             manager = self.node.ref(GateManager, offer.module, on=offer.peer).with_(retry=2)
@@ -85,10 +85,10 @@ class Game:
         before = await gate.call(GateServer.login, player)
         return f"at {name}: {before} before, {await gate.call(GateServer.score, player, score)} now"
 
-    # -- the story
+    # -- the scenario
 
     async def all_well(self, score: int) -> None:
-        """Wait until all is found, say by whom, and play."""
+        """Wait until all services have found each other, print the result, and play."""
         await until(self.is_complete)
         for name in NODES:
             for resource, where in (await self.found(name)).items():
@@ -97,13 +97,13 @@ class Game:
             print(f"  {player} plays {await self.play(player, score)}", flush=True)
 
     async def lose(self, name: str, score: int) -> None:
-        """Kill a node, see who misses it and how the others go on, and start it again."""
+        """Kill a node, show which nodes miss it and what still works, and start it again."""
         print(f"-- kill -9 {name}", flush=True)
         await self.end(signal.SIGKILL, name)
         await until(lambda: self.is_gone(name))
-        for each in self.node.services.nodes():
-            if each.online and each.unmet:
-                print(f"  {each.peer.name} misses {', '.join(each.unmet)}")
+        for member in self.node.services.nodes():
+            if member.online and member.unmet:
+                print(f"  {member.peer.name} misses {', '.join(member.unmet)}")
         for player in ("ada", "bob"):
             try:
                 print(f"  {player} plays {await self.play(player, score)}")
@@ -115,17 +115,17 @@ class Game:
 
 
 async def until(holds: Callable[[], Awaitable[bool]]) -> None:
-    """Wait until it holds, asking again and again: what others have found, nothing tells us."""
-    async with asyncio.timeout(SOON):
+    """Poll until the condition holds. No event reports what other nodes have found."""
+    async with asyncio.timeout(TIMEOUT):
         while True:
-            with suppress(CallError):  # asked one that has not started yet, or is not known to be down yet
+            with suppress(CallError):  # that node has not started yet, or is not yet known to be down
                 if await holds():
                     return
-            await asyncio.sleep(LOOK)
+            await asyncio.sleep(POLL)
 
 
 async def story(order: list[str], folder: Path) -> None:
-    """Start all in an order, or a random one, lose each once, and end."""
+    """Start all nodes in the given or a random order, kill each one once, and stop."""
     order = order or rng("order").sample(list(NODES), len(NODES))
     os.environ.setdefault("CLUSTERKIT_COOKIE", entropy(32).hex())  # the processes inherit it
     async with Node("player@127.0.0.1:0") as node:
@@ -146,7 +146,7 @@ async def story(order: list[str], folder: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("order", nargs="*", help=f"in which they start: {' '.join(NODES)}")
+    parser.add_argument("order", nargs="*", help=f"the order in which the nodes start: {' '.join(NODES)}")
     order = parser.parse_args().order
     if order and sorted(order) != sorted(NODES):
         parser.error(f"name each of {' '.join(NODES)} once")

@@ -1,7 +1,7 @@
 """Three hosts on this machine run 30 workers, while an agent, a worker and a Portal are killed.
 
-python -m examples.scheduler.run          # goes on: open the page that it names; Ctrl-C ends all
-python -m examples.scheduler.run --once   # ends after the last step
+python -m examples.scheduler.run          # keeps running: open the page that it prints; Ctrl-C stops everything
+python -m examples.scheduler.run --once   # exits after the last step
 """
 
 import argparse
@@ -25,12 +25,12 @@ from clusterkit.cli.ask.cookie import new_cookie
 ROOT = Path(__file__).parents[2]
 TASKS = "examples/scheduler/tasks.toml"
 WORKERS = 30
-SOON = 120.0  # seconds that anything may take, on a machine that has much else to do
-LOOK = 0.05
+TIMEOUT = 120.0  # seconds that any step may take, even on a busy machine
+POLL = 0.05
 
 
 class Program:
-    """A `clusterkit` command that runs, and what it said when it started."""
+    """A running `clusterkit` command."""
 
     def __init__(self, process: Process) -> None:
         self.process = process
@@ -41,14 +41,14 @@ class Program:
         return cls(await asyncio.create_subprocess_exec(*command, cwd=ROOT, stdout=PIPE, stdin=DEVNULL))
 
     async def read(self, words: str) -> str:
-        """Read until it prints these words; return what comes after them."""
+        """Read its output until it prints these words, and return the rest of that line."""
         assert self.process.stdout is not None
-        async with asyncio.timeout(SOON):
+        async with asyncio.timeout(TIMEOUT):
             async for line in self.process.stdout:
                 _, found, after = line.decode().strip().partition(words)
                 if found:
                     return after
-        raise SystemExit(f"a program ended before it printed {words!r}")
+        raise SystemExit(f"a program exited before it printed {words!r}")
 
     async def end(self, how: signal.Signals = signal.SIGTERM) -> None:
         with suppress(ProcessLookupError):
@@ -72,12 +72,12 @@ class Portal(Program):
         return program
 
     async def ask(self, path: str, data: object = None) -> Any:
-        """Send a request, as a program of any language does; again, if the server has no answer yet."""
+        """Send an HTTP request, and retry while the server answers 503."""
         body = None if data is None else json.dumps(data).encode()
         request = Request(f"{self.url}/manage/{path}", body, {"Content-Type": "application/json"})  # noqa: S310 - our own
 
         def send() -> Any:
-            with urlopen(request, timeout=SOON) as answer:  # noqa: S310
+            with urlopen(request, timeout=TIMEOUT) as answer:  # noqa: S310
                 return json.load(answer)
 
         while True:
@@ -86,7 +86,7 @@ class Portal(Program):
             except HTTPError as error:
                 if error.code != HTTPStatus.SERVICE_UNAVAILABLE:
                     raise
-            await asyncio.sleep(LOOK)
+            await asyncio.sleep(POLL)
 
 
 class Hosts:
@@ -102,14 +102,14 @@ class Hosts:
         self.portals.append(await Portal.open("p1"))
         self.portals += await asyncio.gather(*(Portal.open(name, self.portals[0].node) for name in ("p2", "p3")))
         await asyncio.gather(*(self.start_agent(name) for name in ("one", "two", "three")))
-        async with asyncio.timeout(SOON):
+        async with asyncio.timeout(TIMEOUT):
             while True:
                 if all([len((await portal.ask("hosts"))["hosts"]) == len(self.agents) for portal in self.portals]):
                     break
-                await asyncio.sleep(LOOK)
+                await asyncio.sleep(POLL)
 
     async def start_agent(self, name: str) -> None:
-        portals = [word for each in self.portals for word in ("--portal", each.keys)]
+        portals = [word for portal in self.portals for word in ("--portal", portal.keys)]
         options = ("--tasks", TASKS, "--state-dir", str(self.folder / name), "--lease", str(self.lease))
         self.agents[name] = agent = await Program.start("agent", name, *options, *portals)
         await agent.read(f"host {name} is connected")
@@ -125,15 +125,15 @@ class Hosts:
 
 
 async def all_run(hosts: Hosts, unlike: int = 0) -> None:
-    """Wait until all workers run, none of them as the process ``unlike``, and print where."""
+    """Wait until all workers are running and none has the pid ``unlike``. Print how many each host runs."""
     now = asyncio.get_running_loop().time
     start = now()
-    async with asyncio.timeout(SOON):
+    async with asyncio.timeout(TIMEOUT):
         while True:
             workers = await hosts.workers()
             if len(workers) == WORKERS and unlike not in {worker["pid"] for worker in workers}:
                 break
-            await asyncio.sleep(LOOK)
+            await asyncio.sleep(POLL)
     counts = Counter(worker["host"] for worker in workers)
     shares = ", ".join(f"{count} on {name}" for name, count in sorted(counts.items()))
     print(f"  {WORKERS} workers run after {now() - start:.1f} s: {shares}", flush=True)
@@ -173,7 +173,7 @@ async def main(*, once: bool) -> None:
             await hosts.start()
             await play(hosts)
             if not once:
-                print(f"open {hosts.portals[-1].url} in a browser; Ctrl-C ends all", flush=True)
+                print(f"open {hosts.portals[-1].url} in a browser; Ctrl-C stops everything", flush=True)
                 await asyncio.get_running_loop().create_future()
         finally:
             await hosts.end()
@@ -182,6 +182,6 @@ async def main(*, once: bool) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--once", action="store_true", help="end after the last step")
+    parser.add_argument("--once", action="store_true", help="exit after the last step")
     with suppress(KeyboardInterrupt):
         asyncio.run(main(once=parser.parse_args().once))

@@ -1,4 +1,4 @@
-"""A worker: any program that runs until it gets SIGTERM. What it prints is in the log of its agent's directory."""
+"""A worker can be any program that runs until it gets SIGTERM. Its output goes to a log in its agent's directory."""
 
 import os
 import signal

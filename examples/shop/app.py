@@ -46,13 +46,13 @@ class Cart(GenServer):
 
     @call
     async def check_out(self) -> list[dict[str, Any]]:
-        """Buy what is in stock, and return the lines that stay in the cart."""
+        """Buy the items that are in stock, and return the lines that stay in the cart."""
         self.lines = [line for line in self.lines if not await self.buy(line)]
         return self.lines
 
     async def buy(self, line: dict[str, Any]) -> bool:
-        # The stock and the cart are two writes. If the worker dies between them, the customer checks out again, and the
-        # stock knows this sale already.
+        # The stock and the cart are two separate writes. If the worker dies between them, the customer checks out
+        # again, and the stock recognizes the sale by its id.
         sale = f"{self.key}/{line['number']}"
 
         def sell(stock: dict[str, Any]) -> dict[str, Any]:
@@ -82,7 +82,7 @@ async def open_shop(app: FastAPI) -> AsyncIterator[None]:
     node: Node = app.state.node
     app.state.carts = node.actors(Cart)
     for product in get_args(Product):
-        with suppress(Conflict):  # it is there from an earlier run, or from another worker
+        with suppress(Conflict):  # an earlier run or another worker has already created it
             await node.store("stock").put(product, {"left": 100, "sales": []}, version="")
     async with asyncio.TaskGroup() as tasks:
         publishing = tasks.create_task(publish_stock(node))

@@ -19,7 +19,7 @@ LINES = [
     rf"  Zoë: 701 {LOADED}, \d+ ms",
     rf"  AC/DC: 333 {LOADED}, \d+ ms",
     r"  Nobody: 404 \(unknown-key\), \d+ ms",
-    r"50 at once ask for Jack, whom no server has yet",
+    r"50 concurrent requests for Jack, whom no server has yet",
     r"  the database was asked for Jack: 1",
     r"everybody is asked for, twice",
     r"  students: 25, and the database was asked: 2[5-7]",  # a server that is held up for 0.5 s is passed over

@@ -59,7 +59,7 @@ async def test_the_desired_number_runs_whatever_is_killed(
     mark = str(tmp_path)
     monkeypatch.setenv(MARK, mark)
     monkeypatch.setenv("CLUSTERKIT_COOKIE", await new_cookie())
-    monkeypatch.setattr(run, "SOON", PATIENCE)
+    monkeypatch.setattr(run, "TIMEOUT", PATIENCE)
     hosts, watching, seen = run.Hosts(tmp_path, LEASE), Tasks("watch"), list[str]()
     try:
         await hosts.start()

@@ -167,7 +167,7 @@ PLAYS = {  # by what the call ends in: an act for each connection
     "good, and nothing over 1 MiB": (act(BEGIN, [EVIL, part(7, bytes(1 << 20))]), GOOD),
     "good, after GOODBYE AGAIN": (act(BEGIN, [AGAIN]), GOOD),
     "NodeDown: the node ended the session": (LOST, act(ANEW, [EVIL])),
-    "NodeDown: the node was started anew": (LOST, act(BEGIN, [EVIL], me=replace(NODE_B, boot=6))),
+    "NodeDown: the node has restarted": (LOST, act(BEGIN, [EVIL], me=replace(NODE_B, boot=6))),
     "NodeDown: the node said goodbye": (act(BEGIN, [STOP]),),
     "OldIncarnation": (LOST, act(BEGIN, [EVIL], me=replace(NODE_B, boot=4))),
     "WrongNode": (LOST, act(BEGIN, [EVIL], me=replace(NODE_B, name="node-c"))),

@@ -45,7 +45,7 @@ class WriteStamp(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """What the ring stores about a member.
+    """The stored record of a member.
 
     The member writes ``boot``, ``announced``, ``host``, ``port`` and ``meta`` (a packed map, or
     empty); administrators write ``weighed`` and ``weight`` (1 to 1,000).

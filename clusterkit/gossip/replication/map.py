@@ -68,7 +68,7 @@ class RingMap:
         return stored if entry is None or stored.boot >= entry.boot else Claim(entry.boot, 0, Rank.ALIVE, ready=False)
 
     def stored_claim(self, name: str) -> Claim | None:
-        """Return the stored claim about a name; None if its boot is older than that of the entry."""
+        """Return the stored claim about a name; None if its boot is older than the entry's."""
         entry, stored = self._entries.get(name), self._claims.get(name)
         return None if stored is None or (entry is not None and stored.boot < entry.boot) else stored
 

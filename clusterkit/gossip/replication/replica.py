@@ -227,7 +227,7 @@ class Replica:
     def _joined(
         self, name: str, theirs: Mapping[Dot, Entry], covers: Callable[[Actor, int], bool], wall: float
     ) -> Mapping[Dot, Entry]:
-        """Join our siblings of a name with those of the other side, which covers these events."""
+        """Join our siblings of a name with the other side's, whose known events are given by ``covers``."""
         ours = self.map.siblings(name)
         if ours.keys() == theirs.keys():
             return ours

@@ -102,7 +102,10 @@ def test_a_good_broadcast(read: Operation) -> None:
         ([], "no final read"),
         ([ok("final_read", result=[0, 1, 3], at=9)], "2 was acknowledged, and the final read of ada at 9 s lacks it"),
         ([ok("final_read", result=[0, 1, 2, 3, 99], at=9)], "read 99 at 9 s, which no client had sent"),
-        ([ok("final_read", result=[0, 1, 2, 3, 88], at=9)], "read 88 at 9 s, which no client had sent, or whose sending"),
+        (
+            [ok("final_read", result=[0, 1, 2, 3, 88], at=9)],
+            "read 88 at 9 s, which no client had sent, or whose sending",
+        ),
         ([ok("final_read", result=[0, 1, 1, 2, 3], at=9)], "read 1 2 times"),
         ([ok("read", result=[3], at=1.5), ok("final_read", result=[0, 1, 2, 3], at=9)], "read 3 at 1.5 s"),
     ],
