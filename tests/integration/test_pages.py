@@ -63,7 +63,10 @@ def test_the_python_of_a_page_runs(page: Path, tmp_path: Path, monkeypatch: pyte
     )
 
 
-GUIDES = ["start", "actors-by-key", "locks", "web", "actors", "deployment", "membership", "cache", "registry"]
+GUIDES = [
+    *("start", "actors", "actors-by-key", "locks", "web", "deployment", "membership", "cache", "registry"),
+    *("testing", "telemetry", "scheduler", "portal", "types", "hash-ring", "clocks"),
+]
 
 
 @pytest.mark.slow

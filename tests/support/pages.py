@@ -1,7 +1,7 @@
 """The blocks of README and docs, with their lines, and how each is run.
 
 - ``python`` with ``>>>``: a doctest.
-- ``python`` with ``asyncio.run``: a program. The ``text`` block behind it is what it prints; ``...`` stands for anything.
+- ``python`` with ``asyncio.run`` or ``simulate``: a program. The ``text`` block after it is its output; ``...`` stands for anything.
 - other ``python``: a fragment, in which ``await`` may stand outside of functions. ``node`` is a node in a ring, and `GIVEN` has
   what else a page takes for granted. Addresses become those of a node that runs.
 - ``console``: commands, checked by `tests.integration.test_pages`. ``sh``: commands for another machine. ``text``: output.
@@ -77,7 +77,7 @@ class Block:
 
     @property
     def is_program(self) -> bool:
-        return "asyncio.run(" in self.text
+        return "asyncio.run(" in self.text or "\nsimulate(" in self.text
 
     def compiled(self, text: str) -> Any:
         """Compile a text so that tracebacks have the lines of the page."""

@@ -32,22 +32,22 @@ def test_the_events_and_their_keys_are_those_there_are() -> None:
 
 
 def test_every_key_is_explained_and_no_other() -> None:
-    explained = [name for keys, _ in rows("key | is") for name in names(keys)]
+    explained = [name for keys, _ in rows("key | meaning") for name in names(keys)]
 
     assert set(explained) == {key for shape in EVENTS.values() for keys in shape for key in keys}
 
 
 def test_the_causes_of_a_stall_are_those_there_are() -> None:
-    assert tuple(names(cause)[0] for cause, _ in rows("cause | means")) == get_args(watchdog.Cause)
+    assert tuple(names(cause)[0] for cause, _ in rows("cause | meaning")) == get_args(watchdog.Cause)
 
 
 def test_the_fields_of_an_actor_are_those_there_are() -> None:
-    told = [name for keys, _ in rows("field | is") for name in names(keys)]
+    told = [name for keys, _ in rows("field | meaning") for name in names(keys)]
     assert sorted(told) == sorted(field.name for field in fields(ActorInfo))
 
 
 def test_the_fields_of_the_end_of_an_actor_are_those_there_are() -> None:
-    told = [name for keys, _ in rows("of the event | is") for name in names(keys)]
+    told = [name for keys, _ in rows("attribute | meaning") for name in names(keys)]
     assert sorted(told) == sorted([*(field.name for field in fields(ActorStopped)), "crashed"])
 
 
@@ -57,7 +57,7 @@ def test_the_metrics_are_those_there_are() -> None:
 
 
 def test_the_codes_of_dead_letters_are_those_there_are() -> None:
-    [text] = [text for key, text in rows("key | is") if names(key) == ("code",)]
+    [text] = [text for key, text in rows("key | meaning") if names(key) == ("code",)]
     assert names(text) == _DEAD
 
 
