@@ -18,7 +18,7 @@ def asked() -> list[Requirement]:
     table = tomllib.loads((ROOT / "pyproject.toml").read_text())
     project = table["project"]
     lines = [*table["build-system"]["requires"], *project["dependencies"]]
-    for extra in ("cli", "web", "metrics", "portal", "uvloop", "dev"):
+    for extra in ("cli", "web", "metrics", "portal", "uvloop", "django", "channels", "socketio", "limits", "dev"):
         lines += project["optional-dependencies"][extra]
     return [each for each in map(Requirement, lines) if each.name != project["name"]]
 
