@@ -1,4 +1,4 @@
-"""From what a program says, a class, a name and a node, to a reference."""
+"""Turns a class, an actor name and a node into a `Ref`."""
 
 from typing import TypeVar, get_origin
 
@@ -17,7 +17,7 @@ def named_ref(kernel: Kernel, cls: type[A], name: str, on: NodeId | str | None) 
     """Refer to an actor by its name. Raises `ConfigError`."""
     cls = get_origin(cls) or cls
     if not isinstance(cls, type) or not issubclass(cls, GenServer):
-        raise ConfigError(f"node.ref takes a class of actors, for example GenServer, not {cls!r}")
+        raise ConfigError(f"node.ref takes GenServer or a subclass of it, not {cls!r}")
     if not isinstance(name, str):
         raise ConfigError(f"actor name must be a str, not {type(name).__name__}: {name!r}")
     return Ref(kernel, cls, Address(None if on is None else peer_id(kernel, on), name))
@@ -28,6 +28,6 @@ def peer_id(kernel: Kernel, which: NodeId | str) -> NodeId | None:
     if isinstance(which, str):
         which = NodeId.parse(which) if "@" in which else NodeId(check_name(which), "?", 0)
     if not isinstance(which, NodeId):
-        hint = ": give its .node" if isinstance(which, Member) else ""
-        raise ConfigError(f"a node is named by a str or a NodeId, not {which!r}{hint}")
+        hint = ": pass its .node attribute" if isinstance(which, Member) else ""
+        raise ConfigError(f"a node must be a str or a NodeId, not {which!r}{hint}")
     return None if which.name == kernel.id.name else which

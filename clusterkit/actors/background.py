@@ -1,6 +1,7 @@
-"""Tasks of one actor beside its turn: handlers that run in tasks, deferred replies, and `GenServer.create_task`.
+"""An actor's background tasks: concurrent or cancellable handlers, deferred replies and `GenServer.create_task`.
 
-They end with the actor. If a task fails, its caller gets the error; if it has no caller, the actor crashes.
+The tasks are cancelled when the actor stops. If a task fails, its caller gets the error. If it has no caller, the
+actor crashes.
 """
 
 import asyncio
@@ -27,7 +28,7 @@ class BackgroundTasks:
     def __init__(self, process: Life, handlers: Dispatcher, tasks: Tasks) -> None:
         self.tasks = Tasks(f"actor/{process.mailbox.shown}", tasks, logged=False)
         self.running: dict[Request, asyncio.Task[Any]] = {}
-        """By request: handlers that run in tasks, the one that has the turn included, and deferred replies."""
+        """The task of each request that is handled in a task (even if it has the turn) or whose reply is deferred."""
         self._process = process
         self._handlers = handlers
         self._cancellable: dict[Request, asyncio.Task[Any]] = {}
@@ -39,14 +40,14 @@ class BackgroundTasks:
         return task
 
     def note_failure(self, task: asyncio.Task[Any]) -> None:
-        """End the actor if a task has failed, else wake it."""
+        """Crash the actor if the task failed. Otherwise wake the actor."""
         if not task.cancelled() and (error := task.exception()) is not None:
             self._process.fail(error)
         else:
             self._process.mailbox.wake()
 
     def unattended(self) -> list[str]:
-        """Return the names of the running tasks that answer no call, and that nobody has cancelled."""
+        """Return the names of the running tasks that serve no call and have not been cancelled."""
         answering = set(self.running.values())
         tasks = (task for task in self.tasks if not (task in answering or task.done() or task.cancelling()))
         return [task.get_name().rpartition("/")[2] for task in tasks]
@@ -54,16 +55,16 @@ class BackgroundTasks:
     # -- tasks that answer a call
 
     def hold(self, request: Request, task: asyncio.Task[Any], *, cancellable: bool) -> None:
-        """Keep the task that answers a request. A cancellable one is cancelled at the deadline."""
+        """Track the task that answers a request. A cancellable task is cancelled at the request's deadline."""
         self.running[request] = task
         expiry = None
         if cancellable:
             self._cancellable[request] = task
             if request.deadline is not None:
                 expiry = self._process.kernel.loop.call_at(request.deadline, self._cancel, request)
-        task.add_done_callback(lambda done: self._let_go(request, done, expiry))
+        task.add_done_callback(lambda done: self._task_done(request, done, expiry))
 
-    def _let_go(self, request: Request, task: asyncio.Task[Any], expiry: asyncio.TimerHandle | None) -> None:
+    def _task_done(self, request: Request, task: asyncio.Task[Any], expiry: asyncio.TimerHandle | None) -> None:
         if expiry is not None:
             expiry.cancel()
         if self.running.get(request) is not task:
@@ -71,14 +72,14 @@ class BackgroundTasks:
         if task in self._handlers.given_up:
             self._handlers.given_up.discard(task)
         elif task.cancelled() or task.exception() is not None:
-            self._let_down(request, killed=task.cancelled() and not self._process.mailbox.closing)
+            self._fail_unanswered(request, killed=task.cancelled() and not self._process.mailbox.closing)
         self.running.pop(request, None)
         self._cancellable.pop(request, None)
         request.holder = None
         self._process.mailbox.wake()
 
-    def _let_down(self, request: Request, *, killed: bool) -> None:
-        """End the call of a task that did not reply. If user code cancelled the task, the actor is killed."""
+    def _fail_unanswered(self, request: Request, *, killed: bool) -> None:
+        """Fail the call of a task that did not reply. If user code cancelled the task, the actor is killed."""
         process = self._process
         self._handlers.open.pop(request, None)
         text = f"{process.mailbox.shown} {'was cancelled' if killed else 'stopped'}"
@@ -109,7 +110,7 @@ class BackgroundTasks:
         """Answer a call with the result of ``work``."""
         self._handlers.leave_open(request)
         task = self.spawn(self._deferred(request, work), "deferred")
-        task.add_done_callback(lambda _: work.close())  # in case the task never began
+        task.add_done_callback(lambda _: work.close())  # in case the task never started
         self.hold(request, task, cancellable=True)
 
     async def _deferred(self, request: Request, work: Coroutine[Any, Any, Any]) -> None:

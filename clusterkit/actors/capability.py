@@ -1,8 +1,8 @@
-"""Capabilities: what a folder gives to every node, as the service registry and the command server are given.
+"""Capabilities: features that every node has, such as the service registry and the command server.
 
-To add one, write a class that is made from a `Host` and has ``aclose``, and register it with a line in the body of
-`clusterkit.node.Node`: ``topic = Provided(Topics)``. Then ``node.topic`` is the `Topics` of that node. A `Shortcut` makes one
-of its methods a method of the node.
+To add one, write a class whose constructor takes a `Host` and that has an ``aclose`` method. Register it in the body of
+`clusterkit.node.Node` with a line such as ``topic = Provided(Topics)``. Then ``node.topic`` is that node's `Topics`.
+A `Shortcut` exposes a method of the capability as a method of the node.
 """
 
 from collections.abc import Callable
@@ -13,14 +13,14 @@ from clusterkit.actors.host import Host
 
 
 class Capability(Protocol):
-    """One node's part in something that the nodes do together.
+    """One node's part of a cluster-wide feature.
 
-    It is made when the node opens, in the order of the lines in `Node`. The node accepts connections when the actors
-    that it spawned have started. Those actors stop last, after the actors of the program.
+    Capabilities are created when the node opens, in the order in which `Node` declares them. The node accepts
+    connections once the actors that they spawned have started. Those actors stop last, after the program's actors.
     """
 
     async def aclose(self) -> None:
-        """Withdraw: the node begins to close, and all actors still run. The capability made last is closed first."""
+        """Shut down. Called in reverse order of creation when the node starts to close, while all actors still run."""
 
 
 C = TypeVar("C", bound=Capability)
@@ -29,7 +29,7 @@ R = TypeVar("R")
 
 
 class Provided(Generic[C]):
-    """An attribute of `Node` that is a capability of each open node."""
+    """A descriptor on `Node` that gives each open node its own instance of a capability."""
 
     def __init__(self, make: Callable[[Host], C]) -> None:
         self._make = make
@@ -43,19 +43,19 @@ class Provided(Generic[C]):
     @overload
     def __get__(self, node: Host, owner: type) -> C: ...
     def __get__(self, node: Any, owner: type) -> Any:
-        """Raise `UsageError` for a node that is not open; `open` puts the capability in front of this method."""
+        """Raise `UsageError` for a node that is not open. After `open`, an instance attribute hides this descriptor."""
         if node is None:
             return self
         raise AttributeError(f"{node.kernel.id.name} has no {self.name} yet")
 
     def open(self, node: Host) -> C:
-        """Make the capability of a node."""
+        """Create the capability for a node."""
         made = vars(node)[self.name] = self._make(node)
         return made
 
 
 class Shortcut(Generic[P, R]):
-    """An attribute of `Node` that is a method of one of its capabilities."""
+    """A descriptor on `Node` that exposes a method of one of its capabilities."""
 
     def __init__(self, capability: Provided[C], method: Callable[Concatenate[C, P], R]) -> None:
         self._capability = capability

@@ -1,4 +1,4 @@
-"""`Child`: how a supervisor starts an actor and when it restarts it. `ChildInfo`: the present state of a child."""
+"""`Child` describes how a supervisor starts and restarts an actor. `ChildInfo` reports a child's current state."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _LONGEST = 1_000_000_000  # seconds; 31 years
 class Child(Generic[A_co]):
     """An actor that a supervisor runs.
 
-    ``factory`` makes a new actor for each start: a class, or a function without arguments.
+    ``factory`` creates a new actor object for each start. It is a class, or a function that takes no arguments.
 
     >>> Child(GenServer, name="worker", restart="transient").restart
     'transient'
@@ -34,17 +34,19 @@ class Child(Generic[A_co]):
     factory: Callable[[], A_co]
     _: KW_ONLY
     name: str | None = None
-    """The name of the actor on its node. Without a name it is reached by its `Ref` only."""
+    """The actor's name on its node. An actor without a name can only be reached through its `Ref`."""
 
     restart: Restart = "permanent"
     """When to restart the actor: always ("permanent"), after a failure ("transient"), or never ("temporary")."""
 
     shutdown: float | None = None
-    """Seconds to stop in before the actor is cancelled; 0 cancels it at once. None: 5, and for a supervisor as long as
-    its children may take."""
+    """Seconds the actor may take to stop before it is cancelled; 0 cancels it immediately.
+
+    None means 5 seconds or, if the child is a supervisor, as long as its own children may take.
+    """
 
     significant: bool = False
-    """Whether the supervisor may end when this child has ended for good: see `Supervisor.auto_shutdown`."""
+    """Whether the supervisor may stop once this child has exited permanently. See `Supervisor.auto_shutdown`."""
 
     def __post_init__(self) -> None:
         if not callable(self.factory):
@@ -55,16 +57,16 @@ class Child(Generic[A_co]):
                 raise ConfigError(f"actor name {self.name!r}: names that begin with {RESERVED!r} are reserved")
         if self.shutdown is not None and not (type(self.shutdown) in (int, float) and 0 <= self.shutdown < _LONGEST):
             raise ConfigError(f"shutdown of child {self.shown!r} is {self.shutdown!r}: it must be a number of seconds")
-        ChildSpec(self.shown, self.restart, self.significant)  # which checks the rest
+        ChildSpec(self.shown, self.restart, self.significant)  # validates the remaining fields
 
     @property
     def shown(self) -> str:
-        """The name of the child in messages to people: its own, or that of its factory."""
+        """The child's name for logs and errors: its `name`, or the name of its factory."""
         made_by = self.factory.func if isinstance(self.factory, partial) else self.factory
         return self.name or str(getattr(made_by, "__name__", type(made_by).__name__))
 
     def spec(self, key: Key) -> ChildSpec:
-        """Return what `Supervision` needs to know of the child."""
+        """Return the description of the child that `Supervision` works with."""
         return ChildSpec(key, self.restart, self.significant, self)
 
 
@@ -77,8 +79,11 @@ class ChildInfo:
     """A reference to the running actor, or None."""
 
     state: str
-    """"running", "starting", "stopping", "stopped", "restarting" (a restart failed, and the next one follows) or "ended"
-    (the supervisor will handle that next)."""
+    """The state as a string.
+
+    One of "running", "starting", "stopping", "stopped", "restarting" (a restart failed and will be retried) or
+    "ended" (the child has exited, and the supervisor has not reacted yet).
+    """
 
     restart: Restart
     significant: bool

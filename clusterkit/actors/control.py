@@ -1,7 +1,6 @@
-"""Stop, suspend and resume one actor, or end it for the failure of one of its tasks.
+"""System messages that stop, suspend or resume an actor, or crash it because one of its tasks failed.
 
-Each is a request in the system lane of the mailbox, which the actor reads before all others. It takes effect when no
-handler has the turn.
+They travel in the mailbox's system lane, which the actor reads first. They take effect when no handler has the turn.
 """
 
 from asyncio import AbstractEventLoop, Future
@@ -16,7 +15,7 @@ class StopRequest(NamedTuple):
     """How an actor was asked to stop."""
 
     reason: object
-    drain: bool  # after all queued messages, not only after the current handler
+    drain: bool  # handle all queued messages first, instead of stopping after the current handler
 
 
 class Control:
@@ -27,7 +26,7 @@ class Control:
         self._mailbox = mailbox
         self._node = node
         self._loop = loop
-        self._unconfirmed: list[Future[None]] = []  # of `hold`
+        self._unconfirmed: list[Future[None]] = []  # futures returned by `hold`
 
     # -- the sender's side
 
@@ -43,7 +42,7 @@ class Control:
         return done
 
     def fail(self, error: BaseException) -> None:
-        """End the actor with an error."""
+        """Crash the actor with an error."""
         self._send(FAILED, "fail", error)
 
     def _send(self, kind: int, name: str, argument: object) -> None:
@@ -65,7 +64,7 @@ class Control:
             self._unconfirmed.append(request.args)
 
     def confirm(self) -> None:
-        """Complete the waiting `suspend` and `resume` calls: no handler has the turn."""
+        """Complete the pending `suspend` and `resume` calls. Call this only when no handler has the turn."""
         unconfirmed, self._unconfirmed = self._unconfirmed, []
         for done in unconfirmed:
             if not done.done():

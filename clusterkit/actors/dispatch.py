@@ -1,4 +1,4 @@
-"""Give one request to its handler, and its result or error to the caller."""
+"""Passes a request to its handler, and sends the result or error to the caller."""
 
 import asyncio
 import inspect
@@ -24,29 +24,29 @@ from clusterkit.wire.signatures import UNTYPED, Signature
 
 logger = logging.getLogger("clusterkit.actors")
 
-_Entry = tuple[Handler | None, Any, Signature]  # with a function that is not bound yet
+_Entry = tuple[Handler | None, Any, Signature]  # the function is unbound
 _NOBODY: _Entry = (None, lambda *_args, **_kwargs: None, UNTYPED)
-Outcome = tuple[str, str | None]  # of a call, for telemetry, and the type of its error
-_NO_ARGUMENTS = "the arguments are no array and map"
-_NO_KWARGS: dict[str, Any] = {}  # only read
-_FEW_OPEN = 64  # open calls before the first search for those whose callers gave up
+Outcome = tuple[str, str | None]  # for telemetry: how a call finished, and the type of its error
+_NO_ARGUMENTS = "the arguments must be an array and a map"
+_NO_KWARGS: dict[str, Any] = {}  # never modified
+_FEW_OPEN = 64  # open calls are not searched for abandoned ones until there are this many
 _OK: Outcome = ("ok", None)
 _LATER: Outcome = ("noreply", None)
 _UNWANTED: Outcome = ("cancelled", None)
 
 
 class Replier(Protocol):
-    """Where the replies of an actor go: the kernel, or something that holds them back."""
+    """The destination of an actor's replies: the kernel, or an object that delays them."""
 
     def reply(self, request: Request, value: Any) -> None:
         """Answer a call."""
 
     def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
-        """End a call with an error."""
+        """Fail a call."""
 
 
 class Dispatcher:
-    """Runs the handlers of one actor. ``open`` are the calls that they left without a reply."""
+    """Runs the handlers of one actor. ``open`` holds the calls whose handlers returned without replying."""
 
     def __init__(self, process: Life) -> None:
         self.open: dict[Request, None] = {}
@@ -80,8 +80,8 @@ class Dispatcher:
 
     # -- calls
 
-    async def call(self, request: Request) -> Outcome:  # noqa: C901, PLR0912 - the way of each call, in one piece
-        """Answer a call, or leave it open. Raises `Stop`, and an error that is in ``crash_on``."""
+    async def call(self, request: Request) -> Outcome:  # noqa: C901, PLR0912 - the hot path of every call
+        """Answer a call or leave it open. Raises `Stop` and the errors listed in ``crash_on``."""
         name, args, kwargs = request.handler, request.args, request.kwargs
         request.args = request.kwargs = None  # a request that is answered later does not keep its payload
         method = _NOBODY[1]
@@ -111,7 +111,7 @@ class Dispatcher:
             if value is NOREPLY:
                 raise NoReply
             self._replies.reply(request, value)
-        except Exception as error:  # noqa: BLE001 - the caller's to handle
+        except Exception as error:  # noqa: BLE001 - the caller gets the error
             return self._ended_in(error, request, method, args, kwargs)
         except asyncio.CancelledError:
             if is_cancelled():
@@ -126,8 +126,8 @@ class Dispatcher:
     def _ended_in(
         self, error: Exception, request: Request, method: Callable[..., Any], args: Any, kwargs: Any
     ) -> Outcome:
-        """End a call whose handler raised. Raises `Stop`, and an error that is in ``crash_on``."""
-        kind = type(error)  # `isinstance` would ask the error itself
+        """Finish a call whose handler raised. Re-raises `Stop` and the errors listed in ``crash_on``."""
+        kind = type(error)  # `isinstance` could run user code through `__class__`
         if issubclass(kind, NoReply):
             self.leave_open(request)
             return _LATER
@@ -184,31 +184,31 @@ class Dispatcher:
         }
 
     def _nobody_waits(self, request: Request) -> bool:
-        """Whether the caller has given up, or the deadline has passed: then the handler is not started."""
+        """Return whether the caller has given up or the deadline has passed, so that the handler must not start."""
         if request.link is None:
             call = request.call
             call.started = True
             return call.is_done
-        now = self._kernel.loop.time() if self.splits else self._process.since  # the turn began now
+        now = self._kernel.loop.time() if self.splits else self._process.since  # the turn has just started
         return request.deadline is not None and request.deadline < now
 
     def stopped(self, request: Request, stop: Stop) -> None:
-        """Send the reply of a `Stop`. Without one, the caller gets `ServerDown` when the actor has ended."""
+        """Send the reply of a `Stop`. Without one, the caller gets `ServerDown` when the actor has exited."""
         if stop.reply is NOREPLY:
             self.leave_open(request)
             return
         try:
             self.reply(request, stop.reply)
         except ClusterError as error:
-            logger.error("the last answer of %s cannot be sent: %s", self._process.mailbox.shown, error)
+            logger.error("cannot send the final reply of %s: %s", self._process.mailbox.shown, error)
 
     def leave_open(self, request: Request) -> None:
-        """Keep a call that is answered later. From time to time, calls whose callers gave up are dropped."""
+        """Keep a call that will be answered later, and occasionally drop the calls whose callers gave up."""
         if not request.expects_reply:
             return
         if len(self.open) >= self._sweep_at:
             now = self._kernel.loop.time()
-            awaited = [each for each in self.open if each.expects_reply and each.is_awaited(now)]
+            awaited = [call for call in self.open if call.expects_reply and call.is_awaited(now)]
             self.open = dict.fromkeys(awaited)
             self._sweep_at = 2 * len(awaited) + _FEW_OPEN
         self.open[request] = None
@@ -219,7 +219,7 @@ class Dispatcher:
 
     def _raised(self, request: Request, error: BaseException) -> Outcome:
         if not (request.expects_reply or self.is_given_up):
-            raise error  # the call was answered before, so this error stops the actor, as in a cast
+            raise error  # the call was already answered, so this error stops the actor, as in a cast
         self._replies.fail(request, Code.RAISED, error, maybe=True)
         if issubclass(type(error), type(self._actor).crash_on):
             raise error
@@ -246,7 +246,7 @@ class Dispatcher:
     # -- casts, infos and signals
 
     async def other(self, request: Request) -> None:
-        """Handle a cast, an info or a signal. Raises what the handler raised."""
+        """Handle a cast, an info message or a signal. Errors from the handler propagate."""
         name, args, kwargs = request.handler, request.args, request.kwargs
         request.args = request.kwargs = None  # as in `call`
         method = _NOBODY[1]
@@ -282,7 +282,7 @@ class Dispatcher:
     def _not_taken(
         self, error: Exception, request: Request, method: Callable[..., Any], args: Any, kwargs: Any
     ) -> None:
-        """Report a message that no handler accepts. Raises an error that the handler itself raised."""
+        """Report a message that no handler accepts. Re-raises the error if it came from inside the handler."""
         kind = type(error)
         if issubclass(kind, NoReply):
             return
@@ -293,7 +293,7 @@ class Dispatcher:
             return
         code, why = Code.BAD_ARGUMENTS, text_of(error)
         if issubclass(kind, _NotHandled):
-            code, why = Code.NO_METHOD, "no handler takes it"
+            code, why = Code.NO_METHOD, "no handler accepts it"
         elif issubclass(kind, PayloadError) and _is_packed(args, kwargs) and request.kind < INFO:
             why = f"the arguments cannot be read: {why}"
         box = self._process.mailbox
@@ -303,11 +303,11 @@ class Dispatcher:
 
 
 class _BadArguments(TypeError):
-    """The arguments do not fit the handler: it was not started."""
+    """The arguments do not match the handler's parameters, so the handler did not run."""
 
 
 def _table_of(actor: GenServer) -> dict[str, _Entry]:
-    """Return the handlers as they are at the start: later a field may hide one. Actors of a class share the table."""
+    """Return the handlers as of the actor's start; an attribute may hide one later. A class shares one table."""
     cls = type(actor)
     table: dict[str, _Entry] = {
         name: (handler, _unbound(actor, getattr(actor, handler.attribute)), handler.signature)
@@ -321,7 +321,7 @@ def _table_of(actor: GenServer) -> dict[str, _Entry]:
 
 
 def _unbound(actor: GenServer, method: Any) -> Any:
-    """Return what gives ``method`` when it is bound to the actor. The object may have a replacement of its own."""
+    """Return a descriptor that yields ``method`` when bound to the actor, even if the instance replaced the method."""
     is_usual = type(method) is MethodType and method.__self__ is actor and inspect.isfunction(method.__func__)
     return method.__func__ if is_usual else staticmethod(method)
 
@@ -331,7 +331,7 @@ def _is_packed(args: Any, kwargs: Any) -> bool:
 
 
 async def _value_of(given: Any) -> Any:
-    """Return what a callback returned, awaited if it can be: callbacks may be plain ``def``."""
+    """Return a callback's result, awaiting it if necessary, because callbacks may be plain ``def``."""
     return await given if inspect.isawaitable(given) else given
 
 
@@ -342,12 +342,12 @@ def is_cancelled() -> bool:
 
 
 def own_cancellation() -> RemoteError:
-    """Make the error of a handler that awaited a cancelled task, but was not cancelled itself."""
+    """Return the error for a handler that awaited a cancelled task but was not cancelled itself."""
     return RemoteError("asyncio.CancelledError", "the handler awaited something that was cancelled")
 
 
 def _without_data(method: Callable[..., Any], args: Any, kwargs: Any) -> Any:
-    """Run a handler without parameters for an event whose data is None; else raise the current `TypeError` again."""
+    """Run a handler that has no parameters if the event's data is None. Otherwise re-raise the `TypeError`."""
     if kwargs or list(args) != [None] or fits(method, args, kwargs) or not fits(method, (), {}):
         raise  # noqa: PLE0704 - called from an `except`
     return method()
@@ -363,12 +363,12 @@ def _has_begun(error: Exception) -> bool:
 
 def _event_arguments(handler: Handler, name: str, args: Any, kwargs: Any, request: Request) -> Any:
     if kwargs or len(args) > 1:
-        raise _BadArguments(f"event {name!r} takes one value, data")
+        raise _BadArguments(f"event {name!r} takes a single positional argument")
     data = args[0] if args else None
     return (data, request) if handler.takes_frm else (data,)
 
 
 def _event(name: str, args: Any, kwargs: Any) -> Any:
     if kwargs or len(args) > 1:
-        raise _BadArguments(f"no handler is named {name!r}, and a request takes one value, data")
+        raise _BadArguments(f"no handler is named {name!r}, and a generic request takes a single positional argument")
     return (name, args[0]) if args else name

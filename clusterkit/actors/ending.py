@@ -1,7 +1,7 @@
-"""Report the end of an actor: a line in the log, an `ActorStopped` event, a counter.
+"""Reports that an actor has exited, with a log line, an `ActorStopped` event and a counter.
 
-A crash is logged at once, before ``terminate`` runs, which may hang. The event is reported after the supervisor has
-acted, because only then it is known whether the actor is restarted.
+A crash is logged immediately, because ``terminate`` runs next and may hang. The event is reported after the
+supervisor has acted, because only then is it known whether the actor is restarted.
 """
 
 import asyncio
@@ -16,13 +16,13 @@ from clusterkit.kernel.events import ActorStopped
 logger = logging.getLogger("clusterkit.actors")
 
 ENDS_ALL = (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, SystemExit)
-"""Exceptions that end a task or the program. All others end one call or one actor."""
+"""Exceptions that abort a task or the whole program. Any other exception fails only one call or one actor."""
 
 
 def advice(process: Life) -> str:
-    """Return the end of a log line: a hint if no supervisor restarts the actor."""
+    """Return a hint to append to a log line if the actor has no supervisor, otherwise an empty string."""
     is_alone = process.parent is None and not process.kernel.links.leaving
-    return "; nothing restarts it: put it under a Supervisor" if is_alone else ""
+    return "; it will not be restarted because it has no Supervisor" if is_alone else ""
 
 
 def log_crash(process: Life, error: BaseException) -> None:

@@ -1,8 +1,11 @@
-"""`GenServer`: the base class of actors, after Erlang's gen_server.
+"""`GenServer`: the base class of actors, modelled on Erlang's gen_server.
 
-Rules: an actor handles one message at a time; only methods exported with `call`, `cast` and `on` can be called; an
-error in a handler of a call goes to the caller, an error anywhere else stops the actor; an actor object runs once at
-a time and may be started again after it has stopped.
+Rules:
+
+- An actor handles one message at a time.
+- Only methods exported with `call`, `cast` or `on` can be called.
+- An error in a call handler goes to the caller. An error anywhere else stops the actor.
+- An actor object cannot run twice at the same time, but it may be started again after it has stopped.
 """
 
 from __future__ import annotations
@@ -33,19 +36,19 @@ class _NoReplyValue:
 
 
 NOREPLY: Final[Any] = _NoReplyValue()
-"""Return this from ``handle_call`` to reply later, with `GenServer.reply`. An exported method raises `NoReply` instead."""
+"""Return this from ``handle_call`` to reply later with `GenServer.reply`. Exported methods raise `NoReply` instead."""
 
 
 class NoReply(ControlFlow):
-    """Raise this in the handler of a call to reply later, with `GenServer.reply`."""
+    """Raise this in a call handler to reply later, with `GenServer.reply`."""
 
 
 class Stop(ControlFlow):
     """Raise this in any handler or callback to stop the actor: ``raise Stop("shutdown")``.
 
-    ``reason`` is given to ``terminate``, to monitors and to the supervisor. "normal" and "shutdown" are ordinary
-    reasons, every other one is a failure. ``reply`` answers the call that is being handled; without it the caller
-    gets `ServerDown`.
+    ``reason`` is passed to ``terminate``, to monitors and to the supervisor. Any reason other than "normal" or
+    "shutdown" counts as a failure. ``reply`` answers the call that is being handled; without it the caller gets
+    `ServerDown`.
     """
 
     def __init__(self, reason: object = "normal", *, reply: Any = NOREPLY) -> None:
@@ -55,7 +58,7 @@ class Stop(ControlFlow):
 
 
 class GenServer:
-    """The base class of actors: derive from it, export methods, and start an object of the class on a node.
+    """The base class of actors. Subclass it, export some methods, and start an instance on a node.
 
     ::
 
@@ -71,45 +74,45 @@ class GenServer:
         ref = await node.start(Counter(), name="counter")
         await ref.call(Counter.add, 5)
 
-    An actor handles one message at a time, in a task of its own. An error in the handler of a call is raised for the
-    caller, and the actor keeps running; an error in any other handler stops the actor.
+    An actor handles one message at a time, in its own task. If a call handler raises an error, the caller gets the
+    error and the actor keeps running. An error in any other handler stops the actor.
 
-    The callbacks `init`, `handle_continue`, `handle_call`, `handle_cast`, `handle_info` and `terminate` may be
-    overridden; ``handle_*`` may be plain functions. ``super().__init__()`` need not be called. A context variable set
-    by one handler may or may not be seen by the next: reset it before the handler ends.
+    You can override the callbacks `init`, `handle_continue`, `handle_call`, `handle_cast`, `handle_info` and
+    `terminate`. The ``handle_*`` callbacks may be plain ``def``. There is no need to call ``super().__init__()``.
+    A context variable set by one handler may or may not be visible to the next, so reset it before returning.
     """
 
     mailbox: ClassVar[Mailbox | None] = None
-    """The limits of the queue. None: `Config.mailbox` messages and 64 MiB; senders above that get `MailboxFull`."""
+    """The mailbox's limits. None means `Config.mailbox` messages and 64 MiB; beyond that, senders get `MailboxFull`."""
 
     crash_on: ClassVar[tuple[type[Exception], ...]] = ()
-    """Exceptions that stop the actor when the handler of a call raises them. The caller gets them too."""
+    """Exceptions that stop the actor when a call handler raises them. The caller still gets the exception."""
 
     trap_exit: bool = False
-    """Whether the end of a linked actor is passed to ``handle_info`` as an `Exit`, instead of stopping this actor."""
+    """If True, a linked actor's exit is passed to ``handle_info`` as an `Exit` instead of stopping this actor."""
 
     key: Any
-    """The key of an actor of ``node.actors``, a str. It is set after ``__init__``."""
+    """The key (a str) of an actor started by ``node.actors``. It is set after ``__init__``."""
 
     __handlers__: ClassVar[dict[str, Handler]] = UNKNOWN
     __concurrent__: ClassVar[frozenset[str]] = frozenset()
     __cancellable__: ClassVar[frozenset[str]] = frozenset()
     __calls__: ClassVar[dict[Any, Target]] = {}
     __casts__: ClassVar[dict[Any, Target]] = {}
-    _clusterkit_table: ClassVar[Any]  # the functions of its handlers, shared by its dispatchers
-    _clusterkit_process: Any = None  # the `Process` that runs it; that is built on this class, as the node is
+    _clusterkit_table: ClassVar[Any]  # the handler functions, shared by the class's dispatchers
+    _clusterkit_process: Any = None  # the `Process` that runs this actor; Any, because `Process` imports this class
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         if cls.mailbox is not None and not isinstance(cls.mailbox, Mailbox):
-            raise TypeError(f"{cls.__qualname__}.mailbox is {cls.mailbox!r}: it must be a Mailbox, as Mailbox(10)")
+            raise TypeError(f"{cls.__qualname__}.mailbox is {cls.mailbox!r}: it must be a Mailbox, such as Mailbox(10)")
         if not isinstance(cls.crash_on, tuple):
             raise TypeError(f"{cls.__qualname__}.crash_on is {cls.crash_on!r}: it must be a tuple of exceptions")
         cls.__handlers__ = table_of(cls, _RESERVED)
         cls.__calls__ = targets_of(cls, cls.__handlers__, "call")
         cls.__casts__ = targets_of(cls, cls.__handlers__, "cast")
-        cls.__concurrent__ = frozenset(name for name, each in cls.__handlers__.items() if each.concurrent)
-        cls.__cancellable__ = frozenset(name for name, each in cls.__handlers__.items() if each.cancellable)
+        cls.__concurrent__ = frozenset(name for name, handler in cls.__handlers__.items() if handler.concurrent)
+        cls.__cancellable__ = frozenset(name for name, handler in cls.__handlers__.items() if handler.cancellable)
 
     # -- context
 
@@ -147,18 +150,19 @@ class GenServer:
     def defer(self, frm: From, work: Coroutine[Any, Any, R]) -> R:
         """Answer the current call with the result of ``work``, and handle other messages in the meantime.
 
-        Write ``return self.defer(self.caller, self._fetch(url))``. An error in ``work`` is raised for the caller.
-        ``work`` runs until the caller's deadline, and is cancelled when the caller gives up or the actor stops. In
-        the handler of a cast there is no caller: an error in ``work`` then stops the actor.
+        Write ``return self.defer(self.caller, self._fetch(url))``. If ``work`` raises an error, the caller gets it.
+        ``work`` is cancelled when the caller's deadline passes, the caller gives up or the actor stops. A cast has no
+        caller, so there an error in ``work`` stops the actor.
         """
         on_its_loop(self).side.defer(frm, work)
         return cast("R", NOREPLY)
 
     def create_task(self, work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
-        """Run a coroutine beside the handlers, and return its task.
+        """Run a coroutine concurrently with the handlers, and return its task.
 
-        The task is cancelled before ``terminate`` runs. If it fails, the actor stops. In an actor by key it is also
-        cancelled when the key moves, which is reported as a `DeadLetter`: use an alarm for work that must be finished.
+        The task is cancelled before ``terminate`` runs. If it fails, the actor stops. In an actor by key, the task is
+        also cancelled when the key moves to another node, which is reported as a `DeadLetter`. Use an alarm for work
+        that must finish.
         """
         task: asyncio.Task[R] = on_its_loop(self).side.spawn(work, getattr(work, "__name__", "task"))
         return task
@@ -166,7 +170,7 @@ class GenServer:
     def continue_with(self, arg: Any) -> None:
         """Run ``handle_continue(arg)`` after the current handler or callback, before any other message.
 
-        Called in `init`, it does slow work without delaying ``node.start``, which returns first.
+        Call it in `init` to do slow setup without delaying ``node.start``.
         """
         running(self).continues += (arg,)
 
@@ -181,34 +185,35 @@ class GenServer:
         return timer
 
     def every(self, period: float, tag: object) -> Timer:
-        """Pass ``TimerFired(tag)`` to ``handle_info`` every ``period`` seconds, the first time after one period.
+        """Pass ``TimerFired(tag)`` to ``handle_info`` every ``period`` seconds, starting one period from now.
 
-        At most one is queued: periods that pass before it is handled are skipped. Raises `ConfigError` for a period
-        below a millisecond.
+        At most one `TimerFired` is queued; periods that pass before it is handled are skipped. Raises `ConfigError`
+        for a period below one millisecond.
         """
         timer: Timer = on_its_loop(self).timers.every(period, tag)
         return timer
 
     def cancel_timer(self, timer: Timer) -> bool:
-        """Cancel a timer, even if its `TimerFired` is queued. Returns False if it was handled or cancelled before."""
+        """Cancel a timer, even if its `TimerFired` is queued. Returns False if it was already handled or cancelled."""
         return timer.cancel()
 
     # -- actors by key
 
     def remind_at(self, when: datetime | timedelta | float, tag: str) -> None:
-        """Pass ``TimerFired(tag)`` to ``handle_info`` at a time, and start the actor for it if necessary.
+        """Set an alarm: pass ``TimerFired(tag)`` to ``handle_info`` at ``when``, starting the actor if necessary.
 
-        ``when`` is a datetime with a time zone, a timedelta from now, or Unix time. The alarm is saved with the state,
-        and replaces one with the same tag, except that `init` never replaces one that is due. If its handler fails, it
-        is tried again later. Raises `ConfigError` for invalid arguments, and `UsageError` in an actor that is not one
-        of ``node.actors``.
+        ``when`` is a datetime with a time zone, a timedelta from now, or a Unix time. The alarm is saved with the
+        state. It replaces any alarm with the same tag, except that `init` never replaces an alarm that is due. If the
+        handler fails, the alarm is retried later.
+
+        Raises `ConfigError` for invalid arguments, and `UsageError` if the actor was not started by ``node.actors``.
         """
         _by_key(self).remind(tag, when, None)
 
     def remind_every(self, period: timedelta | float, tag: str) -> None:
-        """Set an alarm as `remind_at` does, which repeats every ``period`` seconds; missed times are skipped.
+        """Set an alarm like `remind_at` that repeats every ``period`` seconds. Missed repetitions are skipped.
 
-        Setting it again with the same period changes nothing, so `init` may do it.
+        Setting it again with the same period changes nothing, so it is safe to call this in `init`.
         """
         seconds = check_timeout(period.total_seconds() if isinstance(period, timedelta) else period, "period", 0.001)
         _by_key(self).remind(tag, timedelta(seconds=seconds), seconds)
@@ -218,50 +223,50 @@ class GenServer:
         return _by_key(self).alarms.pop(tag, None) is not None
 
     def list_alarms(self) -> dict[str, AlarmInfo]:
-        """Return the alarms of this actor by their tags, the next one first. One that is being handled is included."""
+        """Return this actor's alarms by tag, the earliest first, including an alarm that is being handled."""
         alarms: dict[str, AlarmInfo] = _by_key(self).list_alarms()
         return alarms
 
     def delete_state(self) -> None:
-        """End this actor by key after the current handler, and delete its saved state and alarms."""
+        """Stop this actor by key after the current handler, and delete its saved state and alarms."""
         _by_key(self).delete_state()
 
     # -- monitors and links
 
     def monitor(self, ref: Ref[Any]) -> Monitor:
-        """Pass a `Down` to ``handle_info`` when an actor ends, on this node or another one.
+        """Pass a `Down` to ``handle_info`` when an actor exits, on this node or another one.
 
-        If the actor does not exist, `Down` comes at once, with the reason "noproc". A monitor on another node costs a
-        message each way. Raises `UsageError` above 65,536 monitors of actors on one other node.
+        If the actor does not exist, `Down` arrives immediately with the reason "noproc". Monitoring a remote actor
+        costs one message each way. Raises `UsageError` beyond 65,536 monitors on the actors of one remote node.
         """
         monitor: Monitor = on_its_loop(self).watching.monitor(ref)
         return monitor
 
     def demonitor(self, monitor: Monitor) -> None:
-        """Cancel a monitor. Its `Down` is not handled any more, even if it is queued."""
+        """Cancel a monitor. Its `Down` is not delivered, even if it is already queued."""
         on_its_loop(self).watching.demonitor(monitor)
 
     def link(self, ref: Ref[Any]) -> None:
         """Link this actor to another one: when either fails, the other is stopped with the same reason.
 
-        An actor with `trap_exit` is not stopped: it gets an `Exit` in ``handle_info``, for ordinary ends too. Linking
-        twice has no effect. If the other actor does not exist, it counts as ended with the reason "noproc"; if its
-        node cannot be reached, with "noconnection".
+        An actor with `trap_exit` is not stopped. It gets an `Exit` in ``handle_info`` instead, even for a normal exit.
+        Linking twice has no effect. An actor that does not exist counts as having exited with the reason "noproc", and
+        an actor whose node is unreachable with "noconnection".
         """
         on_its_loop(self).watching.link(ref)
 
     def unlink(self, ref: Ref[Any]) -> None:
-        """Remove the link to an actor, whichever side made it.
+        """Remove the link to an actor, whichever side created it.
 
-        For an actor on another node, pass a reference equal to the one that was linked, or the reference to the run
-        of the actor that linked to this one.
+        For a remote actor, pass a reference equal to the one given to `link`. If the remote actor created the link,
+        pass the reference to that particular run of it.
         """
         on_its_loop(self).watching.unlink(ref)
 
     def monitor_nodes(self) -> None:
         """Pass `MemberUp` and `MemberDown` to ``handle_info`` when members of the ring join, fail or return.
 
-        At most 1,024 are queued; then a `Lagged` has the number of those that were left out.
+        At most 1,024 events are queued. Further events are dropped, and a `Lagged` reports how many.
         """
         on_its_loop(self).watching.monitor_nodes()
 
@@ -307,7 +312,7 @@ class GenServer:
     async def terminate(self, reason: object) -> None:
         """Clean up when the actor stops. Nothing else runs after this.
 
-        ``reason`` is "normal", "shutdown", the reason of `Stop` or ``node.stop``, or the error that stopped the
+        ``reason`` is "normal", "shutdown", the reason given to `Stop` or ``node.stop``, or the error that stopped the
         actor. This does not run if the actor was cancelled, for example because it took too long to stop.
         """
 
@@ -320,10 +325,12 @@ def running(actor: GenServer) -> Any:
 
 
 def on_its_loop(actor: GenServer) -> Any:
-    """Return the `Process` that runs an actor. Raises `UsageError` outside of its event loop, as in a thread."""
+    """Return the `Process` that runs an actor. Raises `UsageError` outside its event loop, such as in a thread."""
     process = running(actor)
     if _get_running_loop() is not process.kernel.loop:
-        raise UsageError("this is for the node's event loop: in a handler with thread=True use on_loop(lambda: ...)")
+        raise UsageError(
+            "this method must run on the node's event loop: in a handler with thread=True, use on_loop(lambda: ...)"
+        )
     return process
 
 

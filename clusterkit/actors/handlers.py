@@ -1,7 +1,7 @@
 """The decorators that export methods of an actor: `call`, `cast` and `on`.
 
-Only decorated methods can be called. Each class has a table of its handlers, made when the class is; a method that
-could not work raises `TypeError` there.
+Only decorated methods can be called. Each class builds a table of its handlers when it is defined, so an invalid
+handler raises `TypeError` at import time.
 """
 
 import inspect
@@ -27,7 +27,7 @@ Plain = Callable[Concatenate[S, P], R]
 Awaited = Callable[Concatenate[S, P], Coroutine[Any, Any, R]]
 Kind = Literal["call", "cast", "on"]
 Target = tuple[str, float | None, Signature]
-"""What a sender needs to know of a handler: its event, its timeout, and the types of its arguments and result."""
+"""A handler as a sender sees it: its event name, its timeout, and the types of its arguments and result."""
 
 RESERVED = "clusterkit."
 _MARK = "__clusterkit_handler__"
@@ -36,7 +36,7 @@ _LONGEST = 1_000_000_000  # seconds; 31 years
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """What a decorator stores on a function."""
+    """The options that a decorator stores on a function."""
 
     kind: Kind
     event: str | None = None
@@ -81,15 +81,15 @@ def call(
 ) -> Any:
     """Export an ``async def`` method that returns a result to its caller: ``@call`` or ``@call(timeout=30.0)``.
 
-    - ``timeout``: the seconds that callers wait if they do not choose another timeout.
-    - ``concurrent=True``: while this handler awaits, the actor handles other messages. The handler starts in its
-      order, or at once if its caller is being waited for by this actor.
-    - ``cancellable=True``: the handler is cancelled when its caller gives up or the deadline passes. Others run to
-      the end.
-    - ``thread=True``: the method is a plain ``def`` that blocks. It runs in a thread, and callers and subclasses
-      await it like an ``async def``. In it, `on_loop` runs something on the event loop.
+    - ``timeout``: how many seconds callers wait, unless they set their own timeout.
+    - ``concurrent=True``: the actor handles other messages while this handler awaits. The handler starts in mailbox
+      order, or immediately if this actor is itself waiting for the caller.
+    - ``cancellable=True``: the handler is cancelled when its caller gives up or the deadline passes. Other handlers
+      run to completion.
+    - ``thread=True``: the method is a plain ``def`` that may block. It runs in a thread, and callers and subclasses
+      await it like an ``async def``. It can use `on_loop` to run code on the event loop.
 
-    Raises `TypeError` for a method that does not fit, and `ConfigError` for an invalid timeout.
+    Raises `TypeError` if the method does not match the options, and `ConfigError` for an invalid timeout.
     """
     if timeout is not None:
         check_timeout(timeout)
@@ -116,9 +116,9 @@ def cast() -> Callable[[Silent], Silent]: ...
 @overload
 def cast(*, thread: Literal[True]) -> Callable[[Plain[S, P, None]], Awaited[S, P, None]]: ...
 def cast(function: Any = None, /, *, thread: bool = False) -> Any:
-    """Export an ``async def`` method that returns nothing: its senders do not wait for it.
+    """Export an ``async def`` method that returns nothing. Senders do not wait for it to run.
 
-    With ``thread=True`` it is a plain ``def`` that runs in a thread, as in `call`.
+    With ``thread=True`` the method is a plain ``def`` that runs in a thread, as in `call`.
     """
     if function is None:
         return lambda given: _marked(given, Mark("cast"), thread=thread)
@@ -126,13 +126,13 @@ def cast(function: Any = None, /, *, thread: bool = False) -> Any:
 
 
 def on(event: str, /, *, thread: bool = False) -> Callable[[Event], Event]:
-    """Export a method as the handler of an event: ``@on("hello")``, for calls and casts by that name.
+    """Export a method as the handler of a named event, for both calls and casts: ``@on("hello")``.
 
     The method takes ``(self, data)`` or ``(self, data, frm)``. It may be a plain ``def``, which runs on the event
-    loop, or with ``thread=True`` in a thread. A call gets what it returns.
+    loop or, with ``thread=True``, in a thread. A caller gets its return value.
     """
     if not isinstance(event, str) or not event:
-        raise TypeError(f"@on takes the name of an event, as @on('hello'), not {event!r}")
+        raise TypeError(f"@on takes the name of an event, as in @on('hello'), not {event!r}")
     if event.startswith(RESERVED):
         raise TypeError(f"@on({event!r}): names that begin with {RESERVED!r} are reserved")
     return lambda function: _marked(function, Mark("on", event), thread=thread)
@@ -140,7 +140,7 @@ def on(event: str, /, *, thread: bool = False) -> Callable[[Event], Event]:
 
 def _marked(function: Any, mark: Mark, *, thread: bool = False) -> Any:
     if not inspect.isfunction(function):
-        raise TypeError(f"@{mark.kind} goes on a method, not on {function!r}")
+        raise TypeError(f"@{mark.kind} must decorate a method, not {function!r}")
     if thread:
         if inspect.iscoroutinefunction(function):
             raise TypeError(
@@ -157,15 +157,15 @@ def _marked(function: Any, mark: Mark, *, thread: bool = False) -> Any:
 
 
 def mark_of(function: Any) -> Mark | None:
-    """Return what a decorator stored on a function, or None."""
+    """Return the options that a decorator stored on a function, or None."""
     mark = getattr(function, _MARK, None)
     return mark if isinstance(mark, Mark) else None
 
 
 def table_of(cls: type, reserved: frozenset[str]) -> dict[str, Handler]:
-    """Return the handlers of a class and its bases, by event. Raises `TypeError` for those that cannot work.
+    """Return the handlers of a class and its bases, by event. Raises `TypeError` for an invalid handler.
 
-    ``reserved`` are the attributes of `GenServer`, which cannot be exported.
+    ``reserved`` holds the attribute names of `GenServer`, which cannot be exported.
     """
     handlers: dict[str, Handler] = {}
     for base in reversed(cls.__mro__):
@@ -173,7 +173,7 @@ def table_of(cls: type, reserved: frozenset[str]) -> dict[str, Handler]:
         for attribute, function in vars(base).items():
             if (mark := mark_of(function)) is not None:
                 if attribute in reserved:
-                    raise TypeError(f"{cls.__qualname__}.{attribute}: the name {attribute!r} is GenServer's own")
+                    raise TypeError(f"{cls.__qualname__}.{attribute}: the name {attribute!r} is reserved by GenServer")
                 event = mark.event or attribute
                 if own.setdefault(event, attribute) != attribute:
                     raise TypeError(f"{cls.__qualname__}: {own[event]} and {attribute} both handle {event!r}")
@@ -188,7 +188,7 @@ def _as_overridden(cls: type, handler: Handler) -> Handler:
 
 
 def targets_of(cls: type, handlers: dict[str, Handler], kind: Kind) -> dict[Any, Target]:
-    """Return the targets of a class, by method and by event: each message looks up its handler here."""
+    """Return the targets of a class, keyed by both method and event. Senders look up every message here."""
     targets: dict[Any, Target] = {}
     for event, handler in handlers.items():
         targets[event] = target = event, handler.timeout, handler.signature

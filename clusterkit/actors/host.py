@@ -1,6 +1,6 @@
-"""`Host`: what an actor, or a capability, needs of the node that it runs on.
+"""`Host`: the interface of a node as seen by its actors and capabilities.
 
-`clusterkit.node.Node` has all of this. It is built on top of the actors and capabilities, so they cannot import it.
+`clusterkit.node.Node` implements it. `Node` is built on actors and capabilities, so they cannot import it.
 """
 
 from collections.abc import Callable
@@ -22,15 +22,15 @@ class Host(Protocol):
 
     @property
     def closing_deadline(self) -> float:
-        """While the node closes: when it has to be closed, in loop time."""
+        """The loop time by which the node must finish closing. Valid only while it closes."""
 
     @property
     def kernel(self) -> Kernel:
-        """Messages and links of the node, its identity, settings, events and telemetry."""
+        """The node's kernel: messaging, links, identity, settings, events and telemetry."""
 
     @property
     def ring(self) -> GossipRing:
-        """The members, and what each of them announces."""
+        """The cluster's members and their metadata."""
 
     def spawn(
         self,
@@ -41,11 +41,11 @@ class Host(Protocol):
         on_end: Callable[[Process, object], bool] | None = None,
         make: Callable[..., Process] = Process,
     ) -> Process:
-        """Start an actor and return at once: its ``init`` runs soon, and ``started`` is done when that has.
+        """Start an actor without waiting for its ``init``. `Process.started` completes when ``init`` has run.
 
-        ``name`` may begin with "clusterkit.". An actor with a ``parent`` ends with it. ``on_end(process, reason)`` runs
-        when the actor has ended; if it returns True, monitors are notified only after `Process.release`. ``make`` is
-        a subclass of `Process` that runs the actor.
+        ``name`` may start with "clusterkit.". An actor with a ``parent`` is killed when the parent exits.
+        ``on_end(process, reason)`` runs when the actor has exited; if it returns True, monitors are not notified until
+        `Process.release`. ``make`` is the subclass of `Process` that runs the actor.
         """
 
     async def stop(self, ref: Ref[Any] | str, reason: object = "normal") -> None:
@@ -55,7 +55,7 @@ class Host(Protocol):
         """Refer to a named actor on this node, or ``on`` another one."""
 
     def whereis(self, name: str, /) -> Ref[GenServer] | None:
-        """Return the actor that has a name on this node, or None."""
+        """Return the actor with this name on this node, or None."""
 
     def inspect(self) -> list[ActorInfo]:
         """List the actors of this node."""

@@ -1,6 +1,6 @@
 """The current state of a node's actors, for `Node.inspect` and the watchdog.
 
-It is read without the help of the actors, so it shows a hung actor like any other.
+The state is read without sending the actors a message, so this works for a hung actor too.
 """
 
 import asyncio
@@ -30,26 +30,26 @@ class ActorInfo:
     """Messages in its mailbox."""
 
     size: int
-    """Bytes of the messages from other nodes; those of this node are not packed."""
+    """The total bytes of the queued messages from other nodes. Local messages are not serialized and do not count."""
 
     limit: int
-    """The maximum of messages in its mailbox."""
+    """The maximum number of messages in its mailbox."""
 
     handler: str | None = None
     """The running handler or callback; None for an idle actor."""
 
     since: float | None = None
-    """Seconds since that began."""
+    """Seconds since the handler or callback started."""
 
     beside: int = 0
-    """Concurrent handlers and deferred replies that run beside it."""
+    """The number of concurrent handlers and deferred replies that are running."""
 
     handled: int = 0
-    """Messages that its handlers have got."""
+    """The number of messages passed to its handlers."""
 
     suspended: bool = False
     watchers: int = 0
-    """Monitors of it, and links to it."""
+    """The number of monitors on it and links to it."""
 
     age: float = 0.0
     """Seconds since it was started."""
@@ -58,9 +58,9 @@ class ActorInfo:
         notes = [
             "suspended" if self.suspended else "",
             f"{self.handler} for {self.since:.2f} s" if self.handler is not None and self.since is not None else "idle",
-            f"{self.beside} beside" if self.beside else "",
+            f"{self.beside} concurrent" if self.beside else "",
             f"{self.handled:,} handled",
-            f"{self.watchers} watch it" if self.watchers else "",
+            f"watched by {self.watchers}" if self.watchers else "",
         ]
         waiting = f"{self.depth}/{self.limit}"
         head = f"#{self.serial:<4} {self.name or '-':<20} {self.kind:<20} {waiting:>9}"
@@ -94,11 +94,11 @@ class ClassInfo:
     actors: int
     depth: int
     fullest: float
-    """The longest queue, as a part of the limit of its mailbox."""
+    """The longest queue, as a fraction of its mailbox's limit."""
 
 
 def inspect_mailboxes(mailboxes: Iterable[Inbox]) -> ClassInfo:
-    """Sum up the mailboxes of a class, of which there is at least one. O(n)."""
+    """Summarize the mailboxes of one class in O(n). There must be at least one."""
     boxes = list(mailboxes)
     depths = list(map(len, boxes))
     longest = max(depths)

@@ -1,4 +1,4 @@
-"""`Replies`: the results and errors of one message to the actors of many nodes."""
+"""`Replies`: the results and errors of a message sent to actors on several nodes."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -16,7 +16,7 @@ R_co = TypeVar("R_co", covariant=True)
 
 @dataclass(frozen=True, slots=True)
 class Replies(Generic[R_co]):
-    """What `Node.multicall` and `Node.abcast` return: ``ok`` has the results, ``failed`` the errors, both by node."""
+    """The result of `Node.multicall` and `Node.abcast`. ``ok`` maps nodes to results, ``failed`` to errors."""
 
     ok: Mapping[NodeId, R_co] = field(default_factory=dict)
     failed: Mapping[NodeId, Exception] = field(default_factory=dict)
@@ -25,7 +25,7 @@ class Replies(Generic[R_co]):
 async def to_many(
     targets: Iterable[tuple[NodeId, Callable[[], Ref[Any]]]], send: Callable[[Ref[Any]], Awaitable[Any]]
 ) -> Replies[Any]:
-    """Send a message to all targets at once, and collect the results. Send nothing if one is invalid."""
+    """Send a message to all targets concurrently and collect the results. If a target is invalid, send nothing."""
     targets = list(targets)
     ok: dict[NodeId, Any] = {}
     failed: dict[NodeId, Exception] = {}
@@ -52,4 +52,4 @@ def check_handler(method: Any, kind: str) -> None:
     """Raise `UsageError` if a method cannot be reached by messages of this kind."""
     mark = mark_of(method)
     if not isinstance(method, str) and (mark is None or mark.kind not in (kind, "on")):
-        raise UsageError(f"{method!r} cannot be reached by {kind}: give an exported method, or the name of an event")
+        raise UsageError(f"{method!r} cannot be reached by {kind}: pass an exported method or the name of an event")

@@ -1,8 +1,8 @@
-"""The parameters of handlers and other functions of the user, read without evaluating their annotations.
+"""Reads the parameters of handlers and other user functions without evaluating their annotations.
 
-Since Python 3.14 annotations are evaluated when they are read. While a class is being created, its own name and later
-names of the module are not defined yet, and names imported only for type checkers never are: `inspect.signature`
-would raise `NameError`. It is therefore asked to leave annotations as text.
+Since Python 3.14, annotations are evaluated when they are read. While a class is being created, its own name and later
+names in the module are still undefined, and names imported only for type checkers are never defined.
+`inspect.signature` would raise `NameError` for them, so we ask it to leave annotations as strings.
 """
 
 import inspect
@@ -17,7 +17,7 @@ except ModuleNotFoundError:  # before Python 3.14 nothing is evaluated
 
 
 def signature_of(function: Callable[..., Any], **options: Any) -> inspect.Signature:
-    """Return what `inspect.signature` does, without evaluating the annotations."""
+    """Like `inspect.signature`, but without evaluating the annotations."""
     return inspect.signature(function, **options, **_AS_TEXT)  # noqa: TID251 - the one use
 
 

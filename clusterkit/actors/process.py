@@ -1,13 +1,14 @@
-"""A running actor: one task that takes requests from a mailbox and has them handled, one at a time.
+"""A running actor: one task that takes requests from a mailbox and dispatches them one at a time.
 
-An error in a handler of a call goes to the caller; an error in any other handler stops the
-actor; `SystemExit` and its like never reach a caller. The table is in docs/actors.md, "When a
-handler raises".
+A *turn* is the time during which one handler or callback has exclusive use of the actor.
 
-When an actor ends, ``terminate`` runs, open calls get an error, the name becomes free, the supervisor acts, and then
+An error in a call handler goes to the caller, and an error in any other handler stops the actor. `SystemExit` and
+similar exceptions never reach a caller. See "When a handler raises" in docs/actors.md.
+
+When an actor exits, ``terminate`` runs, open calls fail, the name is released, the supervisor acts, and finally
 monitors are notified.
 
-A node may run 100,000 actors, so each part that most actors never need is made at its first use.
+A node may run 100,000 actors, so the parts that most actors never need are created on first use.
 """
 
 import asyncio
@@ -48,7 +49,7 @@ _NO_TASKS: Mapping[Request, object] = {}
 
 
 class Process:
-    """The run of one actor, from its start to its end."""
+    """One run of an actor, from its start to its exit."""
 
     dispatcher: ClassVar[type[Dispatcher]] = Dispatcher
 
@@ -74,7 +75,7 @@ class Process:
     ) -> None:
         self.actor = actor
         self.node = node
-        self.current: Request | None = None  # has the turn
+        self.current: Request | None = None  # the request that has the turn
         self.since = 0.0  # when that turn began, in loop time
         self.continues: tuple[Any, ...] = ()
         self.mailbox: Inbox = kernel.register(name, type(actor).mailbox or _default_mailbox(kernel.config.mailbox))
@@ -97,13 +98,13 @@ class Process:
         self._ended = ended
         self._tasks = tasks
         self._side: BackgroundTasks | None = None
-        self._running = _NO_TASKS  # those of `side`
+        self._running = _NO_TASKS  # the running tasks of `side`
         self._turn_task: asyncio.Task[None] | None = None
         self._turn: tuple[Request | None, str] = (None, "")  # a request, and the name of its turn
         self._failed: object = None  # why ``init`` failed
         self._has_begun = self._is_killed = False
         self._turns = self._callbacks = 0
-        self.fault = ""  # why it stops, if that is a fault and no exception of its own
+        self.fault = ""  # why the actor stops, if it is a failure other than its own exception
         self._reason = ""
         self._error: BaseException | None = None
         self._is_released = False
@@ -117,14 +118,14 @@ class Process:
 
     @property
     def control(self) -> Control:
-        """Its system messages, made when first used: most actors get only the one that stops them."""
+        """The actor's system messages."""
         if self._control is None:
             self._control = Control(self.mailbox, self.kernel.id, self.kernel.loop)
         return self._control
 
     @property
     def side(self) -> BackgroundTasks:
-        """Its other tasks, made when first used: most actors have none."""
+        """The actor's background tasks."""
         if self._side is None:
             self._side = BackgroundTasks(self, self.handlers, self._tasks)
             self._running = self._side.running
@@ -132,23 +133,23 @@ class Process:
 
     @cached_property
     def children(self) -> "dict[Process, None]":
-        """The processes that end with it."""
+        """The processes that are killed when this one exits."""
         return {}
 
     @cached_property
     def timers(self) -> ActorTimers:
-        """Its timers, made when first used: most actors have none."""
+        """The actor's timers."""
         return ActorTimers(self.kernel.loop, self._timer_fired)
 
     @cached_property
     def watching(self) -> ActorMonitors:
-        """Its monitors and links, made when first used: most actors have none."""
+        """The actor's monitors and links."""
         return ActorMonitors(self)
 
     def __repr__(self) -> str:
         return f"<Process {self.mailbox.shown} of {self.kernel.id.name}>"
 
-    # -- life
+    # -- lifecycle
 
     async def run(self) -> None:
         """Run `init`, handle requests one by one, run `terminate`."""
@@ -161,14 +162,14 @@ class Process:
             if self._failed is not None:
                 reason = self._failed
                 return
-            try:  # here and not in a coroutine of its own, which each idle actor would keep
+            try:  # inline, because each idle actor would keep an extra coroutine in memory
                 await self._go_on()
                 await (self._in_tasks() if self.handlers.splits else self._in_turn())
             except Stop as stop:
                 reason = stop.reason
             except ENDS_ALL:
                 raise
-            except BaseException as error:  # noqa: BLE001 - a fault of the actor's, which is logged
+            except BaseException as error:  # noqa: BLE001 - the actor crashed; this is logged
                 log_crash(self, error)
                 reason = error
             await self._terminate(reason)
@@ -218,7 +219,7 @@ class Process:
             )
 
     async def _callback(self, name: str, callback: Callable[..., Any], *args: Any) -> None:
-        """Run a callback of the actor as a turn of its own."""
+        """Run a callback of the actor in its own turn."""
         request = Request(CALLBACK, name, (), None, self.kernel.id)
         self._callbacks += 1
         self._begin(request)
@@ -238,7 +239,7 @@ class Process:
             await self._callback("handle_continue", self.actor.handle_continue, argument)
 
     def _begin(self, request: Request) -> None:
-        """Begin a turn: until it ends, no other request is handled, but by concurrent handlers."""
+        """Start a turn. Until it finishes, only concurrent handlers may handle other requests."""
         self.current = request
         self.since = self.kernel.loop.time()
         self._turns += 1
@@ -250,10 +251,10 @@ class Process:
             request.holder = None
         self.current = None
 
-    # -- requests, one after the other
+    # -- sequential requests
 
     async def _in_turn(self) -> None:
-        """Handle requests one by one: for actors whose handlers all keep the turn."""
+        """Handle requests one by one. Used for actors without concurrent or cancellable handlers."""
         inbox, handlers, telemetry, time = self.mailbox, self.handlers, self.kernel.telemetry, clock()
         while True:
             too_many = self._running and len(self._running) >= inbox.limit and not inbox.has_system
@@ -291,17 +292,17 @@ class Process:
         self._stop_if_done()
 
     def _stop_if_done(self) -> None:
-        """Raise `Stop` if the actor was asked to stop, and nothing is left to do before."""
+        """Raise `Stop` if the actor was asked to stop and has nothing left to finish."""
         stop = self._control.stop_request if self._control is not None else None
         if stop is None or self._turn_task is not None:
             return
         if not stop.drain or not (self._running or len(self.mailbox)):
             raise Stop(stop.reason)
 
-    # -- requests, beside each other
+    # -- concurrent requests
 
     async def _in_tasks(self) -> None:
-        """Handle requests in tasks: for actors with concurrent or cancellable handlers."""
+        """Handle each request in its own task. Used for actors with concurrent or cancellable handlers."""
         inbox = self.mailbox
         AMBIENT.set(None)
         while True:
@@ -314,10 +315,10 @@ class Process:
             elif request.kind >= STOP:
                 self._take_control(request)
             else:
-                self._run(request, beside=self.handlers.is_concurrent(request))
+                self._run(request, concurrent=self.handlers.is_concurrent(request))
 
     def _next(self) -> Request | None:
-        """Take the next request that may be handled now: any if no handler has the turn, else one for a concurrent handler."""
+        """Take the next request that may run now. While a handler has the turn, only concurrent handlers may start."""
         inbox = self.mailbox
         if self._control is not None and (stop := self._control.stop_request) is not None and not stop.drain:
             return None
@@ -342,18 +343,18 @@ class Process:
         self.control.confirm()
         self.side.note_failure(task)
 
-    def _run(self, request: Request, *, beside: bool) -> None:
-        """Run a handler in a task; a cancellable one ends at its caller's deadline."""
+    def _run(self, request: Request, *, concurrent: bool) -> None:
+        """Run a handler in a task. A cancellable handler is cancelled at its caller's deadline."""
         request.holder = self
-        if beside:
+        if concurrent:
             self._turns += 1
-            task = self.side.spawn(self._one(request, beside=True), request.handler)
+            task = self.side.spawn(self._handle(request, concurrent=True), request.handler)
         else:
-            task = self._take_turn(self._one(request), request.handler)
+            task = self._take_turn(self._handle(request), request.handler)
         self.side.hold(request, task, cancellable=self.handlers.is_cancellable(request))
 
-    async def _one(self, request: Request, *, beside: bool = False) -> None:
-        if beside:
+    async def _handle(self, request: Request, *, concurrent: bool = False) -> None:
+        if concurrent:
             AMBIENT.set(request)
         else:
             self._begin(request)
@@ -365,19 +366,19 @@ class Process:
             else:
                 await self.handlers.call(request)
         finally:
-            if not beside:
+            if not concurrent:
                 self._end(request)
 
     # -- for the kernel (`clusterkit.kernel.request.Holder`)
 
     @property
     def turn(self) -> str | None:
-        """The name of the current turn, for the chains of its calls."""
+        """The name of the current turn, as it appears in the call chains used for deadlock detection."""
         if self.current is None:
             return None
         if self._turn[0] is not self.current:
-            life = f"{self.kernel.id.name}/{self.kernel.id.incarnation & 0xFFFF_FFFF:x}"
-            self._turn = self.current, f"{life}/{self.mailbox.serial}:{self._turns}/{self.mailbox.shown}"
+            prefix = f"{self.kernel.id.name}/{self.kernel.id.incarnation & 0xFFFF_FFFF:x}"
+            self._turn = self.current, f"{prefix}/{self.mailbox.serial}:{self._turns}/{self.mailbox.shown}"
         return self._turn[1]
 
     def is_held_by(self, request: Request) -> bool:
@@ -399,7 +400,7 @@ class Process:
         self.side.give_up(link, number, call)
 
     def exited(self, address: Address, reason: str) -> None:
-        """Take note that a linked process ended."""
+        """Handle the exit of a linked process."""
         self.watching.exited(address, reason)
 
     # -- for the actor
@@ -413,7 +414,7 @@ class Process:
         return request
 
     def signal(self, info: object, wanted: Callable[[], bool] | None = None) -> None:
-        """Put a message of the runtime into the mailbox. ``wanted`` is called when it is taken; False skips it."""
+        """Put a runtime message into the mailbox. If ``wanted()`` is false when it is dequeued, it is skipped."""
         request = Request(SIGNAL, type(info).__name__, (info,), None, self.kernel.id)
         request.is_wanted = wanted
         self.mailbox.put_signal(request)
@@ -421,7 +422,7 @@ class Process:
     def _timer_fired(self, timer: Timer) -> None:
         self.signal(TimerFired(timer.tag), timer.taken)
 
-    # -- the end
+    # -- inspection and stopping
 
     @property
     def handling(self) -> str | None:
@@ -430,17 +431,17 @@ class Process:
 
     @property
     def handled(self) -> int:
-        """How many messages its handlers have got."""
+        """The number of messages passed to the actor's handlers."""
         return self._turns - self._callbacks
 
     @property
     def suspended(self) -> bool:
-        """Whether its mailbox is held."""
+        """Whether the actor is suspended."""
         return self.mailbox.held
 
     @property
     def beside(self) -> int:
-        """How many handlers and deferred answers run beside the turn."""
+        """The number of running concurrent handlers and deferred replies."""
         return len(self._running) - (self._turn_task is not None)
 
     @property
@@ -467,17 +468,17 @@ class Process:
         return self.control.hold(held=held)
 
     def fail(self, error: BaseException) -> None:
-        """End the actor because one of its tasks failed."""
+        """Crash the actor because one of its tasks failed."""
         self.control.fail(error)
 
     def kill(self) -> None:
-        """End the actor at its next await, without ``terminate``."""
+        """Cancel the actor at its next await, without running ``terminate``."""
         self._is_killed = True
-        if self.task is not None and self._has_begun:  # a task that is cancelled before would never run `_close`
+        if self.task is not None and self._has_begun:  # a task cancelled before it starts would never run `_close`
             self.task.cancel()
 
     async def join(self, timeout: float) -> bool:
-        """Wait up to ``timeout`` seconds for the end, and return whether the actor has ended."""
+        """Wait up to ``timeout`` seconds for the actor to exit, and return whether it has."""
         assert self.task is not None
         done, _ = await asyncio.wait([self.task], timeout=timeout)
         return bool(done)
@@ -487,8 +488,8 @@ class Process:
         self.mailbox.shut()
         self._stop_timers()
         if not self.started.done():
-            self.started.set_exception(ServerDown(f"{self.mailbox.shown} was killed before it began"))
-            self.started.exception()  # perhaps nobody awaits it
+            self.started.set_exception(ServerDown(f"{self.mailbox.shown} was killed before it started"))
+            self.started.exception()  # mark it as retrieved, in case it is never awaited
         self._fail_open(f"{self.mailbox.shown} stopped ({reason_text(reason)})")
         if self.current is not None:
             self._end(self.current)
@@ -502,8 +503,8 @@ class Process:
         self._reason = reason_text(reason)
         self._error = reason if isinstance(reason, BaseException) else None
         self._ended(self)
-        life = {"seconds": self.kernel.loop.time() - self.born}
-        self.kernel.telemetry.tell(ACTOR_STOP, life, {"server": self.mailbox.shown, "reason": self._reason})
+        lifetime = {"seconds": self.kernel.loop.time() - self.born}
+        self.kernel.telemetry.tell(ACTOR_STOP, lifetime, {"server": self.mailbox.shown, "reason": self._reason})
         if self._on_end is None or not self._on_end(self, reason):
             self.release()
 
@@ -516,7 +517,7 @@ class Process:
             self.timers.close()
 
     def _fail_open(self, text: str) -> None:
-        """End the calls that have begun and have no reply."""
+        """Fail the calls that have started but have no reply."""
         waiting = [*self._running, *self.handlers.open]
         if self.current is not None:
             waiting.append(self.current)
@@ -525,9 +526,9 @@ class Process:
         self.handlers.open.clear()
 
     def release(self, *, restarted: bool = False) -> None:
-        """Notify the node's listeners and the monitors of the end. ``restarted`` says that a successor runs."""
+        """Notify the node's listeners and the monitors of the exit. ``restarted`` means that a successor is running."""
         if not self._is_released:
             self._is_released = True
-            error, self._error = self._error, None  # it holds the frames that it came through
+            error, self._error = self._error, None  # its traceback would keep frames alive
             report_end(self, self._reason, error, restarted=restarted)
             self.kernel.monitors.ended(self.mailbox, self._reason)

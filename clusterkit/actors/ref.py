@@ -1,4 +1,4 @@
-"""`Ref`: a reference to an actor, through which it is called, on this node or another one."""
+"""`Ref`: a reference through which a local or remote actor is called."""
 
 from __future__ import annotations
 
@@ -43,15 +43,15 @@ from clusterkit.wire.signatures import UNTYPED, Signature
 if TYPE_CHECKING:
     from clusterkit.kernel.kernel import Kernel
 
-_SHORTEST_DELAY, _LONGEST_DELAY = 0.05, 1.0  # seconds before another try
-_TEMPORARY = (LinkFull, MailboxFull, NoSuchServer, NodeDown, ServerDown)  # another try may succeed
+_SHORTEST_DELAY, _LONGEST_DELAY = 0.05, 1.0  # seconds between retries
+_TEMPORARY = (LinkFull, MailboxFull, NoSuchServer, NodeDown, ServerDown)  # a retry may succeed
 
 UNKNOWN: Final[dict[str, Handler]] = {}
-"""The handlers of `GenServer` itself: a reference of that type may be to an actor of any class."""
+"""The handler table of `GenServer` itself. A `Ref[GenServer]` may refer to an actor of any class."""
 
 
 class HasHandlers(Protocol):
-    """A class of actors: `GenServer`, or one derived from it."""
+    """An actor class: `GenServer` or a subclass. `GenServer` imports this module, so it cannot be named here."""
 
     __handlers__: ClassVar[dict[str, Handler]]
     __calls__: ClassVar[dict[Any, Target]]
@@ -67,9 +67,9 @@ R = TypeVar("R")
 class Ref(Generic[A_co]):
     """A reference to an actor of class ``A``: `call` it, `cast` to it, or use its `proxy`.
 
-    `Node.ref` refers to whichever actor has a name on a node at the time of each message. `Node.start` returns a
-    reference to one run of an actor: calls raise `NoSuchServer` once that has ended, and `NodeDown` once its node has
-    restarted.
+    `Node.ref` returns a reference by name: each message goes to whichever actor has that name on that node at the
+    time. `Node.start` returns a reference to one run of an actor: calls raise `NoSuchServer` once that run has
+    stopped, and `NodeDown` once its node has restarted.
     """
 
     __slots__ = ("_address", "_all", "_cls", "_kernel", "_retry", "_timeout")
@@ -82,7 +82,7 @@ class Ref(Generic[A_co]):
         self._address = address
         self._timeout = timeout
         self._retry = retry
-        # In a class with `__getattr__` each attribute takes five times as long: a message reads this one.
+        # Attribute access is five times slower in a class with `__getattr__`, so a message reads only this tuple.
         self._all = kernel, cls.__calls__, cls.__casts__, address, timeout, retry
 
     @property
@@ -116,7 +116,7 @@ class Ref(Generic[A_co]):
         return name or self._kernel.id.name, incarnation, to
 
     def __copy__(self) -> Self:
-        """Return the same reference: it never changes."""
+        """Return the same reference, because it is immutable."""
         return self
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Self:
@@ -124,10 +124,10 @@ class Ref(Generic[A_co]):
         return self
 
     def __reduce__(self) -> NoReturn:
-        """Refuse to be pickled: another process has other nodes."""
+        """Refuse to be pickled, because a reference is tied to a node of this process."""
         raise TypeError(
             f"{self!r} cannot be pickled: it belongs to a node of this process. Send the actor's name and"
-            " make a reference there with node.ref(Class, name, on=node)"
+            " create a reference in the other process with node.ref(Class, name, on=node)"
         )
 
     if not TYPE_CHECKING:
@@ -138,18 +138,18 @@ class Ref(Generic[A_co]):
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
     def address_for(self, kernel: Kernel) -> Address:
-        """Return the address of the actor as seen from ``kernel``: a program may run several nodes."""
+        """Return the actor's address as seen from ``kernel``, which may belong to another node in this process."""
         if kernel is self._kernel:
             return self._address
         return Address(self.node, self._address.to, pinned=self._address.pinned or isinstance(self._address.to, int))
 
     def with_(self, *, timeout: float | EllipsisType = ..., retry: int | EllipsisType = ...) -> Ref[A_co]:
-        """Return a reference to the same actor with another timeout, in seconds, or with retries.
+        """Return a reference to the same actor with a different timeout (in seconds) or number of retries.
 
-        A call or cast that fails is repeated up to ``retry`` times, after growing random delays of at most a second.
-        It is repeated only if no handler has run (``error.executed == "no"``) and the reason may pass. The timeout
-        covers all attempts together. An option that is not given stays as it is in this reference; ``retry=0`` turns
-        retries off. Raises `ConfigError` for an invalid value.
+        A failed call or cast is retried up to ``retry`` times, after growing random delays of at most one second. It is
+        retried only if no handler has run (``error.executed == "no"``) and the cause may be temporary. The timeout
+        covers all attempts together. Options that you omit keep their values; ``retry=0`` turns retries off. Raises
+        `ConfigError` for an invalid value.
         """
         if isinstance(retry, EllipsisType):
             retry = self._retry
@@ -172,12 +172,12 @@ class Ref(Generic[A_co]):
     def call(self, method: Any, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
         """Call a handler of the actor and return its result: ``await ref.call(Account.withdraw, 5)``.
 
-        ``method`` is a method exported with `clusterkit.call`, or the name of an event; an event takes one value.
+        ``method`` is a method exported with `clusterkit.call`, or the name of an event. An event takes one argument.
 
-        Raises what the handler raised, or a `CallError`. The ``executed`` of a `CallError` is "no" if the handler did
-        not run, else "maybe". The timeout is that of `with_`, else of ``@call(timeout=...)``, else
-        `Config.call_timeout` (5 seconds); a surrounding `clusterkit.deadline` may shorten it. Cancelling the call
-        withdraws a message that is still queued, and cancels a running handler if that is ``cancellable``.
+        Raises the handler's exception or a `CallError`. `CallError.executed` is "no" if the handler did not run, and
+        otherwise "maybe". The timeout comes from `with_`, ``@call(timeout=...)`` or `Config.call_timeout` (5 seconds),
+        in that order; a surrounding `clusterkit.deadline` may shorten it. Cancelling the call withdraws a message that
+        is still queued, and cancels a running handler if it is ``cancellable``.
         """
         kernel, calls, _, address, own_timeout, retry = self._all
         name, timeout, signature = calls.get(method) or self._target(method, "call")
@@ -195,13 +195,13 @@ class Ref(Generic[A_co]):
     def cast(self, method: Any, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, None]:
         """Send a message to a handler of the actor, without waiting for the handler to run.
 
-        Returns when the message is in the actor's mailbox, or queued for the actor's node. Whether the handler runs
-        is not known.
+        Returns when the message is in the actor's mailbox or queued for the actor's node. This does not guarantee that
+        the handler will run.
 
-        Raises `NodeDown` for an unknown node, `LinkFull`, `UnsupportedPayload` and `MessageTooLarge`, and for an
-        actor of this node also `NoSuchServer`, `ServerDown` and `MailboxFull`. If another node refuses the message, a
-        `Refused` event is reported on this node; after a full mailbox the next cast to that actor raises
-        `MailboxFull` too.
+        Raises `NodeDown` for an unknown node, `LinkFull`, `UnsupportedPayload` and `MessageTooLarge`. For a local actor
+        it also raises `NoSuchServer`, `ServerDown` and `MailboxFull`. If a remote node refuses the message, a `Refused`
+        event is reported on this node. If the cause was a full mailbox, the next cast to that actor also raises
+        `MailboxFull`.
         """
         kernel, _, casts, address, own_timeout, retry = self._all
         name, _, signature = casts.get(method) or self._target(method, "cast")
@@ -223,7 +223,7 @@ class Ref(Generic[A_co]):
         timeout: float,
         signature: Signature,
     ) -> Any:
-        """Send a message, and again while that may help: ``timeout`` seconds for all attempts."""
+        """Send a message, retrying after temporary errors. ``timeout`` covers all attempts."""
         deadline, _ = inherited(now() + timeout)
         backoff = Backoff(_SHORTEST_DELAY, _LONGEST_DELAY, rng("retry"))
         retries = self._retry
@@ -240,7 +240,7 @@ class Ref(Generic[A_co]):
             await asyncio.sleep(delay)
 
     def _target(self, method: Any, kind: Kind) -> Target:
-        """Return the target of a method or event that the class does not list, as of an unknown class."""
+        """Return the target of a method or event that is not in the class's table, as with `Ref[GenServer]`."""
         if isinstance(method, str):
             return method, None, UNTYPED
         name = getattr(method, "__name__", None)
@@ -249,7 +249,7 @@ class Ref(Generic[A_co]):
         handler = self._cls.__handlers__.get(name) if isinstance(name, str) else None
         if handler is None or handler.attribute != name:
             raise UsageError(
-                f"{method!r} is not a handler of {self._cls.__name__}: give an exported method, or the name of an event"
+                f"{method!r} is not a handler of {self._cls.__name__}: pass an exported method or the name of an event"
             )
         if handler.kind not in (kind, "on"):
             raise UsageError(
@@ -266,7 +266,7 @@ def check_ref(ref: Any) -> Ref[Any]:
 
 
 def plain_result(ref: Ref[Any], event: str, value: Any) -> Any:
-    """Return a result in the form in which a remote caller without the class gets it. Raises `UnsupportedPayload`."""
+    """Return a result as a remote caller without the actor's class would get it. Raises `UnsupportedPayload`."""
     _, _, signature = ref._cls.__calls__.get(event) or (event, None, UNTYPED)  # noqa: SLF001 - of this module
     return decode(encode(value, "reply", signature.result), "reply", UNTYPED.result)
 
@@ -283,7 +283,9 @@ class _Proxy:
     def __getattr__(self, name: str) -> Any:
         handler = self._handlers.get(name)
         if handler is None or handler.kind == "on":
-            exported = ", ".join(sorted(key for key, each in self._handlers.items() if each.kind != "on")) or "nothing"
+            exported = (
+                ", ".join(sorted(key for key, entry in self._handlers.items() if entry.kind != "on")) or "nothing"
+            )
             raise AttributeError(
                 f"{self._ref!r} has no exported method {name!r}: its @call and @cast methods are {exported}"
             )

@@ -1,4 +1,4 @@
-"""Messages of the runtime in ``handle_info``: `Down`, `Exit` and `TimerFired`."""
+"""The messages that the runtime passes to ``handle_info``: `Down`, `Exit` and `TimerFired`."""
 
 from __future__ import annotations
 
@@ -18,11 +18,17 @@ _LONGEST = 1_024
 
 @dataclass(frozen=True, slots=True)
 class Down:
-    """A monitored process has ended. It arrives once, after all messages of that process.
+    """A monitored actor has exited. This arrives once, after all messages that the actor sent.
 
-    ``reason`` is "normal", "shutdown", "killed", what `Stop` or ``node.stop`` said, the summary of
-    an exception (``"ValueError: text"``), "noproc" when there was no such process, "noconnection"
-    when its node is down, restarted or unknown. ``monitor`` is what `GenServer.monitor` returned.
+    ``reason`` is one of:
+
+    - "normal", "shutdown" or "killed";
+    - the reason given to `Stop` or ``node.stop``;
+    - the summary of an exception, such as ``"ValueError: text"``;
+    - "noproc" if there was no such actor;
+    - "noconnection" if its node is down, has restarted or is unknown.
+
+    ``monitor`` is the value that `GenServer.monitor` returned.
     """
 
     ref: Ref[Any]
@@ -32,7 +38,7 @@ class Down:
 
 @dataclass(frozen=True, slots=True)
 class Exit:
-    """A linked process has ended, and this one traps exits; ``reason`` as in `Down`."""
+    """A linked actor has exited. Only actors with `GenServer.trap_exit` get this. ``reason`` is as in `Down`."""
 
     ref: Ref[Any]
     reason: str
@@ -50,18 +56,18 @@ class TimerFired:
 
 
 class AlarmInfo(NamedTuple):
-    """An alarm of an actor by key, as `GenServer.list_alarms` and `Actors.alarms` describe it."""
+    """An alarm of an actor by key, as returned by `GenServer.list_alarms` and `Actors.alarms`."""
 
     at: datetime
     """When it is delivered next, in UTC."""
     period: float | None
-    """The seconds between two times, if it repeats."""
+    """The seconds between repetitions, or None if it does not repeat."""
     failures: int
     """How often its handler has failed since it was due."""
 
 
 def reason_text(reason: object) -> str:
-    """Return in one line why a process ended.
+    """Return the reason for an actor's exit as a short string.
 
     >>> reason_text("boom"), reason_text(ValueError("no such account"))
     ('boom', 'ValueError: no such account')

@@ -11,19 +11,22 @@ from clusterkit.kernel.exceptions import ALWAYS_REMOTE
 def claim(actor: GenServer, process: Life) -> None:
     """Bind an actor object to its process; raises `UsageError`."""
     if actor._clusterkit_process is not None:
-        raise UsageError(f"this {type(actor).__name__} runs already: an actor object has one life at a time")
+        raise UsageError(f"this {type(actor).__name__} is already running: stop it first, or start a new object")
     try:
         actor._clusterkit_process = process
-    except AttributeError as error:  # frozen, or with slots and no place for it
+    except AttributeError as error:  # the class is frozen, or its slots lack the attribute
         raise UsageError(f"a {type(actor).__name__} cannot be an actor: {error}") from None
 
 
 def init_error(error: BaseException) -> Exception:
-    """Return the error of ``init`` for the caller of `Node.start`: a future refuses `StopIteration`, and `SystemExit` is the actor's."""
-    kind = type(error)  # `isinstance` would ask the error itself
+    """Return the error that `Node.start` raises for a failed ``init``.
+
+    `StopIteration` is wrapped because a future rejects it, and `SystemExit` because it must not reach the caller.
+    """
+    kind = type(error)  # `isinstance` could run user code through `__class__`
     if issubclass(kind, Stop):
         reason = reason_text(error.reason)  # type: ignore[attr-defined]
-        return ServerDown(f"init stopped it: {reason}", executed="maybe")
+        return ServerDown(f"init stopped the actor: {reason}", executed="maybe")
     if issubclass(kind, Exception) and not issubclass(kind, ALWAYS_REMOTE):
         return error  # type: ignore[return-value]
-    return RuntimeError(f"init ended in {printable(error)!r}")
+    return RuntimeError(f"init raised {printable(error)!r}")

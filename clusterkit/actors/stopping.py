@@ -1,7 +1,7 @@
-"""What ends a node, and how its actors stop in time: asked first, then cancelled; what ignores that is logged.
+"""Stops a node's actors within a deadline: each is asked to stop, then cancelled, and logged if it ignores that.
 
-Why one after the other: an actor may need one that was started before it, in its ``terminate`` too.
-Why there is a deadline: one actor that waits for a dead node would keep the process alive.
+Actors stop one after the other, because an actor may need an earlier one, even in its ``terminate``. Without the
+deadline, one actor that waits for a dead node would keep the process alive.
 """
 
 import asyncio
@@ -16,12 +16,12 @@ from clusterkit.signals import wait_for_signal
 
 logger = logging.getLogger("clusterkit.node")
 
-_OWN = "clusterkit."  # the names of the node's own actors begin with it
-_PATIENCE = 1.0  # seconds to end after a cancellation
+_OWN = "clusterkit."  # the name prefix of the node's own actors
+_KILL_TIMEOUT = 1.0  # seconds an actor has to exit after it is cancelled
 
 
 async def stop_all(processes: Iterable[Process], deadline: float, *, drain: bool) -> None:
-    """Stop actors, each after what waits in its mailbox, in the reverse of the order in which they started.
+    """Stop actors in the reverse of their start order. With ``drain``, each first handles its queued messages.
 
     A slow actor gets half of the remaining time. After that it keeps running while the next one is stopped. The node's
     own actors stop after the program's actors, which may need them, even if they were started on first use.
@@ -38,25 +38,25 @@ async def stop_all(processes: Iterable[Process], deadline: float, *, drain: bool
     for task in late:
         task.cancel()
     if late:
-        _, stuck = await asyncio.wait(late, timeout=_PATIENCE)
+        _, stuck = await asyncio.wait(late, timeout=_KILL_TIMEOUT)
         for task in stuck:
             _log_stuck(task.get_name())
 
 
 async def end_in_time(process: Process, timeout: float) -> None:
-    """Wait for the end of an actor that was asked to stop; cancel it after ``timeout`` seconds."""
+    """Wait for an actor that was asked to stop, and cancel it after ``timeout`` seconds."""
     if not await process.join(timeout):
         process.kill()
-        if not await process.join(_PATIENCE):
+        if not await process.join(_KILL_TIMEOUT):
             _log_stuck(process.mailbox.shown)
 
 
 async def signal_of_main() -> str:
-    """Wait for SIGINT or SIGTERM and return its name. The main thread alone gets any."""
+    """Wait for SIGINT or SIGTERM and return its name. Outside the main thread, which gets no signals, wait forever."""
     if threading.current_thread() is not threading.main_thread():
         await asyncio.Event().wait()
     return await wait_for_signal()
 
 
 def _log_stuck(shown: str) -> None:
-    logger.error("%s does not end: it swallows its cancellation", shown)
+    logger.error("%s does not stop because it ignores cancellation: its code must re-raise CancelledError", shown)

@@ -1,27 +1,26 @@
-"""The decisions of a supervisor, without I/O: which children to start, restart and stop. After Erlang/OTP's supervisor.
+"""A supervisor's decisions, without I/O: which children to start, restart and stop. Modelled on Erlang/OTP.
 
-Children start in order and stop in reverse. When a child fails, it is restarted: alone (`one_for_one`), with all
-others (`one_for_all`), or with those started after it (`rest_for_one`). After too many restarts the supervisor stops
-all children and ends; its own supervisor then decides.
+Children start in order and stop in reverse. When a child fails, it is restarted alone (`one_for_one`), with all
+others (`one_for_all`), or with the children started after it (`rest_for_one`). After too many restarts the supervisor
+stops all children and exits, which leaves the decision to its own supervisor.
 
 Rules:
 
-- One event at a time: while children start or stop, other events are queued in order. Only `ShutdownRequested` is
-  not.
-- A *permanent* child is always restarted, a *transient* one unless it ended with "normal" or "shutdown", a
-  *temporary* one never: it is removed from the list when it has ended.
-- A restart that fails counts as one more restart, and is tried again.
-- Children that are stopped because of another one are restarted with it, even if they had ended for good before.
-  Temporary children are not.
-- The end of a run is reported (`Release`) when its successor has the name, or when there will be none.
-- When a *significant* child ends by itself and for good, the supervisor ends as ``auto_shutdown`` says. Children that
-  the supervisor stops do not count.
+- Events are handled one at a time. While children start or stop, all events except `ShutdownRequested` are queued.
+- A *permanent* child is always restarted. A *transient* child is restarted unless it exited with "normal" or
+  "shutdown". A *temporary* child is never restarted, and is removed from the list when it exits.
+- A failed restart counts as one more restart, and is retried.
+- Children that are stopped because of another child are restarted with it, even if they had already exited
+  permanently. Temporary children are the exception.
+- The exit of a run is reported (`Release`) once its successor has the name, or when there will be no successor.
+- When a *significant* child exits by itself and is not restarted, ``auto_shutdown`` decides whether the supervisor
+  exits. Children that the supervisor stops do not count.
 
 The caller must limit how long a start or a stop takes.
 
-Reference: the manual of Erlang/OTP 25, supervisor(3). tests/unit/actors/supervision_table.py runs against this module
-and against OTP. Unlike OTP, the supervisor learns of the end of a child by a callback, not by a message in its
-mailbox: until that was handled, the name of the child would refer to no process.
+Reference: supervisor(3) of Erlang/OTP 25. tests/unit/actors/supervision_table.py runs against both this module and OTP.
+Unlike in OTP, the supervisor learns of a child's exit through a callback. With a message in its mailbox, the child's
+name would refer to no process until the message was handled.
 """
 
 from collections import deque
@@ -69,7 +68,7 @@ class ChildState(Enum):
     STARTING = auto()
     RUNNING = auto()
     STOPPING = auto()
-    ENDED = auto()  # by itself; the event is queued
+    ENDED = auto()  # it exited by itself; the event is queued
     RESTARTING = auto()  # its start failed and will be tried again
 
 
@@ -78,7 +77,7 @@ _UNDER_WAY = (ChildState.STARTING, ChildState.STOPPING)
 
 
 class _Child:
-    """A child on the list. ``held`` is the run whose end has not been reported yet."""
+    """A child on the list. ``held`` is the run whose exit has not been reported yet."""
 
     __slots__ = ("held", "reason", "run", "spec", "state")
 
@@ -94,7 +93,7 @@ _Work = Iterable[_Child]  # yields each child whose start or stop it awaits
 
 
 class Supervision:
-    """The decisions of one supervisor over ``children``, in the order of their start.
+    """The state machine of one supervisor. ``children`` are in start order.
 
     >>> supervision = Supervision(Policy(intensity=1), [ChildSpec("a"), ChildSpec("b")])
     >>> supervision.step(Begun(), now=0.0)
@@ -156,7 +155,7 @@ class Supervision:
     def check(self, spec: ChildSpec) -> None:
         """Raise `ConfigError` for a child that this supervisor cannot have."""
         if spec.significant and self._policy.auto_shutdown == "never":
-            raise ConfigError(f"child {spec.key!r} is significant, and auto_shutdown is 'never': one of them is wrong")
+            raise ConfigError(f"child {spec.key!r} is significant, which requires an auto_shutdown other than 'never'")
 
     def step(self, event: Event, now: float) -> list[Effect]:
         """Handle one event. The caller carries out the effects in order before the next step."""
@@ -189,7 +188,7 @@ class Supervision:
             else:
                 return
 
-    # -- children that start and end
+    # -- children that start and exit
 
     def _at(self, key: Key, run: int) -> _Child | None:
         child = self._children.get(key)
@@ -223,9 +222,9 @@ class Supervision:
             yield from self._close("significant")
 
     def _is_last(self) -> bool:
-        """Return whether the supervisor ends, now that a significant child has ended for good."""
+        """Return whether the supervisor must exit, now that a significant child has exited permanently."""
         return self._policy.auto_shutdown == "any_significant" or not any(
-            each.spec.significant and each.state is not ChildState.STOPPED for each in self._children.values()
+            child.spec.significant and child.state is not ChildState.STOPPED for child in self._children.values()
         )
 
     def _retry(self, event: RetryDue) -> _Work:
@@ -256,7 +255,7 @@ class Supervision:
             child.held = None
 
     def _retire(self, child: _Child) -> None:
-        """Note that a child has ended and is not restarted."""
+        """Record that a child has exited and will not be restarted."""
         child.state = ChildState.STOPPED
         self._release(child)
         if child.spec.restart == "temporary":
@@ -278,14 +277,14 @@ class Supervision:
             return
         self._effects.append(ReportRestart(child.spec.key, child.reason, len(self._restarts)))
         group = self._group(child)
-        for each in reversed(group):
-            yield from self._stop(each)
-            if each.spec.restart == "temporary":
-                self._retire(each)
-        for each in group:
-            if each.spec.restart != "temporary" and not (yield from self._start(each)):
-                each.state = ChildState.RESTARTING
-                self._effects.append(TryAgain(each.spec.key, each.run))
+        for sibling in reversed(group):
+            yield from self._stop(sibling)
+            if sibling.spec.restart == "temporary":
+                self._retire(sibling)
+        for sibling in group:
+            if sibling.spec.restart != "temporary" and not (yield from self._start(sibling)):
+                sibling.state = ChildState.RESTARTING
+                self._effects.append(TryAgain(sibling.spec.key, sibling.run))
                 return
 
     def _may_restart(self) -> bool:
@@ -302,7 +301,7 @@ class Supervision:
         children = list(self._children.values())
         return children if self._policy.strategy == "one_for_all" else children[children.index(child) :]
 
-    # -- the end
+    # -- shutdown
 
     def _close(self, cause: Cause) -> _Work:
         yield from self._stop_all()
@@ -357,7 +356,7 @@ class Supervision:
         self._answer(event.request, "ok")
 
     def _give_up_restart(self) -> None:
-        """Report the ends of the children that were stopped for a restart that is not tried again."""
+        """Report the exits of the children that were stopped for a restart that is now abandoned."""
         for child in self._children.values():
             if child.state is ChildState.STOPPED:
                 self._release(child)

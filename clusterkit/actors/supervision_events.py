@@ -1,7 +1,7 @@
-"""The events and effects of `clusterkit.actors.supervision`: what happens to a supervisor, and what it does.
+"""The input events and output effects of `clusterkit.actors.supervision`.
 
-A child is identified by its key: its name, or a number if it has none. Each start of a child is a run with a number
-of its own, and events of earlier runs are ignored.
+A child is identified by its key: its name, or a number if it has none. Each start of a child is a numbered *run*,
+and events from earlier runs are ignored.
 """
 
 from dataclasses import dataclass, field
@@ -25,7 +25,7 @@ def _check_word(what: str, word: object, allowed: Any) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """How a supervisor restarts its children. Above ``intensity`` restarts in ``period`` seconds it ends.
+    """How a supervisor restarts its children. It exits after more than ``intensity`` restarts in ``period`` seconds.
 
     >>> Policy(strategy="one_for_many")
     Traceback (most recent call last):
@@ -48,7 +48,7 @@ class Policy:
 
 @dataclass(frozen=True, slots=True)
 class ChildSpec:
-    """A child: when it is restarted, and whether its end may end the supervisor."""
+    """When a child is restarted, and whether its exit may shut down the supervisor."""
 
     key: Key
     restart: Restart = "permanent"
@@ -69,7 +69,7 @@ class ChildSpec:
 
 @dataclass(frozen=True, slots=True)
 class Begun:
-    """The supervisor starts: start its first children."""
+    """The supervisor is starting and must start its initial children."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +82,7 @@ class ChildStarted:
 
 @dataclass(frozen=True, slots=True)
 class ChildEnded:
-    """A child has ended: by itself, because it was stopped, or because its start failed."""
+    """A child has exited: by itself, because it was stopped, or because its start failed."""
 
     key: Key
     run: int
@@ -91,7 +91,7 @@ class ChildEnded:
 
 @dataclass(frozen=True, slots=True)
 class RetryDue:
-    """A restart that failed is due again, after `TryAgain`."""
+    """It is time to retry a failed restart. Follows `TryAgain`."""
 
     key: Key
     run: int
@@ -159,7 +159,7 @@ class StopChild:
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """Notify monitors of the end of a run: its successor has the name, or there will be none."""
+    """Notify monitors that a run has exited. Its successor has the name by now, or there will be no successor."""
 
     key: Key
     run: int
@@ -176,7 +176,7 @@ class ReportRestart:
 
 @dataclass(frozen=True, slots=True)
 class TryAgain:
-    """Send `RetryDue` after the events that are queued now: a restart failed."""
+    """A restart failed: send `RetryDue` after the events that are queued now."""
 
     key: Key
     run: int
@@ -199,7 +199,7 @@ class FinishInit:
 
 @dataclass(frozen=True, slots=True)
 class EndSupervisor:
-    """End the supervisor with "shutdown": its children are stopped."""
+    """Exit the supervisor with "shutdown". Its children have stopped."""
 
     cause: Cause
 

@@ -1,8 +1,10 @@
-"""`Supervisor`: an actor that starts other actors and restarts them when they fail, after Erlang's supervisor.
+"""`Supervisor`: an actor that starts other actors and restarts them when they fail, modelled on Erlang's supervisor.
 
-Rules: a restarted child is a new object from its factory, with a new `Ref`; its name refers to the new one before
-anyone is notified of the end of the old one; a supervisor that gives up or is stopped ends with "shutdown"; no child
-outlives it.
+Rules:
+
+- A restarted child is a new object from its factory, with a new `Ref`.
+- The child's name refers to the new object before any monitor learns that the old one has exited.
+- A supervisor that gives up or is stopped exits with "shutdown". No child outlives it.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ class Supervisor(GenServer):
         app = await node.start(App(), name="app")
 
     The children are started in this order and stopped in reverse. ``node.start`` returns when all are running. If one
-    cannot be started, those before it are stopped, and ``node.start`` raises its error.
+    fails to start, the earlier children are stopped and ``node.start`` raises its error.
 
     A supervisor is a `GenServer` and may have handlers of its own. Its ``init`` runs before the children start, its
     ``terminate`` after they have stopped.
@@ -54,16 +56,16 @@ class Supervisor(GenServer):
     """
 
     intensity: int = 1
-    """The maximum number of restarts within `period`. At the next one the supervisor stops all children and ends."""
+    """The maximum number of restarts within `period`. One more makes the supervisor stop all children and exit."""
 
     period: float = 5.0
-    """The time in which restarts are counted, in seconds."""
+    """The length of the window in which restarts are counted, in seconds."""
 
     auto_shutdown: AutoShutdown = "never"
-    """When to stop all children and end: after any significant child has ended, after all of them have, or never."""
+    """When to stop all children and exit: after any significant child has exited, after all of them have, or never."""
 
     start_timeout: float = 60.0
-    """The time limit for the ``init`` of a child, in seconds. A supervisor among the children has it for each of its own."""
+    """The time limit for a child's ``init``, in seconds. A nested supervisor gets this much per child."""
 
     _clusterkit_supervising: SupervisorLoop | None = None
 
@@ -72,7 +74,7 @@ class Supervisor(GenServer):
         return ()
 
     async def _clusterkit_begin(self) -> None:
-        """Start the children. Raises the error of the one that failed, and `ConfigError` for an invalid list."""
+        """Start the children. Raises the error of a child that fails to start, or `ConfigError` for an invalid list."""
         process: Process = running(self)
         policy = Policy(self.strategy, self.intensity, self.period, self.auto_shutdown)
         timeout = check_timeout(self.start_timeout)
@@ -81,7 +83,7 @@ class Supervisor(GenServer):
             if inspect.iscoroutine(children):
                 children.close()
             raise ConfigError(
-                f"{type(self).__name__}.children returned {children!r}: it must return a list of Child, and not be async"
+                f"{type(self).__name__}.children returned {children!r}: it must return a list of Child and not be async"
             )
         self._clusterkit_supervising = SupervisorLoop(process, policy, list(children), timeout)
         await self._clusterkit_supervising.begin()
@@ -93,11 +95,11 @@ class Supervisor(GenServer):
 
     @call(concurrent=True)
     async def start_child(self, child: Child[A]) -> Ref[A]:
-        """Start another child, after all others, and supervise it like them.
+        """Start another child, add it to the end of the list, and supervise it.
 
-        Call this on the supervisor's node, in one of its handlers or through its `Ref`. Raises the error of the
-        child's start, and the child is not kept; `NameInUse` if the name is taken; `ServerDown` if the supervisor is
-        stopping. Children start one after the other: a child must not start another one in its ``init``.
+        Call this on the supervisor's node, in one of its handlers or through its `Ref`. If the child fails to start,
+        its error is raised and the child is not kept. Raises `NameInUse` if the name is taken, and `ServerDown` if the
+        supervisor is stopping. Children start one at a time, so a child must not start another child in its ``init``.
         """
         return await self._clusterkit_active().start(child)
 
@@ -127,7 +129,7 @@ class Supervisor(GenServer):
 
     @call(concurrent=True)
     async def which_children(self) -> tuple[ChildInfo, ...]:
-        """Return the children in the order in which they start, with their present states."""
+        """Return the children in start order, with their current states."""
         return self._clusterkit_active().list()
 
     def _clusterkit_active(self) -> SupervisorLoop:

@@ -1,10 +1,10 @@
 """Carries out the decisions of `clusterkit.actors.supervision`: starts, stops and restarts children.
 
-Everything happens in callbacks: when a child ends, when its ``init`` has run, when a timer fires. A supervisor that is
-handling a message therefore restarts its children without delay, and there is no task that could hang.
+Everything happens in callbacks: when a child exits, when its ``init`` has run, or when a timer fires. A supervisor that
+is handling a message therefore restarts its children without delay, and there is no task that could hang.
 
 Each step has a time limit: `Supervisor.start_timeout` for a start, `Child.shutdown` for a stop. After that the child is
-cancelled, and cancelled again. If it ignores that too, an error is logged and the supervisor goes on without it.
+cancelled, twice if necessary. If it still runs, an error is logged and the supervisor continues without it.
 """
 
 from __future__ import annotations
@@ -60,20 +60,20 @@ A = TypeVar("A", bound=GenServer)
 logger = logging.getLogger("clusterkit.actors")
 
 _Answered = tuple[Outcome, "Ref[Any] | None", BaseException | None]
-_PATIENCE = 5.0  # seconds in which a child must stop
-_KILLS = 2  # times that a child is cancelled
-_KILL_PATIENCE = 4.0  # seconds to end after that; its own tasks may take 3
+_STOP_TIMEOUT = 5.0  # seconds a child has to stop by default
+_KILLS = 2  # how many times a child is cancelled
+_KILL_TIMEOUT = 4.0  # seconds a child has to exit after it is cancelled; its own tasks may take 3
 
 
-class _Life:
+class _Run:
     """One run of one child."""
 
-    __slots__ = ("child", "error", "has_started", "is_over", "key", "process", "run", "timer")
+    __slots__ = ("child", "error", "has_started", "is_over", "key", "number", "process", "timer")
 
-    def __init__(self, child: Child[Any], key: Key, run: int) -> None:
+    def __init__(self, child: Child[Any], key: Key, number: int) -> None:
         self.child = child
         self.key = key
-        self.run = run
+        self.number = number
         self.process: Process | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.error: BaseException | None = None  # why it could not be started
@@ -97,9 +97,9 @@ class SupervisorLoop:
         self._keys = itertools.count(1)
         self._numbers = itertools.count(1)
         self._machine = Supervision(policy, [self._spec(child) for child in children])
-        self._lives: dict[Key, _Life] = {}  # the latest of each child
-        self._held: dict[int, Process] = {}  # ended, and not reported yet
-        self._failed: _Life | None = None  # the start that failed last
+        self._runs: dict[Key, _Run] = {}  # the latest run of each child
+        self._held: dict[int, Process] = {}  # runs that have exited but are not reported yet
+        self._failed: _Run | None = None  # the start that failed last
         self._crashed = ""  # the child that crashed last, and why
         self._stepper: Stepper[Event, Effect] = Stepper(
             self._machine, lambda effect: self._effects[type(effect)](effect)
@@ -117,36 +117,36 @@ class SupervisorLoop:
             FinishInit: self._finish_init,
             EndSupervisor: self._end,
         }
-        self._insistence: asyncio.TimerHandle | None = None
+        self._kill_timer: asyncio.TimerHandle | None = None
         assert process.task is not None
         process.task.add_done_callback(lambda _: self._abandon())
 
     def _spec(self, child: Child[Any]) -> ChildSpec:
         if not isinstance(child, Child):
-            raise ConfigError(f"{self.shown} got {child!r}: children are given as Child(factory, ...)")
+            raise ConfigError(f"{self.shown} got {child!r}: each child must be a Child(factory, ...)")
         return child.spec(child.name or next(self._keys))
 
     @property
     def shown(self) -> str:
-        """The name of the supervisor in messages to people."""
+        """The supervisor's name for logs and errors."""
         return self._process.mailbox.shown
 
     @property
     def is_over(self) -> bool:
-        """Whether the supervisor has ended. Children that are left are then being cancelled."""
+        """Whether the supervisor has exited. Any remaining children are then being cancelled."""
         return self._process.actor._clusterkit_process is not self._process  # noqa: SLF001 - the runtime's own mark
 
     # -- requests
 
     async def begin(self) -> None:
-        """Start the first children. Raises the error of the one that failed."""
-        self._happen(Begun())
+        """Start the initial children. Raises the error of a child that fails to start."""
+        self._step(Begun())
         if (error := await self._begun) is not None:
             raise error
 
     async def close(self) -> None:
         """Stop all children."""
-        self._happen(ShutdownRequested())
+        self._step(ShutdownRequested())
         await self._closed
 
     async def start(self, child: Child[A]) -> Ref[A]:
@@ -177,7 +177,7 @@ class SupervisorLoop:
         number = next(self._numbers)
         answered: asyncio.Future[_Answered] = self._loop.create_future()
         self._requests[number] = key, answered
-        self._happen(request(number))
+        self._step(request(number))
         outcome, ref, error = await answered
         if error is not None:
             raise error
@@ -192,7 +192,7 @@ class SupervisorLoop:
         if outcome == "not_found":
             raise NoSuchServer(f"supervisor {self.shown} has no {child}", target=str(key))
         if outcome in ("already_started", "already_present"):
-            raise NameInUse(f"supervisor {self.shown} has a {child} already")
+            raise NameInUse(f"supervisor {self.shown} already has a {child}")
         raise UsageError(f"{child} of supervisor {self.shown} is {outcome}: stop it first")
 
     def _find(self, which: str | Ref[Any]) -> Key:
@@ -203,8 +203,8 @@ class SupervisorLoop:
         if address.node is None:
             if isinstance(address.to, str):
                 return address.to
-            for key, life in self._lives.items():
-                if life.process is not None and life.process.mailbox.serial == address.to:
+            for key, run in self._runs.items():
+                if run.process is not None and run.process.mailbox.serial == address.to:
                     return key
         raise NoSuchServer(f"supervisor {self.shown} has no child {which!r}", target=str(address))
 
@@ -213,76 +213,76 @@ class SupervisorLoop:
         return tuple(self._info(key, state) for key, state in self._machine.states.items())
 
     def _info(self, key: Key, state: ChildState) -> ChildInfo:
-        spec, life = self._machine.spec(key), self._lives.get(key)
+        spec, run = self._machine.spec(key), self._runs.get(key)
         assert spec is not None
-        lives = state in (ChildState.STARTING, ChildState.RUNNING, ChildState.STOPPING)
-        ref = life.process.ref if lives and life is not None and life.process is not None else None
+        is_alive = state in (ChildState.STARTING, ChildState.RUNNING, ChildState.STOPPING)
+        ref = run.process.ref if is_alive and run is not None and run.process is not None else None
         return ChildInfo(spec.what.name, ref, state.name.lower(), spec.restart, spec.significant)
 
     # -- the machine
 
-    def _happen(self, event: Event) -> None:
+    def _step(self, event: Event) -> None:
         if not self.is_over:
             self._stepper.step(event)
 
     def _start(self, effect: StartChild) -> None:
         spec = self._machine.spec(effect.key)
         assert spec is not None
-        life = self._lives[effect.key] = _Life(spec.what, effect.key, effect.run)
+        run = self._runs[effect.key] = _Run(spec.what, effect.key, effect.run)
         try:
-            actor = life.child.factory()
+            actor = run.child.factory()
             if not isinstance(actor, GenServer):
-                raise UsageError(f"the factory of child {life.child.shown!r} made {actor!r}, which is not a GenServer")
+                raise UsageError(f"the factory of child {run.child.shown!r} returned {actor!r}, not a GenServer")
             host = cast("Host", self._process.node)
-            process = host.spawn(actor, life.child.name, parent=self._process, on_end=partial(self._ended, life))
-        except Exception as error:  # noqa: BLE001 - a start that failed, like any other
-            life.error, life.is_over = error, True
-            self._stepper.step(self._not_started(life))
+            process = host.spawn(actor, run.child.name, parent=self._process, on_end=partial(self._ended, run))
+        except Exception as error:  # noqa: BLE001 - handled like any other failed start
+            run.error, run.is_over = error, True
+            self._stepper.step(self._not_started(run))
             return
-        life.process = process
-        life.timer = self._loop.call_later(self._start_timeout, self._start_is_late, life)
-        process.started.add_done_callback(lambda _: self._init_is_over(life))
+        run.process = process
+        run.timer = self._loop.call_later(self._start_timeout, self._start_is_late, run)
+        process.started.add_done_callback(lambda _: self._init_is_over(run))
 
-    def _init_is_over(self, life: _Life) -> None:
-        """Handle that the ``init`` of a child has run. A failure is handled when its process ends."""
-        if life.has_started or life.error is not None or not _has_started(life):
+    def _init_is_over(self, run: _Run) -> None:
+        """Handle the completion of a child's ``init``. A failure is handled later, when its process exits."""
+        if run.has_started or run.error is not None or not _has_started(run):
             return  # too late: it is being cancelled
-        life.has_started = True
-        life.clear_timer()
-        self._happen(ChildStarted(life.key, life.run))
+        run.has_started = True
+        run.clear_timer()
+        self._step(ChildStarted(run.key, run.number))
 
-    def _not_started(self, life: _Life) -> ChildEnded:
-        assert life.error is not None
-        self._failed = life
-        logger.warning("supervisor %s: %s could not be started: %s", self.shown, life.child.shown, life.error)
-        return ChildEnded(life.key, life.run, reason_text(life.error))
+    def _not_started(self, run: _Run) -> ChildEnded:
+        assert run.error is not None
+        self._failed = run
+        logger.warning("supervisor %s: %s could not be started: %s", self.shown, run.child.shown, run.error)
+        return ChildEnded(run.key, run.number, reason_text(run.error))
 
-    def _ended(self, life: _Life, process: Process, reason: object) -> bool:
-        """Handle the end of a child before monitors are notified. Returns True if they must wait for `Release`."""
-        life.clear_timer()
-        if self.is_over or life.is_over:
+    def _ended(self, run: _Run, process: Process, reason: object) -> bool:
+        """Handle a child's exit before monitors are notified. Returns True if they must wait for `Release`."""
+        run.clear_timer()
+        if self.is_over or run.is_over:
             return False
-        life.is_over = True
-        self._held[life.run] = process
-        self._init_is_over(life)
+        run.is_over = True
+        self._held[run.number] = process
+        self._init_is_over(run)
         if isinstance(reason, BaseException):
-            self._crashed = f"; {life.child.shown} crashed last: {reason_text(reason)}"
-        if life.has_started:
-            self._happen(ChildEnded(life.key, life.run, reason_text(reason)))
+            self._crashed = f"; the last crash was in {run.child.shown}: {reason_text(reason)}"
+        if run.has_started:
+            self._step(ChildEnded(run.key, run.number, reason_text(reason)))
         else:
-            life.error = life.error or _why(process)
-            self._happen(self._not_started(life))
-        return life.run in self._held
+            run.error = run.error or _why(process)
+            self._step(self._not_started(run))
+        return run.number in self._held
 
     def _abandon(self) -> None:
-        """Release everything when the supervisor has ended, even by cancellation, so that no monitor waits forever."""
+        """Release everything once the supervisor has exited or was cancelled, so that no monitor waits forever."""
         for process in self._held.values():
             process.release()
         self._held.clear()
-        for life in self._lives.values():
-            life.clear_timer()
-        if self._insistence is not None:
-            self._insistence.cancel()
+        for run in self._runs.values():
+            run.clear_timer()
+        if self._kill_timer is not None:
+            self._kill_timer.cancel()
         for _, answered in self._requests.values():
             if not answered.done():
                 answered.set_result(("closing", None, None))
@@ -290,66 +290,66 @@ class SupervisorLoop:
 
     def _release(self, effect: Release) -> None:
         if (process := self._held.pop(effect.run, None)) is not None:
-            latest = self._lives.get(effect.key)
-            process.release(restarted=latest is not None and latest.run != effect.run)
+            latest = self._runs.get(effect.key)
+            process.release(restarted=latest is not None and latest.number != effect.run)
         self._forget(effect.key)
 
     def _forget(self, key: Key) -> None:
         if self._machine.spec(key) is None:
-            self._lives.pop(key, None)
+            self._runs.pop(key, None)
 
     # -- time limits
 
-    def _start_is_late(self, life: _Life) -> None:
-        nested = _nested(life.process)
+    def _start_is_late(self, run: _Run) -> None:
+        nested = _nested(run.process)
         if nested is not None and nested.is_starting:
-            life.timer = self._loop.call_later(self._start_timeout, self._start_is_late, life)
+            run.timer = self._loop.call_later(self._start_timeout, self._start_is_late, run)
             return
-        life.error = TimeoutError(f"init of {life.child.shown} took longer than {self._start_timeout:g} s")
-        self._kill(life)
+        run.error = TimeoutError(f"init of {run.child.shown} took longer than {self._start_timeout:g} s")
+        self._kill(run)
 
     @property
     def is_starting(self) -> bool:
-        """Whether the first children are starting. Each has a time limit of its own."""
-        return not self._begun.done() and bool(self._lives)
+        """Whether the initial children are starting. Each has its own time limit."""
+        return not self._begun.done() and bool(self._runs)
 
     def _stop(self, effect: StopChild) -> None:
-        life = self._lives[effect.key]
-        assert life.process is not None
-        if life.is_over:
-            return  # it has ended already: that event is queued
-        life.clear_timer()
-        patience = _patience(life)
-        if not patience:
-            self._kill(life)
+        run = self._runs[effect.key]
+        assert run.process is not None
+        if run.is_over:
+            return  # it has already exited, and that event is queued
+        run.clear_timer()
+        timeout = _stop_timeout(run)
+        if not timeout:
+            self._kill(run)
             return
-        life.process.stop(SHUTDOWN, drain=_nested(life.process) is None)
-        life.timer = self._loop.call_later(patience, self._kill, life)
+        run.process.stop(SHUTDOWN, drain=_nested(run.process) is None)
+        run.timer = self._loop.call_later(timeout, self._kill, run)
 
     @property
-    def patience(self) -> float:
-        """The maximum time in which the supervisor stops, in seconds."""
-        return _PATIENCE + sum(
-            _patience(life) + _KILLS * _KILL_PATIENCE for life in self._lives.values() if not life.is_over
+    def stop_timeout(self) -> float:
+        """The longest time that the supervisor may take to stop, in seconds."""
+        return _STOP_TIMEOUT + sum(
+            _stop_timeout(run) + _KILLS * _KILL_TIMEOUT for run in self._runs.values() if not run.is_over
         )
 
-    def _kill(self, life: _Life, times: int = 0) -> None:
-        assert life.process is not None
+    def _kill(self, run: _Run, times: int = 0) -> None:
+        assert run.process is not None
         if times < _KILLS:
-            life.process.kill()
-            life.timer = self._loop.call_later(_KILL_PATIENCE, self._kill, life, times + 1)
+            run.process.kill()
+            run.timer = self._loop.call_later(_KILL_TIMEOUT, self._kill, run, times + 1)
             return
-        logger.error("supervisor %s: %s does not end: it swallows its cancellation", self.shown, life.child.shown)
-        life.is_over = True
-        self._happen(self._not_started(life) if life.error else ChildEnded(life.key, life.run, KILLED))
+        logger.error("supervisor %s: %s does not stop because it ignores cancellation", self.shown, run.child.shown)
+        run.is_over = True
+        self._step(self._not_started(run) if run.error else ChildEnded(run.key, run.number, KILLED))
 
     def _try_again(self, effect: TryAgain) -> None:
-        self._loop.call_soon(self._happen, RetryDue(effect.key, effect.run))
+        self._loop.call_soon(self._step, RetryDue(effect.key, effect.run))
 
     # -- reports and answers
 
     def _report(self, effect: ReportRestart) -> None:
-        shown = self._lives[effect.key].child.shown
+        shown = self._runs[effect.key].child.shown
         kernel = self._process.kernel
         kernel.counters["restarts"] += 1
         logger.warning(
@@ -366,8 +366,8 @@ class SupervisorLoop:
 
     def _answer(self, effect: Answer) -> None:
         key, answered = self._requests.pop(effect.request)
-        life = self._lives.get(key)
-        ref = life.process.ref if life is not None and life.process is not None else None
+        run = self._runs.get(key)
+        ref = run.process.ref if run is not None and run.process is not None else None
         error = self._failed.error if effect.outcome == "failed" and self._failed is not None else None
         self._forget(key)
         if not answered.done():
@@ -392,8 +392,8 @@ class SupervisorLoop:
             logger.error("supervisor %s gives up: %s%s", self.shown, why, advice(self._process))
             self._process.fault = f"it gave up after {why}"
         self._process.stop(SHUTDOWN, drain=False)
-        # a handler of the supervisor's own may keep it from ending
-        self._insistence = self._loop.call_later(_PATIENCE, self._process.kill)
+        # one of the supervisor's own handlers may keep it from stopping
+        self._kill_timer = self._loop.call_later(_STOP_TIMEOUT, self._process.kill)
 
 
 def _nested(process: Process | None) -> SupervisorLoop | None:
@@ -402,20 +402,20 @@ def _nested(process: Process | None) -> SupervisorLoop | None:
     return found if isinstance(found, SupervisorLoop) and found._process is process else None  # noqa: SLF001 - its own class
 
 
-def _has_started(life: _Life) -> bool:
-    started = life.process.started if life.process is not None else None
+def _has_started(run: _Run) -> bool:
+    started = run.process.started if run.process is not None else None
     return started is not None and started.done() and started.exception() is None
 
 
-def _patience(life: _Life) -> float:
+def _stop_timeout(run: _Run) -> float:
     """Return the seconds in which a child must stop."""
-    if life.child.shutdown is not None:
-        return life.child.shutdown
-    nested = _nested(life.process)
-    return _PATIENCE if nested is None else nested.patience
+    if run.child.shutdown is not None:
+        return run.child.shutdown
+    nested = _nested(run.process)
+    return _STOP_TIMEOUT if nested is None else nested.stop_timeout
 
 
 def _why(process: Process) -> BaseException:
     """Return the error of a start that failed."""
     error = process.started.exception() if process.started.done() else None
-    return error or RuntimeError("it was cancelled before it began")
+    return error or RuntimeError("the child was cancelled before it started")

@@ -1,4 +1,4 @@
-"""The actors of one node: started, found by name or reference, suspended and stopped."""
+"""Starts, finds, suspends and stops the actors of one node."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -34,14 +34,14 @@ class ActorTable:
         self._tasks = tasks
         self._mailboxes: dict[str, dict[int, Inbox]] = {}  # by the name of the class, and by serial number
         self._on_ended = self._ended  # one bound method for all processes
-        self._handled = 0  # messages, by actors that have ended
+        self._handled = 0  # messages handled by actors that have exited
 
     def __len__(self) -> int:
         return len(self.processes)
 
     @property
     def handled(self) -> int:
-        """How many messages the actors have handled, those that have ended included."""
+        """The number of messages handled so far, including by actors that have exited."""
         return self._handled + sum(process.handled for process in self.processes.values())
 
     @property
@@ -51,13 +51,13 @@ class ActorTable:
 
     @cached_property
     def failed(self) -> asyncio.Future[str]:
-        """Done when an actor has failed that is linked to the node; the result says which and why."""
+        """Completes when an actor linked to the node fails. The result names the actor and the reason."""
         return self._node.kernel.loop.create_future()
 
     # -- starting
 
     async def start(self, actor: A, name: str | None, *, link: bool) -> Ref[A]:
-        """Start an actor of the program, as `Node.start` says."""
+        """Start one of the program's actors. See `Node.start`."""
         kernel = self._node.kernel
         if kernel.closed:
             raise UsageError(f"node {kernel.id.name} is closed: no actor can be started")
@@ -81,7 +81,7 @@ class ActorTable:
 
     def _linked_ended(self, process: Process, reason: str) -> None:
         if reason != NORMAL and not self._node.kernel.links.leaving and not self.failed.done():
-            self.failed.set_result(f"{process.mailbox.shown} ended: {process.fault or reason}")
+            self.failed.set_result(f"{process.mailbox.shown} exited: {process.fault or reason}")
 
     def spawn(
         self,
@@ -91,7 +91,7 @@ class ActorTable:
         on_end: Callable[[Process, object], bool] | None,
         make: Callable[..., Process],
     ) -> Process:
-        """Start an actor, as `Host.spawn` says."""
+        """Start an actor. See `Host.spawn`."""
         node = self._node
         process = make(
             actor, node.kernel, node, name, tasks=self._tasks, ended=self._on_ended, parent=parent, on_end=on_end
@@ -102,7 +102,7 @@ class ActorTable:
         return process
 
     async def started(self, process: Process) -> Ref[Any]:
-        """Wait until the ``init`` of an actor has run, and raise what that raised. If cancelled, kill the actor."""
+        """Wait for an actor's ``init`` and raise its error, if any. If this is cancelled, kill the actor."""
         try:
             with self._waiting_for(process):
                 await process.started
@@ -113,7 +113,7 @@ class ActorTable:
 
     @contextmanager
     def _waiting_for(self, process: Process) -> Iterator[None]:
-        """Tell the deadlock detector that the running handler waits for an actor to start or to end."""
+        """Record in the deadlock detector that the running handler waits for an actor to start or exit."""
         deadlocks, turns = self._node.kernel.deadlocks, (inherited(inf)[1] or ())[-1:]
         for turn in turns:
             deadlocks.note_wait(turn, process.mailbox, inf)
@@ -134,16 +134,16 @@ class ActorTable:
     # -- finding
 
     def get(self, to: str | int) -> Process | None:
-        """Return the actor that has a name or a serial number."""
+        """Return the actor with this name or serial number, or None."""
         mailbox = self._node.kernel.find(to)
         return self.processes.get(mailbox.serial) if mailbox is not None else None
 
     def find(self, ref: Ref[Any] | str) -> Process:
-        """Return the actor of this node that a reference or name means. Raises `NoSuchServer`, `UsageError`."""
+        """Return the local actor with this reference or name. Raises `NoSuchServer` or `UsageError`."""
         kernel = self._node.kernel
         kernel.check_loop()
         if not isinstance(ref, str) and check_ref(ref).address_for(kernel).node is not None:
-            raise UsageError(f"{ref!r} runs on {ref.node.name}: do it there")
+            raise UsageError(f"{ref!r} runs on {ref.node.name}: this operation works only on the actor's own node")
         to = ref if isinstance(ref, str) else ref.address.to
         process = self.get(to)
         if process is None:
@@ -155,7 +155,7 @@ class ActorTable:
         return [inspect_process(process, now()) for _, process in sorted(self.processes.items())]
 
     def inspect_classes(self) -> dict[str, ClassInfo]:
-        """Sum up the running actors by the name of their class. O(actors), but 10,000 take only milliseconds."""
+        """Summarize the running actors by class name. O(actors), but 10,000 take only milliseconds."""
         return {name: inspect_mailboxes(own.values()) for name, own in self._mailboxes.items()}
 
     def find_handler(self, task: asyncio.Task[Any]) -> tuple[str, str] | None:
@@ -164,7 +164,7 @@ class ActorTable:
 
     @asynccontextmanager
     async def monitor(self, ref: Ref[Any]) -> AsyncIterator[Awaitable[Down]]:
-        """Wait for the end of an actor on any node, as `Node.monitor` says."""
+        """Wait for an actor on any node to exit. See `Node.monitor`."""
         kernel = self._node.kernel
         kernel.check_loop()
         down: asyncio.Future[Down] = kernel.loop.create_future()
@@ -182,7 +182,7 @@ class ActorTable:
     # -- suspending and stopping
 
     async def hold(self, ref: Ref[Any] | str, timeout: float, *, held: bool) -> None:
-        """Suspend or resume an actor. Raises `TimeoutError` when its handler runs on for ``timeout`` seconds."""
+        """Suspend or resume an actor. Raises `TimeoutError` if its handler still runs after ``timeout`` seconds."""
         process = self.find(ref)
         done = process.hold(held=held)
         if not process.is_current:
@@ -192,13 +192,13 @@ class ActorTable:
                 raise TimeoutError(f"{process.mailbox.shown} is busy with {process.handling!r}")
 
     async def stop(self, ref: Ref[Any] | str, reason: object, *, timeout: float, drain: bool) -> None:
-        """Stop an actor; past ``timeout`` seconds cancel it."""
+        """Stop an actor, and cancel it if that takes more than ``timeout`` seconds."""
         process = self.find(ref)
         process.stop(reason, drain=drain)
-        if not process.is_current:  # an actor that stops itself ends after the handler that asked for it
+        if not process.is_current:  # an actor that stops itself exits after the current handler
             with self._waiting_for(process):
                 await end_in_time(process, timeout)
 
     async def stop_all(self, deadline: float, *, drain: bool) -> None:
-        """Stop all actors, those started last first."""
+        """Stop all actors, in the reverse of their start order."""
         await stop_all(self.processes.values(), deadline, drain=drain)

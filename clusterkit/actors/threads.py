@@ -1,10 +1,10 @@
 """Handlers that run in threads: ``@call(thread=True)`` on a plain function that blocks.
 
-The actor handles no other message in the meantime. For callers and subclasses the handler is an ``async def``. The
-threads are not those of asyncio, nor those that resolve names and write files.
+The actor handles no other message in the meantime. To callers and subclasses the handler looks like an ``async def``.
+The thread pool is separate from asyncio's and from the pools that resolve names and write files.
 
-A thread cannot be cancelled. If an actor is cancelled while a handler runs in a thread, the actor ends, the thread
-runs on, and its result is dropped. From then on `on_loop` raises `asyncio.CancelledError` in that thread.
+A thread cannot be cancelled. If an actor is cancelled while a handler runs in a thread, the actor exits, the thread
+keeps running, and its result is dropped. From then on `on_loop` raises `asyncio.CancelledError` in that thread.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 logger = logging.getLogger("clusterkit.actors")
 
-_MOST = 64  # threads per event loop; more handlers wait
+_MAX_THREADS = 64  # threads per event loop; more handlers wait
 _CHECK = 1.0  # seconds between checks whether the loop was closed
 _threads: WeakKeyDictionary[asyncio.AbstractEventLoop, Threads] = WeakKeyDictionary()
 
@@ -45,10 +45,10 @@ def threaded(function: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S
 
 
 async def _run(work: Callable[[], T], shown: str) -> T:
-    """Run ``work`` in a thread. Meanwhile run here what it passes to `on_loop`."""
+    """Run ``work`` in a thread, and meanwhile serve its `on_loop` requests in this task."""
     loop = asyncio.get_running_loop()
     if (threads := _threads.get(loop)) is None:
-        threads = _threads[loop] = Threads(_MOST, "clusterkit/handler")
+        threads = _threads[loop] = Threads(_MAX_THREADS, "clusterkit/handler")
     bridge, tasks = _Bridge(loop), Tasks("handler", logged=False)
     inside = functools.partial(copy_context().run, bridge.cross, work)
     thread = tasks.spawn(threads.run(inside), shown)
@@ -116,7 +116,7 @@ class _Bridge:
             self.asked.set_result((work, answer))
 
     async def serve(self) -> None:
-        """Run what the thread asked for, as part of the handler."""
+        """Run the thread's request as part of the handler."""
         work, answer = self.asked.result()
         self.asked = self._loop.create_future()
         try:
@@ -138,7 +138,7 @@ class _Bridge:
 def _refuse(work: Any, answer: _Answer) -> None:
     if asyncio.iscoroutine(work):
         work.close()
-    answer.set_exception(asyncio.CancelledError("the actor of this thread has ended"))
+    answer.set_exception(asyncio.CancelledError("the actor of this thread has stopped"))
 
 
 @overload

@@ -1,4 +1,4 @@
-"""The timers of one actor: `GenServer.send_after` and `GenServer.every`. They end with the actor."""
+"""The timers of `GenServer.send_after` and `GenServer.every`. They are cancelled when the actor stops."""
 
 import asyncio
 from collections.abc import Callable
@@ -51,7 +51,7 @@ class Timer:
         return self.is_live
 
     def cancel(self) -> bool:
-        """Cancel the timer. Returns False if its message was handled, or it was cancelled before."""
+        """Cancel the timer. Returns False if its message was already handled or it was already cancelled."""
         if self._handle is not None:
             self._handle.cancel()
         return self._timers.live.pop(self, False) is None

@@ -16,24 +16,24 @@ from clusterkit.kernel.monitors import NOCONNECTION, Monitor
 
 logger = logging.getLogger("clusterkit.actors")
 
-_MOST_ENDED = 1_024  # linked processes whose end is remembered, so that none is reported twice
-_MOST_EVENTS = 1_024  # member events in one mailbox
+_MAX_ENDED = 1_024  # how many exits of linked processes are remembered, so that none is reported twice
+_MAX_EVENTS = 1_024  # member events in one mailbox
 
 
 class ActorMonitors:
-    """The monitors and links of one actor. They end with it."""
+    """The monitors and links of one actor. They are removed when it exits."""
 
     def __init__(self, process: Life) -> None:
         self._process = process
         self._watching = process.kernel.monitors
         self._monitors: dict[Monitor, None] = {}
         self._links: dict[Ref[Any], Monitor] = {}
-        self._ended_links: OrderedDict[Address, None] = OrderedDict()  # linked processes that ended
-        self._undo: list[Callable[[], None]] = []  # of monitor_nodes
-        self._queued_events = self._missed_events = 0  # member events in the mailbox, and events that were left out
+        self._ended_links: OrderedDict[Address, None] = OrderedDict()  # linked processes that have exited
+        self._undo: list[Callable[[], None]] = []  # functions that unsubscribe `monitor_nodes`
+        self._queued_events = self._missed_events = 0  # member events in the mailbox, and dropped events
 
     def monitor(self, ref: Ref[Any]) -> Monitor:
-        """Monitor a process: its end arrives as `Down`."""
+        """Monitor a process. Its exit arrives as a `Down`."""
 
         def ended(reason: str) -> None:
             self._process.signal(Down(ref, reason, monitor), lambda: self._monitors.pop(monitor, False) is None)
@@ -71,7 +71,7 @@ class ActorMonitors:
             self._watching.unlink(self._process.mailbox, address)
 
     def exited(self, address: Address, reason: str) -> None:
-        """Take note that a process which had linked to this one ended."""
+        """Handle the exit of a process that had linked to this one."""
         ref: Ref[Any] = Ref(self._process.kernel, GenServer, address)
         self._ended(ref, ref, address, reason)
 
@@ -80,21 +80,21 @@ class ActorMonitors:
         self._links.pop(key, None)
         if ended is not None:
             if ended in self._ended_links:
-                return  # both had linked to each other: report one end
+                return  # each had linked to the other; report the exit only once
             self._ended_links[ended] = None
-            if reason == NOCONNECTION:  # both links report it at once; later there may be a new link
+            if reason == NOCONNECTION:  # both links report this in the same iteration; a later link may report it again
                 process.kernel.loop.call_soon(self._ended_links.pop, ended, None)
-            elif len(self._ended_links) > _MOST_ENDED:
+            elif len(self._ended_links) > _MAX_ENDED:
                 self._ended_links.popitem(last=False)
         if process.actor.trap_exit:
             process.signal(Exit(ref, reason))
         elif reason != NORMAL:
             is_fault = reason != SHUTDOWN
             if is_fault or not process.kernel.links.leaving:  # a closing node stops all its actors
-                text = "actor %s stops: %r, linked to it, ended: %s%s"
+                text = "actor %s is stopping because the linked actor %r exited: %s%s"
                 logger.warning(text, process.mailbox.shown, ref, reason, advice(process) if is_fault else "")
             if is_fault:
-                process.fault = f"it was linked to {ref!r}, which ended: {reason}"
+                process.fault = f"it was linked to {ref!r}, which exited: {reason}"
             process.stop(reason, drain=False)
 
     def monitor_nodes(self) -> None:
@@ -104,7 +104,7 @@ class ActorMonitors:
             self._undo = [on(MemberUp, self._member_event), on(MemberDown, self._member_event)]
 
     def _member_event(self, event: MemberUp | MemberDown | Lagged) -> None:
-        if self._queued_events >= _MOST_EVENTS:
+        if self._queued_events >= _MAX_EVENTS:
             self._missed_events += 1
             return
         self._queued_events += 1

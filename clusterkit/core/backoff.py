@@ -13,7 +13,7 @@ class Backoff:
     """The delays between tries of one operation, in seconds.
 
     >>> from random import Random
-    >>> backoff = Backoff(first=0.1, most=5.0, rng=Random(1))
+    >>> backoff = Backoff(first=0.1, limit=5.0, rng=Random(1))
     >>> all(0 <= backoff.next() <= 0.1 * 2**tried for tried in range(5))
     True
     >>> backoff.reset()
@@ -21,16 +21,16 @@ class Backoff:
     True
     """
 
-    def __init__(self, first: float, most: float, rng: Rng) -> None:
-        self._first = min(first, most)
-        self._most = most
+    def __init__(self, first: float, limit: float, rng: Rng) -> None:
+        self._first = min(first, limit)
+        self._limit = limit
         self._rng = rng
         self._cap = self._first
 
     def next(self) -> float:
         """Draw the delay before the next try and double the cap of the one after."""
         delay = self._rng.uniform(0.0, self._cap)
-        self._cap = min(self._most, self._cap * 2)
+        self._cap = min(self._limit, self._cap * 2)
         return delay
 
     def reset(self) -> None:

@@ -1,4 +1,4 @@
-"""Read the addresses of an etcd. They may contain a password, so no error repeats one as it was given."""
+"""Parses etcd addresses. They may contain a password, so errors never quote one verbatim."""
 
 import re
 from typing import NamedTuple
@@ -15,7 +15,7 @@ _URL = re.compile(
 
 
 class EtcdUrls(NamedTuple):
-    """The endpoints of an etcd without credentials, and the user and password that the addresses contained."""
+    """The etcd endpoints without credentials, and the user and password that the addresses contained."""
 
     endpoints: tuple[str, ...]
     user: str = ""
@@ -41,7 +41,7 @@ def parse_etcd_urls(given: object) -> EtcdUrls:
                 user, _, password = found["login"].partition(":")
                 logins.add((unquote(user), unquote(password)))
     if len(logins) > 1:
-        raise ConfigError("the addresses in etcd have different users or passwords: all endpoints take the same")
+        raise ConfigError("the addresses in etcd have different users or passwords: all endpoints must use the same")
     return EtcdUrls(tuple(dict.fromkeys(endpoints)), *next(iter(logins), ()))
 
 

@@ -1,7 +1,8 @@
 """Queues between a source of events and one reader, which may be slow.
 
-An `EventQueue` has a bound. What it does there is its own choice, but the reader always learns from a `Lagged` that
-events are missing. `LatestEvents` drops the oldest event; `clusterkit.registry.offers.Backlog` merges events.
+An `EventQueue` is bounded. Each implementation decides what to do when it is full, but the reader always gets a
+`Lagged` when events are missing. `LatestEvents` drops the oldest event; `clusterkit.registry.offers.Backlog` merges
+events.
 """
 
 from collections import deque
@@ -15,7 +16,7 @@ E = TypeVar("E")
 
 @dataclass(frozen=True, slots=True)
 class Lagged:
-    """A reader was too slow: ``missed`` events are lost to it."""
+    """A reader was too slow and missed ``missed`` events."""
 
     missed: int
 
@@ -30,15 +31,15 @@ class EventQueue(Protocol[E]):
         """Remove and return the next event; None when the queue is empty."""
 
 
-def check_bound(most: int) -> int:
+def check_bound(limit: int) -> int:
     """Return the maximum number of unread events; raises `ConfigError` unless it is an int of at least 1."""
-    if type(most) is not int or most < 1:
-        raise ConfigError(f"most is {most!r}: it must be a whole number from 1")
-    return most
+    if type(limit) is not int or limit < 1:
+        raise ConfigError(f"limit is {limit!r}: it must be an int of at least 1")
+    return limit
 
 
 class LatestEvents(Generic[E]):
-    """A queue of at most ``most`` events that drops the oldest one when it is full.
+    """A queue of at most ``limit`` events that drops the oldest one when it is full.
 
     >>> queue = LatestEvents(2)
     >>> for event in "abc":
@@ -47,8 +48,8 @@ class LatestEvents(Generic[E]):
     (Lagged(missed=1), 'b', 'c', None)
     """
 
-    def __init__(self, most: int) -> None:
-        self._events: deque[E] = deque(maxlen=check_bound(most))
+    def __init__(self, limit: int) -> None:
+        self._events: deque[E] = deque(maxlen=check_bound(limit))
         self._missed = 0
 
     def put(self, event: E) -> None:

@@ -1,8 +1,8 @@
-"""Read, change and print exceptions of any class safely.
+"""Reads, changes and prints exceptions of any class safely.
 
-A class of exceptions may refuse attributes and notes, raise in ``__str__``, or run code for each attribute. `state_of`,
-`set_state`, `add_note` and `set_cause` run none of that code: they use the slots of `BaseException` and the instance's
-dictionary. `text_of`, `trace_of` and `printable` must run it, and catch whatever it raises.
+An exception class may reject attributes and notes, raise in ``__str__``, or run code on every attribute access.
+`state_of`, `set_state`, `add_note` and `set_cause` run none of that code: they use the slots of `BaseException` and
+the instance dictionary. `text_of`, `trace_of` and `printable` must run it, and catch whatever it raises.
 """
 
 import traceback
@@ -22,7 +22,7 @@ _BASE = _own(BaseException)
 
 
 def is_own_name(name: object) -> bool:
-    """Return whether an attribute belongs to the class of an exception, and not to all exceptions."""
+    """Return whether an attribute is specific to an exception's class, as opposed to common to all exceptions."""
     return type(name) is str and not name.startswith("__") and name not in _BASE
 
 
@@ -36,7 +36,7 @@ def state_of(error: BaseException) -> dict[str, Any]:
     for name, slot in _slots_of(type(error)).items():
         with suppress(Exception):  # a slot that was never set
             value = slot.__get__(error)
-            if value is not None or slot.__objclass__.__module__ != "builtins":  # whose slots begin as None
+            if value is not None or slot.__objclass__.__module__ != "builtins":  # builtin slots start as None
                 state[name] = value
     return state | {name: value for name, value in dict_of(error).items() if is_own_name(name)}
 
@@ -58,12 +58,12 @@ def set_state(error: BaseException, name: str, value: Any) -> None:
 
 
 def _slots_of(kind: type) -> dict[str, _Slot]:
-    """Return the slots of a class; computed ones only of builtin classes, where they have no side effects."""
+    """Return the slots of a class. Computed attributes count only in builtin classes, where they are harmless."""
     slots: dict[str, _Slot] = {}
     for cls in reversed(type.__dict__["__mro__"].__get__(kind)):
         own = _own(cls)
         kinds = _Slot if own.get("__module__", "builtins") == "builtins" else MemberDescriptorType
-        slots |= {name: each for name, each in own.items() if isinstance(each, kinds) and is_own_name(name)}
+        slots |= {name: slot for name, slot in own.items() if isinstance(slot, kinds) and is_own_name(name)}
     return slots
 
 
@@ -79,18 +79,18 @@ def set_args(error: BaseException, args: tuple[Any, ...]) -> None:
 
 
 def set_cause(error: BaseException, cause: BaseException | None) -> None:
-    """Set what an exception was raised from."""
+    """Set an exception's ``__cause__``."""
     _BASE["__cause__"].__set__(error, cause)
 
 
 def notes_of(error: BaseException) -> list[str]:
     """Return the notes of an exception that are strings."""
     notes = dict_of(error).get(_NOTES)
-    return [each for each in notes if type(each) is str] if type(notes) is list else []
+    return [note for note in notes if type(note) is str] if type(notes) is list else []
 
 
 def add_note(error: BaseException, note: str) -> None:
-    """Add a note to an exception, also to one that refuses it."""
+    """Add a note to an exception, even if its class rejects notes."""
     dict_of(error)[_NOTES] = [*notes_of(error), note]
 
 

@@ -1,7 +1,7 @@
-"""The identity of a node: its name, its address, its incarnation.
+"""The identity of a node: its name, address and incarnation.
 
-The name is unique in the ring. Other nodes dial the address. The incarnation (the *boot* of docs/wire.md) differs for
-each run of the process: a restarted node is another node with the same name.
+The name is unique in the ring, and other nodes dial the address. The incarnation (the *boot* field in docs/wire.md) is
+different for each run of the process, so a restarted node counts as a new node with the same name.
 """
 
 import re
@@ -14,11 +14,11 @@ from clusterkit.errors import AddressError, ConfigError
 NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _EPOCH_MS = 1_577_836_800_000  # 2020-01-01 UTC: 42 bits of milliseconds last until 2159
 _CHANCE_BITS = 22
-_AUTOMATIC = 0x3FFFF0  # the random bits of the fence of an automatic removal
+_AUTOMATIC = 0x3FFFF0  # the low bits that mark the fence of an automatic removal
 
 
 def check_name(name: str, what: str = "node name") -> str:
-    """Return ``name``, or raise `ConfigError` that says what is wrong with it."""
+    """Return ``name`` if it is valid. Otherwise raise a `ConfigError` that says what is wrong with it."""
     if not isinstance(name, str):
         raise ConfigError(f"{what} must be a str, not {type(name).__name__}: {name!r}")
     if NAME.fullmatch(name):
@@ -34,8 +34,8 @@ def check_name(name: str, what: str = "node name") -> str:
 def draw_incarnation(wall_ms: int, chance: int, after: int = 0) -> int:
     """Draw the incarnation of a new run: time in the high 42 bits, random bits in the low 22.
 
-    ``wall_ms`` is Unix time in milliseconds, ``chance`` a random number for the low bits. The result exceeds ``after``,
-    a known earlier incarnation, whatever the clock says.
+    ``wall_ms`` is the Unix time in milliseconds, and ``chance`` is a random number for the low bits. Whatever the
+    clock says, the result is greater than ``after``, a known earlier incarnation.
 
     >>> draw_incarnation(1_577_836_800_005, 7) == (5 << 22) | 7
     True
@@ -44,14 +44,14 @@ def draw_incarnation(wall_ms: int, chance: int, after: int = 0) -> int:
     """
     high = max(wall_ms - _EPOCH_MS, (after >> _CHANCE_BITS) + 1, 1)
     if high >> 42:
-        raise ConfigError("no incarnation is greater than the one known: its name cannot be used any more")
+        raise ConfigError("the known incarnation of this node name is the largest possible: use another name")
     return (high << _CHANCE_BITS) | (chance & ((1 << _CHANCE_BITS) - 1))
 
 
 def automatic_fence(incarnation: int) -> int:
-    """Return the fence that removes a run and says that no operator asked for it.
+    """Return the fence that removes an incarnation, marked as automatic rather than requested by an operator.
 
-    The random bits of a fence carry no other meaning, so members of every release pass this mark on.
+    The mark is in the random bits, which mean nothing else in a fence, so members of every release pass it on.
 
     >>> is_automatic_fence(automatic_fence((5 << 22) | 7)), is_automatic_fence((5 << 22) | 7)
     (True, False)
@@ -65,7 +65,7 @@ def is_automatic_fence(fence: int) -> bool:
 
 
 def is_same_start(one: int, other: int) -> bool:
-    """Return whether two incarnations differ only in their random bits; those of two runs differ in time.
+    """Return whether two incarnations differ only in their random bits. Separate runs also differ in time.
 
     >>> is_same_start((5 << 22) | 7, (5 << 22) | 8), is_same_start(5 << 22, 6 << 22)
     (True, False)
@@ -105,7 +105,7 @@ def parse_host_port(text: str, *, whole: str | None = None) -> tuple[str, int]:
 
 
 def _check_single(text: str, shown: str) -> None:
-    """Refuse a URL and a list of addresses, each with a message of its own."""
+    """Reject a URL or a list of addresses with a specific message."""
     if re.search(r"\S\s*[,;]\s*\S|:\d+\s+\S", text):
         raise AddressError(f"address {shown!r}: this is a list of addresses; give each one separately")
     if "://" in text:
@@ -131,7 +131,7 @@ def _check_host(host: str, shown: str) -> None:
 
 
 def is_wildcard(host: str) -> bool:
-    """Return whether a host means every address of a machine: a socket can listen on it, but nobody can dial it.
+    """Return whether a host means every address of a machine. A socket can listen on it, but it cannot be dialled.
 
     >>> [is_wildcard(host) for host in ("0.0.0.0", "::", "127.0.0.1", "::1", "foo.example")]
     [True, True, False, False, False]
@@ -148,9 +148,9 @@ def format_host_port(host: str, port: int) -> str:
 
 @dataclass(frozen=True, slots=True, order=True)
 class NodeId:
-    """One run of one node: its name, its address, its incarnation (0 = not known).
+    """One run of one node: its name, address and incarnation (0 if unknown).
 
-    Two are equal if all four fields are equal. A hash ring and a ring of members tell nodes apart by ``name`` alone.
+    Two ids are equal if all four fields are equal. The hash ring and the ring of members identify nodes by ``name``.
 
     >>> node = NodeId.parse("foo@127.0.0.1:7022")
     >>> node.name, node.host, node.port, node.incarnation
@@ -166,7 +166,7 @@ class NodeId:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read ``name@host:port``; raise `AddressError` that says what is wrong."""
+        """Parse ``name@host:port``. Raises an `AddressError` that says what is wrong."""
         if not isinstance(text, str):
             raise AddressError(f"an address is a str like 'name@host:port', not {type(text).__name__}: {text!r}")
         _check_single(text, text)
@@ -185,7 +185,7 @@ class NodeId:
         return format_host_port(self.host, self.port)
 
     def with_incarnation(self, incarnation: int) -> Self:
-        """Return the same node in another run."""
+        """Return the same node with another incarnation."""
         return replace(self, incarnation=incarnation)
 
     def __str__(self) -> str:
@@ -193,9 +193,9 @@ class NodeId:
 
 
 def check_dialable(node: NodeId) -> None:
-    """Raise `AddressError` if a node cannot be dialled, because its address only says where to listen."""
+    """Raise `AddressError` if a node's host is a wildcard, which other nodes cannot dial."""
     if is_wildcard(node.host):
         raise AddressError(
-            f"address {str(node)!r}: other nodes cannot dial {node.host}. Give an address of this machine "
-            f"that they can dial, and where to listen apart from it: listen={node.address!r}"
+            f"address {str(node)!r}: other nodes cannot dial {node.host}. Use an address of this machine "
+            f"that they can dial, and set the listening address separately: listen={node.address!r}"
         )

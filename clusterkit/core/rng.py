@@ -1,4 +1,4 @@
-"""The source of random numbers, as the pure parts see it: they may not import `random`, not even for a type."""
+"""The type of a random number generator for the pure modules, which may not import `random`, even for a type."""
 
 from collections.abc import MutableSequence, Sequence
 from typing import Any, Protocol, TypeVar

@@ -1,4 +1,4 @@
-"""Counts events by kind, with a maximum of kinds: past it the kind that happened longest ago is forgotten."""
+"""Counts events by kind. Beyond a maximum number of kinds, the least recent kind is forgotten."""
 
 from collections import OrderedDict
 from collections.abc import Hashable, Iterator
@@ -20,17 +20,17 @@ class Counted(Generic[K]):
 
 
 class Tally(Generic[K]):
-    """The latest ``most`` kinds of event, and how often each happened. `add` is O(1).
+    """The ``limit`` most recent kinds of event, and how often each happened. `add` is O(1).
 
-    >>> tally = Tally[str](most=2)
+    >>> tally = Tally[str](limit=2)
     >>> for second, kind in enumerate(["a", "b", "b", "c"]):
     ...     tally.add(kind, float(second))
-    >>> [(each.kind, each.count, each.at) for each in tally]
+    >>> [(entry.kind, entry.count, entry.at) for entry in tally]
     [('c', 1, 3.0), ('b', 2, 2.0)]
     """
 
-    def __init__(self, most: int) -> None:
-        self._most = most
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
         self._kinds: OrderedDict[K, Counted[K]] = OrderedDict()
 
     def __len__(self) -> int:
@@ -45,7 +45,7 @@ class Tally(Generic[K]):
         counted = self._kinds.get(kind)
         if counted is None:
             counted = self._kinds[kind] = Counted(kind)
-            if len(self._kinds) > self._most:
+            if len(self._kinds) > self._limit:
                 self._kinds.popitem(last=False)
         else:
             self._kinds.move_to_end(kind)

@@ -9,8 +9,8 @@ from clusterkit.core.identity import NodeId
 class Address:
     """A node, and the name or serial number of an actor on it.
 
-    ``node`` is None for this node. A ``pinned`` address is valid for one incarnation of the node only. Addresses are equal
-    if they mean the same actor: of the node, only the name counts, and the incarnation if pinned.
+    ``node`` is None for the local node. A ``pinned`` address is valid for only one incarnation of the node. Addresses
+    are equal if they refer to the same actor: nodes are compared by name, and also by incarnation if pinned.
     """
 
     node: NodeId | None
@@ -19,7 +19,7 @@ class Address:
 
     @property
     def key(self) -> tuple[str | None, int, str | int]:
-        """The node's name, its incarnation if pinned, and the actor: equal for equal addresses."""
+        """The fields that are compared: the node's name, its incarnation if pinned, and the actor."""
         if self.node is None:
             return None, 0, self.to
         return self.node.name, self.node.incarnation if self.pinned else 0, self.to
@@ -36,7 +36,7 @@ class Address:
 
 
 def missing(to: str | int, node: str) -> str:
-    """Return the text of the error for a missing actor. Serial numbers are used once, so that actor has run there.
+    """Return the error message for a missing actor. Serial numbers are never reused, so such an actor has exited.
 
     >>> missing("greeter", "a"), missing(5, "a")
     ("no server 'greeter' runs on a", 'actor #5 of a has ended')

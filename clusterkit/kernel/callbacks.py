@@ -1,13 +1,13 @@
-"""Functions of the user that are called with events: plain ones, and ``async def`` ones, whose tasks the node owns.
+"""User callbacks for events. They may be plain or ``async def``; the node owns the tasks of the async ones.
 
 Rules:
 
-- Callbacks for one event are called at once, in the order in which they were added.
+- The callbacks for an event are called immediately, in the order in which they were added.
 - If a callback causes another event, that event is reported after the current one has reached all callbacks.
-- A callback that is added during an event gets the next one. After it is removed it is not called again.
-- The calls of an ``async def`` are awaited one after the other, in the order of the events, so a slow callback delays
-  only itself. At most 1,000 calls wait; then the oldest is dropped, and a warning is logged.
-- An error in a callback goes to its ``failed``, and never to the code that reports the event.
+- A callback added during an event first gets the next event. Once removed, it is not called again.
+- The calls of an ``async def`` are awaited one at a time, in event order, so a slow callback delays only itself.
+  At most 1,000 calls are queued; beyond that the oldest is dropped and a warning is logged.
+- An error in a callback goes to its ``failed`` function, never to the code that reports the event.
 """
 
 import asyncio
@@ -22,8 +22,8 @@ from clusterkit.runtime import Tasks, callers, now
 logger = logging.getLogger("clusterkit.callbacks")
 
 K = TypeVar("K")
-_MOST_WAITING = 1_000
-_CLOSE_TIMEOUT = 1.0  # seconds that callbacks have to end when the node closes
+_MAX_WAITING = 1_000
+_CLOSE_TIMEOUT = 1.0  # seconds that callbacks have to finish when the node closes
 
 
 class CallbackTasks:
@@ -35,7 +35,7 @@ class CallbackTasks:
         self.closed = False
 
     async def aclose(self, deadline: float) -> None:
-        """Wait a second for running and queued calls, or until ``deadline``, then cancel them."""
+        """Wait for running and queued calls for one second, but not past ``deadline``. Then cancel them."""
         spared = callers()
         if others := [task for task in self.busy.values() if task not in spared]:
             await asyncio.wait(others, timeout=max(0.0, min(_CLOSE_TIMEOUT, deadline - now())))
@@ -46,7 +46,7 @@ class CallbackTasks:
 
 
 class Callback:
-    """One function of the user. Its errors go to ``failed``.
+    """One user callback. Its errors are passed to ``failed``.
 
     Raises `UsageError` if the function is not callable.
     """
@@ -57,7 +57,7 @@ class Callback:
         self, owner: CallbackTasks, function: Callable[..., object], failed: Callable[[BaseException], object]
     ) -> None:
         if not callable(function):
-            raise UsageError(f"a callback is a function, plain or async, not {function!r}")
+            raise UsageError(f"a callback must be a plain or async function, not {function!r}")
         self._owner = owner
         self._function = function
         self._failed = failed
@@ -65,10 +65,10 @@ class Callback:
         self._dropped = False
 
     def __call__(self, *event: object) -> None:
-        """Call the function. If it returns a coroutine, a task awaits that."""
+        """Call the function. If it returns a coroutine, await that in a task."""
         try:
             result = self._function(*event)
-        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - the user's own code
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - user code may raise anything
             self._failed(error)
             return
         if result is not None and asyncio.iscoroutine(result):
@@ -82,11 +82,11 @@ class Callback:
         self._waiting.append(work)
         if self not in owner.busy:
             owner.busy[self] = owner.tasks.spawn(self._run(), getattr(self._function, "__name__", "callback"))
-        elif len(self._waiting) > _MOST_WAITING:
+        elif len(self._waiting) > _MAX_WAITING:
             self._waiting.popleft().close()
             if not self._dropped:
                 self._dropped = True
-                text = "callback %r is too slow: %d events wait, older ones are dropped"
+                text = "callback %r is too slow: %d events are queued, and older ones are dropped"
                 logger.warning(text, self._function, len(self._waiting))
 
     async def _run(self) -> None:
@@ -144,12 +144,12 @@ class Callbacks(Generic[K]):
         return lambda: callbacks.pop(callback, None)
 
     def put(self, kind: K, *event: object) -> None:
-        """Add an event for the callbacks that this kind has now; `run` calls them."""
+        """Queue an event for the callbacks that are registered now. `run` calls them."""
         if callbacks := self._by_kind.get(kind):
             self._pending.append((callbacks, list(callbacks), event))
 
     def run(self) -> None:
-        """Call the callbacks with all added events. Within a callback: return at once, they are called later."""
+        """Deliver all queued events. Inside a callback this returns immediately, and the outer call delivers them."""
         if self._calling:
             return
         self._calling = True
@@ -163,5 +163,5 @@ class Callbacks(Generic[K]):
             self._calling = False
 
     async def aclose(self, deadline: float) -> None:
-        """End the async callbacks, see `CallbackTasks.aclose`."""
+        """Stop the async callbacks. See `CallbackTasks.aclose`."""
         await self.tasks.aclose(deadline)

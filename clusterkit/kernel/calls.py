@@ -1,11 +1,10 @@
-"""Calls that wait: each ends once, in a value, a typed error, or at its deadline.
+"""Pending calls. Each finishes exactly once: with a value, a typed error or a timeout.
 
-A call to another node waits in the ``waiting`` of that node's link, under its
-number, so that only the peer that was asked can answer it. All wait in one
-`Deadlines`, under one timer.
+A remote call is stored under its number in the ``waiting`` dict of the link, so only the peer that was called can
+answer it. The timeouts of all calls share one `Deadlines`.
 
-An answer goes into the session that asked, never into the one that is open by then: its caller
-has got `NodeDown`, and in a new run of the peer the number may mean another call.
+A reply is sent only in the session that carried the request, never in a later one. By then the caller has got
+`NodeDown`, and a restarted peer may have reused the number for another call.
 """
 
 from asyncio import AbstractEventLoop
@@ -35,7 +34,7 @@ from clusterkit.wire.session import Fate, Lane, Notice, Outgoing
 Outcome = tuple[bool, bool, Any]
 
 _REQUEST_LANE, _NEW = int(Lane.REQUEST), int(Fate.NEW)
-_NO_SLOT: dict[Any, None] = {}  # of a call without a deadline yet
+_NO_SLOT: dict[Any, None] = {}  # the slot of a call that has no deadline yet
 _REFUSALS: dict[str, type[CallError]] = {
     Code.NO_SERVER: NoSuchServer,
     Code.NO_METHOD: NoSuchMethod,
@@ -46,9 +45,9 @@ _REFUSALS: dict[str, type[CallError]] = {
 
 
 class Call(Outgoing, Waiter):
-    """One call: the message to the other node, and what its caller awaits.
+    """One call. It is both the outgoing message and the object that the caller awaits.
 
-    ``outcome`` is ``(packed, ok, value or error)`` when it ``is_done``. A call on this node is never put into a session.
+    Once ``is_done``, ``outcome`` is ``(packed, ok, value or error)``. A local call is never put into a session.
     """
 
     __slots__ = (
@@ -70,12 +69,12 @@ class Call(Outgoing, Waiter):
     )
 
     outcome: Outcome
-    # Set where they mean something, for this is made for each call. To another node:
+    # To keep calls cheap, these are set only where they apply. For a remote call:
     number: int
-    # And on this node:
-    inbox: Inbox | None  # the mailbox that took its request
+    # For a local call:
+    inbox: Inbox | None  # the mailbox that accepted the request
     request: Request
-    started: bool  # its handler has begun
+    started: bool  # whether the handler has started
 
     def __init__(
         self, loop: AbstractEventLoop, address: Address, handler: str, chain: tuple[str, ...] | None = None
@@ -94,25 +93,25 @@ class Call(Outgoing, Waiter):
 
     @property
     def target(self) -> str:
-        """Server and handler, for errors."""
+        """The actor and handler, for error messages."""
         return f"{self.address.to}.{self.handler}"
 
     def finish(self, outcome: Outcome) -> None:
-        """End the call, unless it has ended."""
+        """Complete the call, unless it is already complete."""
         self.slot.pop(self, None)
         if not self.is_done:
             self.outcome = outcome
             self.wake()
 
     def fail(self, error: BaseException) -> None:
-        """End the call with an error."""
+        """Complete the call with an error."""
         self.finish((False, False, error))
 
     def refusal(self, code: str, text: str, node: NodeId, *, maybe: bool) -> Exception:
-        """Make the error for a code of the other side."""
+        """Return the exception for an error code from the receiver."""
         if code == Code.BAD_ARGUMENTS:
             error = TypeError(text)
-            vars(error)["executed"] = "maybe" if maybe else "no"  # as `CallError` says it
+            vars(error)["executed"] = "maybe" if maybe else "no"  # the same attribute as on `CallError`
             return error
         if code == Code.CYCLE:
             return CallCycle(text, node=node, target=self.target, chain=self.chain or ())
@@ -122,7 +121,7 @@ class Call(Outgoing, Waiter):
         return kind(text, node=node, target=self.target, executed="maybe" if maybe else "no")
 
     def node_down(self, why: str, executed: Executed) -> NodeDown:
-        """Make the error for a node that is gone."""
+        """Return the exception for a node that is down."""
         node = self.link.peer if self.link is not None else self.address.node
         return NodeDown(
             f"node {node.name if node else '?'} is down ({why}): {self.address}, {self.handler!r}",
@@ -140,7 +139,7 @@ class Call(Outgoing, Waiter):
             self.fail(CallTimeout(text, node=node, target=self.target, executed="no" if self.withdraw() else "maybe"))
 
     def withdraw(self) -> bool:
-        """Take the request back. True if no handler can have run."""
+        """Take the request back. Returns True if no handler can have run."""
         if self.link is None:
             if self.inbox is not None and not self.started:
                 self.inbox.remove(self.request)
@@ -149,7 +148,7 @@ class Call(Outgoing, Waiter):
         return self.fate == _NEW or self.link.withdraw(self)
 
     def give_up(self) -> None:
-        """Take the request back because its caller gave up, also from the other node or a cancellable handler."""
+        """Withdraw the request because its caller gave up, even from a remote mailbox or a cancellable handler."""
         self.slot.pop(self, None)
         self.is_done = True
         if self.withdraw():
@@ -160,16 +159,16 @@ class Call(Outgoing, Waiter):
             self.inbox.holder.give_up(None, 0, self)
 
     def lose(self, why: str, *, never_sent: bool) -> None:
-        """End the call because its node is gone."""
+        """Fail the call because its node is down."""
         if self.link is not None:
             self.link.waiting.pop(self.number, None)
         self.fail(self.node_down(why, "no" if never_sent else "maybe"))
 
 
 class Question(Call):
-    """A question of the runtime to a peer; ``answered`` is called with its outcome.
+    """An internal request from the runtime to a peer. ``answered`` is called with its outcome.
 
-    It is not reported as lost when the session ends.
+    It is not reported as a dead letter when the session ends.
     """
 
     __slots__ = ()

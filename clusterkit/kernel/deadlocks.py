@@ -1,12 +1,12 @@
-"""Finds cycles of calls that started independently, and breaks each by refusing one of its calls.
+"""Finds deadlocks between calls that started independently, and breaks each cycle by refusing one call.
 
-A call's chain shows only the turns that led to it (`clusterkit.kernel.turns`). When Ada pays Bob while Bob pays Ada, no
-chain shows the cycle. So when a call from a handler has been queued behind one turn for a while, its node follows the
-wait-for graph backwards (edge chasing, as in Chandy, Misra and Haas, 1983): it asks who waits for that turn, then who
-waits for those, and so on. If the search comes back to the turn, there is a deadlock.
+A call's chain lists only the turns that led to it (`clusterkit.kernel.turns`). When Ada pays Bob while Bob pays Ada, no
+chain shows the cycle. So when a handler's call has been queued behind the same turn for a while, the node follows the
+wait-for graph backwards (edge chasing, as in Chandy, Misra and Haas, 1983). It asks which turns wait for that turn,
+then which wait for those, and so on. If the search returns to the first turn, there is a deadlock.
 
-Every node on the cycle finds it. To refuse only one call, all choose the same: the queued call whose caller's turn has
-the greatest name. Only the node that has that call in a mailbox acts.
+Every node on the cycle finds it. So that only one call is refused, all nodes choose the same one: the queued call
+whose caller's turn has the greatest name. Only the node that has that call in a mailbox acts.
 """
 
 import asyncio
@@ -27,25 +27,25 @@ from clusterkit.wire.payload import PayloadError, decode
 from clusterkit.wire.signatures import UNTYPED
 
 WAITERS = "clusterkit.waiters"
-"""The name under which a kernel says who waits for its turns."""
+"""The service name under which a kernel reports which turns wait for its own."""
 
-_INTERVAL = 0.05  # seconds between two looks at the mailboxes in which handlers' calls are queued
-_LONGEST_PAUSE = 0.4  # seconds between two searches from a turn that is only slow
-_REQUEST_TIMEOUT = 0.5  # seconds; a silent node ends its part of the search
-_MAX_TURNS = 4_096  # that one search visits
+_INTERVAL = 0.05  # seconds between checks of the mailboxes in which calls from handlers are queued
+_LONGEST_PAUSE = 0.4  # seconds between searches from a turn that is merely slow
+_REQUEST_TIMEOUT = 0.5  # seconds; the search does not continue past a node that does not reply
+_MAX_TURNS = 4_096  # turns visited by one search
 
 
 class Wait(NamedTuple):
-    """An edge of the wait-for graph: a turn that waits, and whether its call is queued, so that it can be refused."""
+    """An edge of the wait-for graph: a waiting turn, and whether its call is still queued and can be refused."""
 
     turn: str
     is_queued: bool
 
 
 def find_cycle(graph: Mapping[str, Iterable[Wait]], blocked: str, caller: str) -> list[str] | None:
-    """Return the turns through which ``blocked`` waits for ``caller``, if the queued call of ``caller`` is to be refused.
+    """Return the turns through which ``blocked`` waits for ``caller``, if the call of ``caller`` is the one to refuse.
 
-    ``graph`` has the turns that wait for each turn.
+    ``graph`` maps each turn to the turns that wait for it.
 
     >>> graph = {"a": [Wait("b", True)], "b": [Wait("a", True)]}
     >>> find_cycle(graph, "a", "b"), find_cycle(graph, "b", "a")
@@ -81,7 +81,7 @@ class DeadlockRouter(Router, Protocol):
 
 
 class Stall:
-    """A turn behind which calls of other handlers are queued, and when to search from it next."""
+    """A turn that is delaying calls from other handlers, and the time of the next search from it."""
 
     def __init__(self, turn: str | None) -> None:
         self.turn = turn
@@ -101,22 +101,22 @@ class DeadlockDetector:
         self._is_closed = False
 
     def watch(self, inbox: Inbox) -> None:
-        """Look at a mailbox soon, because a handler has sent a call to it."""
+        """Check a mailbox soon, because a handler has sent a call to it."""
         if inbox not in self._watched:
             self._watched[inbox] = None
             self._arm()
 
     def note_wait(self, turn: str, inbox: Inbox, seconds: float) -> None:
-        """Note that a turn waits for the start or the end of an actor, for ``seconds`` or until it is noted with 0."""
+        """Record that a turn waits up to ``seconds`` for an actor to start or exit. Pass 0 when the wait is over."""
         waits = self._awaited.setdefault(inbox.serial, (inbox, {}))[1]
         waits[turn] = now() + seconds
         self._arm()
 
     def _arm(self) -> None:
         if self._timer is None and not self._is_closed:
-            self._timer = self._kernel.loop.call_later(_INTERVAL, self._look)
+            self._timer = self._kernel.loop.call_later(_INTERVAL, self._check)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         self._timer, time = None, now()
         self._awaited = {serial: noted for serial, noted in self._awaited.items() if max(noted[1].values()) > time}
         for inbox, stall in list(self._watched.items()):
@@ -170,7 +170,7 @@ class DeadlockDetector:
         return {}
 
     def _break(self, inbox: Inbox, blocked: str, graph: Mapping[str, list[Wait]]) -> None:
-        """Refuse the queued calls that close a cycle. One for a concurrent handler is let in instead."""
+        """Refuse the queued calls that close a cycle. A call to a concurrent handler is started instead."""
         for request in list(inbox.calls_of_handlers(now())):
             assert request.chain
             if (cycle := find_cycle(graph, blocked, request.chain[-1])) is None:
@@ -181,13 +181,13 @@ class DeadlockDetector:
             elif inbox.remove(request):
                 self._kernel.counters["cycles"] += 1
                 request.expects_reply = True
-                text = f"{inbox.shown} waits for this very call: {' -> '.join([*cycle, inbox.shown])}"
+                text = f"deadlock: {inbox.shown} is waiting for this call: {' -> '.join([*cycle, inbox.shown])}"
                 self._kernel.fail(request, Code.CYCLE, text, maybe=False)
 
     # -- answering
 
     def asked(self, request: Request, _woken: object) -> None:
-        """Tell another node who waits for some turns of this one."""
+        """Answer another node's request for the waiters of some local turns."""
         try:
             arguments = decode(request.args)
         except PayloadError:
@@ -195,20 +195,20 @@ class DeadlockDetector:
         match arguments:
             case [list(turns)] if len(turns) <= _MAX_TURNS and all(type(turn) is str for turn in turns):
                 request.result = UNTYPED.result
-                with suppress(CallError):  # too large: the request ends at its timeout
+                with suppress(CallError):  # if the reply is too large, the request times out
                     self._kernel.reply(request, [self._waiters(turn) for turn in turns])
             case _:
                 self._kernel.fail(request, Code.BAD_ARGUMENTS, "expected a list of turns", maybe=False)
 
     def _waiters(self, turn: str) -> list[Wait]:
-        """Return who waits for a turn of this node; nobody if it is over."""
+        """Return the turns that wait for a local turn. The list is empty if that turn is over."""
         try:
             serial = int(turn.split("/", 3)[2].partition(":")[0])
         except (IndexError, ValueError):
             return []
         noted, waits = self._awaited.get(serial, (None, {}))
         inbox, time = self._kernel.find(serial), now()
-        if inbox is None:  # an actor that is ending may have given up its name already
+        if inbox is None:  # an exiting actor may already be unregistered
             inbox = noted
         if inbox is None or inbox.holder is None or inbox.holder.turn != turn:
             return []

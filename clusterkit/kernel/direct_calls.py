@@ -1,4 +1,4 @@
-"""Calls to another node that end in a callback. A service whose hot path is a state machine needs no task for them."""
+"""Remote calls that complete in a callback, so that a service driven by a state machine needs no task per call."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -13,13 +13,13 @@ from clusterkit.wire.payload import PayloadError, decode
 from clusterkit.wire.signatures import UNTYPED
 
 OnResult = Callable[[Any], object]
-"""Gets the result of a call, or its exception."""
+"""Receives the result of a call, or its exception."""
 
 
 def call_directly(
     kernel: Kernel, tasks: Tasks, address: Address, handler: str, args: tuple[Any, ...], timeout: float, done: OnResult
 ) -> None:
-    """Send an untyped call now. ``done`` runs later, in the context of ``tasks``; the caller's deadline does not apply."""
+    """Send an untyped call now, ignoring any inherited deadline. ``done`` runs later, in the context of ``tasks``."""
     assert address.node is not None
     call, sent_at = Call(kernel.loop, address, handler), now()
     call.add_done_callback(partial(_ended, done), context=tasks.context.copy())

@@ -1,6 +1,6 @@
-"""Find a class of exceptions by name among the loaded modules, and create an exception without running its own code.
+"""Finds an exception class by name among the loaded modules, and instantiates it without running its ``__init__``.
 
-A name from the wire imports nothing, and creates nothing but exceptions.
+A name received from the wire never causes an import, and can only create an exception.
 """
 
 from collections.abc import Sequence
@@ -11,11 +11,11 @@ from typing import Any
 from clusterkit.core.foreign_errors import args_of, set_args, set_state
 from clusterkit.core.module_names import find_module
 
-_HEAP_TYPE = 1 << 9  # a flag of classes that are made while the program runs
+_HEAP_TYPE = 1 << 9  # the type flag of classes created at run time
 
 
 def find_class(name: str) -> type[Exception] | None:
-    """Find a class of exceptions by ``module:qualified.name``, in a module that is loaded."""
+    """Find an exception class by ``module:qualified.name`` in a module that is already loaded."""
     module_name, _, path = name.partition(":")
     if (module := find_module(module_name)) is None:
         return None
@@ -30,11 +30,11 @@ def _is_exception(found: Any) -> bool:
 
 
 def _renamed(names: dict[str, Any], own_name: str) -> type[Exception] | None:
-    """Find a class that its module keeps under another name, as `signal.ItimerError`, or in a tuple, as `dbm.error`."""
+    """Find a class that its module stores under another name (`signal.ItimerError`) or in a tuple (`dbm.error`)."""
     for value in list(names.values()):
-        for each in value if type(value) is tuple else (value,):
-            if _is_exception(each) and each.__qualname__ == own_name:
-                return each  # type: ignore[no-any-return]
+        for candidate in value if type(value) is tuple else (value,):
+            if _is_exception(candidate) and candidate.__qualname__ == own_name:
+                return candidate  # type: ignore[no-any-return]
     return None
 
 
@@ -47,7 +47,7 @@ def make(kind: type[Exception], args: Sequence[Any], state: dict[str, Any], *, b
     error: Exception
     try:
         error = base.__new__(kind, *args)
-    except TypeError:  # a compiled class has a constructor of its own, that of pydantic's errors has a name too
+    except TypeError:  # a compiled class has its own constructor; pydantic's is `from_exception_data`
         error = getattr(kind, "from_exception_data", partial(kind.__new__, kind))(*args)
     if not bare:
         with suppress(Exception):
@@ -66,7 +66,7 @@ def builtin_base(kind: type[BaseException]) -> type[BaseException]:
 
 
 def constructor_args(error: BaseException) -> tuple[Any, ...]:
-    """Return the arguments for `make`; for a compiled class with its own constructor (pydantic's), those that pickle uses."""
+    """Return the arguments for `make`. A compiled class with its own constructor (pydantic) uses pickle's arguments."""
     maker = getattr(type(error).__new__, "__self__", None)
     if isinstance(maker, type) and maker.__flags__ & _HEAP_TYPE:
         return tuple(error.__reduce__()[1])

@@ -1,8 +1,8 @@
-"""Arguments and attributes of exceptions on the wire: each value arrives with the type that it had.
+"""Serializes the arguments and attributes of exceptions, so that each value keeps its type.
 
-No annotation gives the types of an exception's arguments, and its text is made of them. So tuples stay tuples here, and
-some standard types cross that payloads do not have. Each is an array ``[tag, ...]``; scalars have no tag. The list of
-types is closed: a name from the wire can only find a loaded class of exceptions.
+An exception's arguments have no annotations, and its message is built from them. So tuples stay tuples here, and some
+standard types are supported that untyped payloads lack. A value is encoded as an array ``[tag, ...]``; scalars have no
+tag. The set of types is closed: a name from the wire can only refer to a loaded exception class.
 """
 
 from collections.abc import Callable
@@ -10,7 +10,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path, PosixPath, PurePath, PurePosixPath, PureWindowsPath, WindowsPath
 from typing import Any, Self
-from uuid import UUID  # noqa: TID251 - the type, not the chance
+from uuid import UUID  # noqa: TID251 - only the type; no random UUIDs are made
 
 from clusterkit.core.foreign_errors import args_of, state_of, text_of
 from clusterkit.core.module_names import shared_name
@@ -18,8 +18,8 @@ from clusterkit.errors import RemoteError
 from clusterkit.kernel.error_classes import find_class, make
 from clusterkit.wire.message_types import type_of
 
-_MOST_DEEP = 16
-_LONGEST = 4_096  # characters of the text in place of a value that cannot cross
+_MAX_DEPTH = 16
+_LONGEST = 4_096  # characters of the text that replaces a value that cannot be sent
 _INT_64 = range(-(1 << 63), 1 << 64)
 _SCALARS = (type(None), bool, int, float, str, bytes)
 _SEQUENCES: dict[type, str] = {list: "list", tuple: "tuple", set: "set", frozenset: "frozenset"}
@@ -57,7 +57,7 @@ _READERS: dict[str, Callable[[Any], Any]] = {
 
 
 class Placeholder(str):
-    """The text in place of an argument that could not cross."""
+    """The string that replaces an argument that could not be sent."""
 
     __slots__ = ("_shown",)
     _shown: str
@@ -75,17 +75,17 @@ class Placeholder(str):
 _WRITERS[Placeholder] = "absent", lambda value: [str(value), repr(value)]
 
 
-def is_payload(value: Any, deeper: int = _MOST_DEEP) -> bool:
+def is_payload(value: Any, deeper: int = _MAX_DEPTH) -> bool:
     """Return whether every release can read a value, possibly as a list or a plain int."""
     if isinstance(value, dict):
-        return deeper > 0 and all(type(key) is str and is_payload(each, deeper - 1) for key, each in value.items())
+        return deeper > 0 and all(type(key) is str and is_payload(item, deeper - 1) for key, item in value.items())
     if isinstance(value, list | tuple):
-        return deeper > 0 and all(is_payload(each, deeper - 1) for each in value)
+        return deeper > 0 and all(is_payload(item, deeper - 1) for item in value)
     return isinstance(value, (*_SCALARS, bytearray, datetime)) or type_of(value) is not None
 
 
 def is_exact(value: Any) -> bool:
-    """Return whether a value that `is_payload` arrives unchanged without tags."""
+    """Return whether a value that satisfies `is_payload` arrives unchanged without tags."""
     kind = type(value)
     if kind is list:
         return all(map(is_exact, value))
@@ -94,10 +94,10 @@ def is_exact(value: Any) -> bool:
     return kind in _SCALARS or type_of(value) is not None
 
 
-def add_tags(value: Any, deeper: int = _MOST_DEEP, *, whole: bool = True) -> Any:
-    """Return a value with the tags of its types.
+def add_tags(value: Any, deeper: int = _MAX_DEPTH, *, whole: bool = True) -> Any:
+    """Return a value with type tags added.
 
-    Raises `TypeError` if a part of it cannot cross; without ``whole`` there is an `Placeholder` in the place of that part.
+    Raises `TypeError` if a part of it cannot be sent. With ``whole=False`` that part becomes a `Placeholder` instead.
     """
     kind = type(value)
     if kind is str and not _has_utf8(value):
@@ -107,7 +107,7 @@ def add_tags(value: Any, deeper: int = _MOST_DEEP, *, whole: bool = True) -> Any
     if kind in _WRITERS:
         tag, write = _WRITERS[kind]
         return [tag, write(value)]
-    if isinstance(value, _SCALARS) or type_of(value) is not None:  # also a member of an enum
+    if isinstance(value, _SCALARS) or type_of(value) is not None:  # including enum members
         return value
     return _tag_parts(value, deeper, whole=whole)
 
@@ -117,14 +117,14 @@ def _tag_parts(value: Any, deeper: int, *, whole: bool) -> Any:
         return ["dict", [[add_tags(part, deeper - 1, whole=whole) for part in item] for item in value.items()]]
     if deeper and isinstance(value, list | tuple | set | frozenset):
         tag = next(tag for base, tag in _SEQUENCES.items() if isinstance(value, base))
-        return [tag, [add_tags(each, deeper - 1, whole=whole) for each in value]]
+        return [tag, [add_tags(item, deeper - 1, whole=whole) for item in value]]
     if isinstance(value, type) and issubclass(value, Exception):
         return ["class", _name_of(value)]
     if deeper and isinstance(value, Exception):
         parts = list(args_of(value)), state_of(value)
         return ["raised", [_name_of(type(value)), text_of(value), *(add_tags(part, deeper - 1) for part in parts)]]
     if whole:
-        raise TypeError(f"a {type(value).__qualname__} does not cross")
+        raise TypeError(f"a {type(value).__qualname__} cannot be sent")
     return ["absent", [str(value)[:_LONGEST], repr(value)[:_LONGEST]]]
 
 
@@ -137,7 +137,7 @@ def _has_utf8(text: str) -> bool:
 
 
 def remove_tags(tagged: Any) -> Any:
-    """Return the value that `add_tags` was given; raises any exception for other input."""
+    """Reverse `add_tags`. Invalid input may raise any exception."""
     if type(tagged) is not list:
         return tagged
     tag, given = tagged

@@ -1,4 +1,4 @@
-"""Events of a node, for ``node.on``: undeliverable messages, stopped actors, links, conflicts and losses in a store."""
+"""The events of ``node.on``: undeliverable messages, stopped actors, links, and store conflicts and data loss."""
 
 from dataclasses import dataclass
 from typing import Any, TypeVar
@@ -9,11 +9,11 @@ from clusterkit.errors import Executed
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """A message that could not be delivered: its target, and the reason.
+    """A message could not be delivered to ``target``, for ``reason``.
 
-    ``executed`` is "maybe" if the message was written to a connection, and the session ended before it was acknowledged.
-    The node that dropped the message reports it. If there is no such actor or handler, or the arguments do not fit, the
-    sender's node reports it too, once for each kind; `Refused` has the number.
+    ``executed`` is "maybe" if the message was written to a connection but the session ended before it was acknowledged.
+    The node that dropped the message reports the event. If the actor or handler does not exist, or the arguments do
+    not match, the sender's node also reports it, once for each kind of failure; `Refused` gives the count.
     """
 
     node: NodeId
@@ -24,10 +24,11 @@ class DeadLetter:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """Another node refused ``count`` casts and infos of this node, for a ``reason``.
+    """Another node refused ``count`` casts or info messages sent by this node.
 
-    After "mailbox_full" the next cast to that server raises `MailboxFull`: its sender can slow down. The other reasons
-    are "no_server", "server_down", "no_method" and "bad_arguments"; they may be over by the next cast, and raise nothing.
+    If ``reason`` is "mailbox_full", the next cast to that actor raises `MailboxFull`, so that the sender can slow down.
+    The other reasons are "no_server", "server_down", "no_method" and "bad_arguments". They may no longer apply to the
+    next cast, so they raise nothing.
     """
 
     node: NodeId
@@ -45,9 +46,9 @@ class LinkUp:
 
 @dataclass(frozen=True, slots=True)
 class LinkDown:
-    """A connection to a peer ended, or its session.
+    """A connection to a peer closed, or the session with it ended.
 
-    ``lost`` messages were written, and may or may not have arrived; 0 if the session continues.
+    ``lost`` is the number of messages that were written but may not have arrived. It is 0 if the session continues.
     """
 
     peer: NodeId
@@ -57,7 +58,7 @@ class LinkDown:
 
 @dataclass(frozen=True, slots=True)
 class ActorStopped:
-    """An actor of this node has ended, and its supervisor, if any, has acted.
+    """An actor of this node has exited, and its supervisor, if any, has reacted.
 
     >>> stopped = ActorStopped("greeter", 7, "Greeter", "ValueError: boom", ValueError("boom"), fault="ValueError: boom")
     >>> stopped.name, stopped.restarted, stopped.crashed
@@ -66,50 +67,52 @@ class ActorStopped:
 
     name: str | None
     serial: int
-    """Its number on this node."""
+    """Its serial number on this node."""
 
     kind: str
     """The name of its class."""
 
     reason: str
-    """Why it ended, as in `Down`."""
+    """Why it exited, as in `Down`."""
 
     error: BaseException | None = None
-    """The exception that ended it; None when it was stopped."""
+    """The exception that made it exit, or None if it was stopped."""
 
     restarted: bool = False
-    """Whether its supervisor restarts it. If that supervisor gives up, its own supervisor may still restart all."""
+    """Whether its supervisor restarts it. If the supervisor gives up, a higher supervisor may still restart both."""
 
     fault: str = ""
-    """The error: its own exception, the crash of a linked actor, or, for a supervisor, that it gave up. Empty if the
-    actor was stopped, and if its ``init`` failed, because the starter gets that exception."""
+    """A description of the failure: its own exception, the crash of a linked actor, or a supervisor giving up.
+
+    Empty if the actor was stopped, and also if its ``init`` failed, because then the starter gets the exception.
+    """
 
     @property
     def crashed(self) -> bool:
-        """Whether the actor ended because of an error."""
+        """Whether the actor exited because of an error."""
         return bool(self.fault)
 
 
 @dataclass(frozen=True, slots=True)
 class StoreConflict:
-    """A key of a ring's store has several values, because two sides of a partition have written it.
+    """A key in the ring's store has several values, because both sides of a network split wrote it.
 
-    The latest one is served; the others are ``(await store.item(key)).siblings`` until the next write. The member that found
-    them reports it, unless the store was opened there with ``merge``.
+    The latest value is served. The others are in ``(await store.item(key)).siblings`` until the next write. The member
+    that found the conflict reports it, unless that member opened the store with ``merge``.
     """
 
     store: str
     key: str
     values: tuple[Any, ...]
-    """All of them, the latest first; empty if this program cannot read them, because it has not imported their classes."""
+    """All the values, the latest first. Empty if this program cannot decode them because it lacks their classes."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoreDataLoss:
     """Partitions of the ring's store continue without a quorum, so acknowledged writes may be lost.
 
-    That happens when the missing replicas were in the memory of processes that have ended, or an operator has given them up.
-    The member that takes the partitions over reports it.
+    This happens when the missing replicas existed only in the memory of processes that have exited, or when an operator
+    has declared them lost. The member that takes over the partitions reports the event.
     """
 
     partitions: int

@@ -1,12 +1,12 @@
-"""Exceptions across nodes: sent as class name, text, arguments and attributes, and rebuilt without pickle.
+"""Sends exceptions between nodes as class name, message, arguments and attributes, and rebuilds them without pickle.
 
-The receiver finds the class by its name among the loaded modules; nothing from the wire is ever imported or executed. The
-exception is made by the constructor of its builtin base, without the ``__init__`` of its own class; then its arguments
-and attributes are set. If the class is not loaded, the exception arrives as `RemoteError`. If an argument could not
-cross, or the text differs here, the exception is of its class and a `RemoteError` too, with the original text. The
-cause of each is a `RemoteTraceback` with the original traceback as text.
+The receiver looks up the class among the loaded modules; nothing from the wire is ever imported or executed. It creates
+the exception with the constructor of its builtin base, bypassing the class's own ``__init__``, and then sets the
+arguments and attributes. If the class is not loaded, the exception arrives as a `RemoteError`. If an argument could not
+be sent, or the rebuilt message differs, the exception is an instance of both its class and `RemoteError`, and has the
+original message. Its ``__cause__`` is a `RemoteTraceback` that holds the original traceback as text.
 
-Packing and rebuilding are safe whatever the class of the exception does (`clusterkit.core.foreign_errors`).
+Packing and rebuilding are safe whatever the exception class does (`clusterkit.core.foreign_errors`).
 """
 
 from collections.abc import Mapping
@@ -34,19 +34,19 @@ from clusterkit.kernel.error_values import Placeholder, add_tags, is_exact, is_p
 from clusterkit.wire.payload import PayloadError, decode, decode_without_messages, encode
 
 _TEXT_LIMIT = 16 << 10
-_MOST_GROUPED, _MOST_DEEP = 64, 4  # errors of a group that are sent, and levels of nested groups
-_MOST_NOTES = 64
-_SMALL = 1_024  # bytes of a value that is still sent when the whole exception is too large
+_MAX_GROUPED, _MAX_DEPTH = 64, 4  # how many errors of a group are sent, and how many levels of nested groups
+_MAX_NOTES = 64
+_SMALL = 1_024  # bytes; values up to this size are still sent when the whole exception is too large
 _ORIGINAL_TEXT = "__clusterkit_text__"
 _GROUP = vars(BaseExceptionGroup)
 
 
 class ControlFlow(Exception):
-    """Raised by a handler to direct its own process. It never reaches another process."""
+    """Raised by a handler to control its own actor. It never reaches another actor."""
 
 
 ALWAYS_REMOTE = (StopIteration, StopAsyncIteration, ControlFlow)
-"""Classes that always arrive as `RemoteError`: a future refuses the first, a coroutine the second."""
+"""Classes that always arrive as `RemoteError`. A future rejects the first, and a coroutine the second."""
 
 
 class RemoteTraceback(Exception):
@@ -63,18 +63,18 @@ class RemoteTraceback(Exception):
 # -- the sender's side
 
 
-def pack_exception(error: BaseException, most: int = 1 << 20, *, trace: bool = True) -> bytes:
-    """Pack an exception into at most ``most`` bytes (48 KiB or more); never raises.
+def pack_exception(error: BaseException, limit: int = 1 << 20, *, trace: bool = True) -> bytes:
+    """Pack an exception into at most ``limit`` bytes, which must be 48 KiB or more. Never raises.
 
-    Values that cannot cross or are too large are left out; so is the traceback without ``trace``.
+    Values that are too large or cannot be sent are omitted, and so is the traceback unless ``trace`` is set.
     """
     texts = _texts(error, trace=trace)
     with suppress(BaseException):  # attributes may raise anything
-        fields = texts | _fields(error, [_MOST_GROUPED], _MOST_DEEP)
+        fields = texts | _fields(error, [_MAX_GROUPED], _MAX_DEPTH)
         packed = encode(fields)
-        if len(packed) > most:
+        if len(packed) > limit:
             packed = encode(_without_large_values(fields))
-        if len(packed) <= most:
+        if len(packed) <= limit:
             return packed
     return encode(texts)
 
@@ -88,12 +88,12 @@ def _texts(error: BaseException, *, trace: bool) -> dict[str, Any]:
 
 
 def _fields(error: BaseException, left: list[int], deeper: int) -> dict[str, Any]:
-    """Return all fields but the texts. ``exact`` has the values that earlier releases would change or leave out."""
+    """Return all fields except the strings. ``exact`` holds the values that earlier releases would change or omit."""
     fields: dict[str, Any] = {}
     if (home := shared_name(module_of(error))) != module_of(error):
         fields["home"] = _short(f"{home}:{name_of(error)}")
     if notes := notes_of(error):
-        fields["notes"] = [_short(note) for note in notes[-_MOST_NOTES:]]
+        fields["notes"] = [_short(note) for note in notes[-_MAX_NOTES:]]
     attributes, exact = _attributes(error)
     fields |= {"attrs": attributes, "exact": exact}
     if issubclass(type(error), BaseExceptionGroup):
@@ -103,7 +103,7 @@ def _fields(error: BaseException, left: list[int], deeper: int) -> dict[str, Any
     if _is_plain(args):
         fields["args"] = args
     if "args" not in fields or not is_exact(args):
-        exact["args"] = [_argument(each) for each in args]
+        exact["args"] = [_argument(argument) for argument in args]
     return fields
 
 
@@ -143,7 +143,7 @@ def _group_members(group: BaseException, left: list[int], deeper: int) -> list[d
 
 def _is_plain(value: Any) -> bool:
     try:
-        return is_payload(value) and bool(encode([[value]]))  # as deep as it will stand in the message
+        return is_payload(value) and bool(encode([[value]]))  # nested as deeply as it will be in the message
     except Exception:  # noqa: BLE001 - a subclass of dict or list may raise anything
         return False
 
@@ -171,11 +171,11 @@ def _without_large_values(fields: dict[str, Any]) -> dict[str, Any]:
     exact = fields["exact"]
     slim = fields | {"attrs": _small(fields["attrs"]), "exact": {"attrs": _small(exact.get("attrs", {}))}}
     if "exceptions" in fields:
-        return slim | {"exceptions": [_without_large_values(each) for each in fields["exceptions"]]}
+        return slim | {"exceptions": [_without_large_values(member) for member in fields["exceptions"]]}
     args = slim.pop("args", [])
     slim["exact"]["args"] = [
-        each if len(encode([each])) <= _SMALL else ["absent", ["<too large>"] * 2]
-        for each in exact.get("args", None) or [add_tags(each) for each in args]
+        tagged if len(encode([tagged])) <= _SMALL else ["absent", ["<too large>"] * 2]
+        for tagged in exact.get("args", None) or [add_tags(argument) for argument in args]
     ]
     return slim
 
@@ -185,25 +185,25 @@ def _small(values: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def pack_text(text: str) -> bytes:
-    """Pack the text of an error; of a long text only the end is kept."""
+    """Pack an error message. Only the end of a long message is kept."""
     return encode(_short(text))
 
 
 def _short(text: str) -> str:
-    """Keep the end of a text, where the error is, and make it valid UTF-8."""
+    """Keep the end of a string, where a traceback has the error, and make it valid UTF-8."""
     return text.encode("utf-8", "replace")[-_TEXT_LIMIT:].decode("utf-8", "replace")
 
 
 def raised_here(error: BaseException) -> BaseException:
-    """Return the exception for a caller on this node: the same object, if a caller can raise it."""
+    """Return the exception for a local caller: the same object, unless a caller cannot raise it."""
     if not issubclass(type(error), Exception) or issubclass(type(error), ALWAYS_REMOTE):
         return RemoteError(name_of(error), text_of(error))
-    doubt(error)
+    mark_maybe_executed(error)
     return error
 
 
-def doubt(error: BaseException) -> None:
-    """Set ``executed`` to "maybe" on an error from a call that a handler made: that handler did run."""
+def mark_maybe_executed(error: BaseException) -> None:
+    """Set ``executed`` to "maybe" on an error from a nested call, because the outer handler did run."""
     if issubclass(type(error), CallError | TypeError) and "executed" in dict_of(error):
         dict_of(error)["executed"] = "maybe"
 
@@ -212,7 +212,7 @@ def doubt(error: BaseException) -> None:
 
 
 def unpack_exception(payload: bytes) -> Exception:
-    """Rebuild an exception; never raises, whatever the bytes are."""
+    """Rebuild an exception. Never raises, whatever the bytes are."""
     try:
         return _unpack(_decode(payload))
     except (PayloadError, KeyError, TypeError, RecursionError):
@@ -220,7 +220,7 @@ def unpack_exception(payload: bytes) -> Exception:
 
 
 def _decode(payload: bytes) -> Any:
-    """Decode the fields; if a message in them cannot be built here, only the texts."""
+    """Decode the fields. If they contain a message object that cannot be built here, decode only the strings."""
     try:
         return decode(payload)
     except PayloadError:
@@ -228,11 +228,11 @@ def _decode(payload: bytes) -> Any:
         return {key: fields[key] for key in ("type", "text", "traceback")}
 
 
-def _unpack(fields: dict[str, Any], deeper: int = _MOST_DEEP + 1) -> Exception:
+def _unpack(fields: dict[str, Any], deeper: int = _MAX_DEPTH + 1) -> Exception:
     type_name, text, trace = str(fields["type"]), str(fields["text"]), str(fields["traceback"])
     try:
         error = _rebuild(fields, type_name, text, trace, deeper)
-    except BaseException:  # noqa: BLE001 - a class of the user's may raise anything
+    except BaseException:  # noqa: BLE001 - a user's class may raise anything
         error = None
     if error is None:
         error = RemoteError(type_name.partition(":")[2] or type_name, text, trace)
@@ -243,15 +243,15 @@ def _unpack(fields: dict[str, Any], deeper: int = _MOST_DEEP + 1) -> Exception:
 
 
 def _rebuild(fields: dict[str, Any], type_name: str, text: str, trace: str, deeper: int) -> Exception | None:
-    """Make an exception of its own class; None when there is no such class here."""
+    """Rebuild an exception as an instance of its own class, or return None if the class is not loaded."""
     kind = find_class(str(fields.get("home", ""))) or find_class(type_name)
     if kind is None or issubclass(kind, ALWAYS_REMOTE):
         return None
     exact = fields.get("exact", {})
     args, state = _read_values(fields, exact)
     if issubclass(kind, ExceptionGroup):
-        members = [_unpack(each, deeper - 1) for each in fields["exceptions"][:_MOST_GROUPED]] if deeper else []
-        args = [fields.get("message", text.rpartition(" (")[0]), members]  # a text ends with their number
+        members = [_unpack(member, deeper - 1) for member in fields["exceptions"][:_MAX_GROUPED]] if deeper else []
+        args = [fields.get("message", text.rpartition(" (")[0]), members]  # the text ends with the number of members
     bare = exact.get("bare", False)
     error = make(kind, args or [], state, bare=bare)
     if args is not None and ("exact" not in fields or _has_text(error, text)):
@@ -265,8 +265,8 @@ def _rebuild(fields: dict[str, Any], type_name: str, text: str, trace: str, deep
 
 
 def _read_values(fields: dict[str, Any], exact: dict[str, Any]) -> tuple[list[Any] | None, dict[str, Any]]:
-    """Return the arguments, None when they did not cross, and the attributes."""
-    args = [remove_tags(each) for each in exact["args"]] if "args" in exact else fields.get("args")
+    """Return the arguments (None if they could not be sent) and the attributes."""
+    args = [remove_tags(tagged) for tagged in exact["args"]] if "args" in exact else fields.get("args")
     state = {name: value for name, value in fields["attrs"].items() if is_own_name(name)}
     for name, value in exact.get("attrs", {}).items():
         if is_own_name(name):
@@ -275,14 +275,14 @@ def _read_values(fields: dict[str, Any], exact: dict[str, Any]) -> tuple[list[An
 
 
 def _has_text(error: Exception, text: str) -> bool:
-    """Return whether an exception has the original text, and not by the text of absent arguments."""
+    """Return whether an exception has the original message, other than through placeholders for its arguments."""
     is_plain = type(error).__str__ is BaseException.__str__
     return _short(text_of(error)) == text and not (is_plain and Placeholder in map(type, args_of(error)))
 
 
 @lru_cache(256)
 def _also_remote(kind: Any) -> Any:
-    """Make a subclass of an exception class and `RemoteError`, whose text is the original one."""
+    """Create a subclass of both an exception class and `RemoteError` whose ``str`` is the original message."""
     bases = (kind,) if issubclass(kind, RemoteError) else (kind, RemoteError)
     own = {
         "__module__": kind.__module__,

@@ -1,4 +1,4 @@
-"""The slow way of a message to another node: its sender waits for room, in the outbox or at the actor."""
+"""The slow path of a remote message: the sender waits for room in the outbox or in the actor's mailbox."""
 
 from clusterkit.errors import LinkFull
 from clusterkit.kernel.address import Address
@@ -12,9 +12,10 @@ from clusterkit.wire.session import Outgoing
 async def wait_for_room(
     kernel: FlowRouter, link: Link, message: Outgoing, address: Address, handler: str, deadline: float
 ) -> None:
-    """Queue a message when the full outbox has room again; raises `LinkFull` at the deadline.
+    """Queue a message once the full outbox has room. Raises `LinkFull` at the deadline.
 
-    Casts and infos do not wait for a peer out of reach. Calls do: the ring's verdict ends them, and frees their room.
+    Casts and info messages do not wait for an unreachable peer. Calls do, because they fail, and free their room, when
+    the ring declares the peer down.
     """
     call = message if isinstance(message, Call) else None
     room = Room.CHANGED
@@ -23,7 +24,7 @@ async def wait_for_room(
         room = await link.send_when_room(message, 0.0 if hopeless else deadline)
         if room is Room.CHANGED:
             assert address.node is not None
-            kernel.link_to(address, address.node, handler)  # says so when the link is closing
+            kernel.link_to(address, address.node, handler)  # raises `NodeDown` if the link is closing
             if link.down and call is not None:
                 raise call.node_down(link.why, "no")
         if room is Room.FULL:
@@ -45,7 +46,7 @@ def _full(link: Link, address: Address, handler: str) -> LinkFull:
 async def send_when_room(
     kernel: FlowRouter, link: Link, message: Outgoing, address: Address, handler: str, deadline: float
 ) -> None:
-    """Queue a message when its server, and then the outbox, has room."""
+    """Queue a message once the actor's mailbox, and then the outbox, has room."""
     await kernel.pushback.wait(link, address, handler, deadline)
     await wait_for_room(kernel, link, message, address, handler, deadline)
     flow: Flow = link.flows.get(address.to) or kernel.pushback.new_flow(link, address.to)

@@ -1,4 +1,4 @@
-"""Where a node runs: its loop, in one thread of one process. Its messages cannot be sent from anywhere else."""
+"""Checks that a node is used only from its own event loop, thread and process."""
 
 import os
 from asyncio import get_running_loop
@@ -10,7 +10,7 @@ from clusterkit.forks import give_up_in_children
 
 
 class Home:
-    """The place of the node ``name``, which is the loop that runs now.
+    """The event loop, thread and process of the node ``name``: those in which this object is created.
 
     >>> import asyncio
     >>> async def main():
@@ -29,14 +29,14 @@ class Home:
         self._name = name
         self._process = os.getpid()
         self.thread = get_ident()
-        """The thread of the loop; 0 when nothing can be sent any more."""
+        """The loop's thread, or 0 once nothing can be sent any more."""
         give_up_in_children(self)
 
     def check(self) -> None:
-        """Raise `UsageError` if the node is closed, or if the caller runs elsewhere.
+        """Raise `UsageError` if the node is closed, or if the caller runs in another loop, thread or process.
 
-        Each message asks first whether `thread` is its own, and whether a task of the loop runs: then nothing is wrong.
-        `get_running_loop` says it too, but asks the system for the process each time, until Python 3.12.
+        Senders skip this check if `thread` is their own thread and a task of the loop is running. That is cheaper than
+        `get_running_loop`, which makes a system call for the process id each time before Python 3.12.
         """
         if self.is_closed:
             raise UsageError(f"node {self._name} is closed")
@@ -54,11 +54,11 @@ class Home:
     def _refuse(self) -> NoReturn:
         if (here := os.getpid()) != self._process:
             raise UsageError(
-                f"node {self._name} runs in process {self._process}, which forked this one ({here}): "
-                "open a Node here, with a name of its own"
+                f"node {self._name} runs in process {self._process}, which forked this process ({here}): "
+                "open a new Node here, with its own name"
             )
         raise UsageError(
-            f"node {self._name} runs on another event loop: use it in `async def` functions there, not in threads"
+            f"node {self._name} runs on another event loop: use it only from that loop, not from other threads"
         )
 
     def close(self) -> None:

@@ -1,7 +1,10 @@
-"""Messages from other nodes, on their way from a link to a mailbox or to the call that waits for them.
+"""Delivers messages from other nodes to a mailbox, or to the call that waits for them.
 
-Rules: a reply is accepted only from the peer that was asked; a client reaches only the command server and the
-gateway; a malformed message ends the connection, an unreadable payload only its own call.
+Rules:
+
+- A reply is accepted only from the peer that was called.
+- A client can reach only the command server and the gateway.
+- A malformed message closes the connection. An undecodable payload fails only its own call.
 """
 
 from collections.abc import Callable, Iterable
@@ -15,7 +18,7 @@ from clusterkit.errors import ClusterError, Executed, JoinError, MessageTooLarge
 from clusterkit.kernel.address import Address, missing
 from clusterkit.kernel.calls import Call
 from clusterkit.kernel.events import LinkDown, LinkUp
-from clusterkit.kernel.exceptions import doubt, pack_text, unpack_exception
+from clusterkit.kernel.exceptions import mark_maybe_executed, pack_text, unpack_exception
 from clusterkit.kernel.large_receiver import PIECES, LargeReceiver
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.monitors import Monitors
@@ -35,25 +38,25 @@ from clusterkit.wire.proof import Role
 from clusterkit.wire.segments import PACKED
 from clusterkit.wire.session import Fate, Lane, Notice, Outgoing
 
-COMMAND_SERVER = "clusterkit.command"  # the one actor that a client reaches
+COMMAND_SERVER = "clusterkit.command"  # the only actor that a client can reach
 GATEWAY = "clusterkit.gateway"  # one of the `Inbound.handlers`: it answers `clusterkit.connect`
-_QUESTIONS = (ROOM, UNTAKEN, PIECES)  # that kernels ask each other
-_NODE, _CLIENT = Role.NODE, Role.CLIENT  # an enum's attribute costs 100 ns
-_new, _init = object.__new__, Request.__init__  # calling the class does the same, in a third more time
+_KERNEL_SERVICES = (ROOM, UNTAKEN, PIECES)  # services that kernels offer to each other
+_NODE, _CLIENT = Role.NODE, Role.CLIENT  # looking up an enum member costs 100 ns
+_new, _init = object.__new__, Request.__init__  # calling the class does the same but takes a third longer
 _REPLY, _ERROR = int(Op.REPLY), int(Op.ERROR)
 
 
-class RingDoor(Protocol):
-    """What the ring learns of links and peers."""
+class RingObserver(Protocol):
+    """The callbacks through which the ring learns about links and peers."""
 
     def link_opened(self, link: Link) -> None:
         """A link to a node opened."""
 
     def ring_message(self, link: Link, payload: bytes) -> None:
-        """Membership news came; a payload that is none raises `ProtocolError`."""
+        """A membership message arrived. Raises `ProtocolError` if the payload is invalid."""
 
     def link_lost(self, link: Link) -> None:
-        """A link to a node ended."""
+        """A link to a node closed."""
 
     def unreached(self, dialled: NodeId, error: OSError | ClusterError) -> None:
         """Dialling a member failed."""
@@ -88,17 +91,20 @@ class Inbound:
     """The receiving side of a kernel."""
 
     def __init__(self, kernel: InboundRouter) -> None:
-        self.ring: RingDoor | None = None
+        self.ring: RingObserver | None = None
         self.untaken = Untaken(kernel)
         self.large = LargeReceiver(kernel)
         self.handlers: dict[str | int, Callable[[Request, list[Waiter]], object]] = {}
-        """Functions that handle the calls of other nodes to a name without an actor. Such a function adds the tasks that
-        it wakes to the list: they go on after all messages that came together, and before the answers leave."""
+        """Functions that handle remote calls to a name that has no actor.
+
+        Such a function appends the waiters that it wakes to the list. They resume after the whole batch of messages has
+        been delivered, and before the replies are written.
+        """
         self.client_lost: Callable[[Link], object] = lambda _: None
         """Called when the connection or the session of a client has ended."""
         self._kernel = kernel
         self._now = clock()
-        self._cancels: dict[str | int, set[int]] = {}  # of the batch that is being taken: server to numbers of calls
+        self._cancels: dict[str | int, set[int]] = {}  # for the current batch: the cancelled call numbers by actor
 
     # -- messages
 
@@ -137,7 +143,7 @@ class Inbound:
                         self._kernel.counters["late_replies"] += 1
                     else:
                         call.slot.pop(call, None)
-                        if not call.is_done:  # the next lines are `Call.finish`, but for the moment
+                        if not call.is_done:  # `Call.finish`, inlined, except that the caller resumes after the batch
                             call.is_done = True
                             call.outcome = (True, True, payload)
                             woken.append(call)
@@ -185,7 +191,7 @@ class Inbound:
                 kernel.fail(request, *refusal, maybe=False)
                 return
             if inbox is None:
-                args = request.args = bytes(args)  # only actors take segments
+                args = request.args = bytes(args)  # only actors accept segmented payloads
                 if (handle := self.handlers.get(to)) is not None:
                     handle(request, woken)
                 else:
@@ -194,11 +200,11 @@ class Inbound:
         if not inbox.arrival.is_done:
             inbox.arrival.is_done = True  # so `put` does not wake it later
             woken.append(inbox.arrival)
-        if not (inbox.put(request) or self._squeeze(inbox, request)):
+        if not (inbox.put(request) or self._put_over_limit(inbox, request)):
             kernel.fail(request, Code.SERVER_DOWN if inbox.closing else Code.MAILBOX_FULL, inbox.full_text, maybe=False)
 
     def _asked(self, to: str | int, link: Link, number: int, handler: str, args: bytes) -> None:
-        """Answer a question of the peer's kernel."""
+        """Answer a request from the peer's kernel."""
         if to == ROOM:
             self._kernel.pushback.asked(link, number, args)
         elif to == PIECES:
@@ -211,8 +217,8 @@ class Inbound:
         kernel = self._kernel
         if link.role is _CLIENT:
             if to != COMMAND_SERVER and not (to == GATEWAY and to in self.handlers):
-                return Code.FORBIDDEN, f"a client reaches {COMMAND_SERVER} alone, not {to!r}"
-        elif to in _QUESTIONS:
+                return Code.FORBIDDEN, f"a client can reach only {COMMAND_SERVER} and {GATEWAY}, not {to!r}"
+        elif to in _KERNEL_SERVICES:
             return None
         elif kernel.links.leaving:
             return Code.LEAVING, f"node {kernel.id.name} is stopping"
@@ -222,8 +228,8 @@ class Inbound:
             return Code.CYCLE, cycle_text(inbox, request.chain)
         return None
 
-    def _squeeze(self, inbox: Inbox, request: Request) -> bool:
-        """Try to put a request into a full inbox. False if it has to be refused."""
+    def _put_over_limit(self, inbox: Inbox, request: Request) -> bool:
+        """Try to put a request into a full inbox. Returns False if it must be refused."""
         if inbox.overflow == "block" and inbox.put_anyway(request):
             return True
         if not inbox.closing:
@@ -260,7 +266,7 @@ class Inbound:
             self._deliver(link, [message], woken)
 
     def _without_pieces(self, link: Link, envelope: list[Any]) -> None:
-        """Refuse an envelope that was still queued at its sender when this node ended the session."""
+        """Refuse an envelope that was still queued at the sender when this node ended the session."""
         why = f"the pieces of a large message from {link.peer.name} were lost with their session"
         if envelope[0] == CALL:
             link.send_always(Notice(pack_error(envelope[1], Code.SERVER_DOWN, pack_text(why), maybe=False), Lane.REPLY))
@@ -328,11 +334,11 @@ class Inbound:
         kernel = self._kernel
         inbox = kernel.find(to) if link.role is _NODE else None
         if inbox is None:
-            is_stopping = kernel.links.leaving  # its actors have ended, and nobody made a mistake
+            is_stopping = kernel.links.leaving  # its actors have exited, so this is not the sender's mistake
             what = f"node {kernel.id.name} is stopping" if is_stopping else f"no server {to!r}"
             reason = f"{what}, for a message from {link.peer.name}"
             code = Code.SERVER_DOWN if is_stopping else Code.NO_SERVER
-        elif inbox.put(request) or self._squeeze(inbox, request):
+        elif inbox.put(request) or self._put_over_limit(inbox, request):
             return
         else:
             reason = f"{inbox.full_text}, for a message from {link.peer.name}"
@@ -346,7 +352,7 @@ class Inbound:
             self._kernel.counters["late_replies"] += 1
         elif code == Code.RAISED:
             error = unpack_exception(payload)
-            doubt(error)
+            mark_maybe_executed(error)
             add_note(error, f"raised by {call.target} on {link.peer}" + _called_by(call))
             call.fail(error)
         else:
@@ -362,7 +368,7 @@ class Inbound:
             self.ring.link_opened(link)
 
     def closed(self, link: Link, why: str, lost: int) -> None:
-        """Report that a connection or a session ended."""
+        """Report that a connection closed or a session ended."""
         self._kernel.events.notify(LinkDown(link.peer, why, lost))
         self._kernel.telemetry.tell(LINK_DOWN, {"lost": lost}, {"peer": str(link.peer), "why": why})
         self._kernel.pushback.look_again(link)
@@ -372,7 +378,7 @@ class Inbound:
             self.client_lost(link)
 
     def session_ended(self, link: Link, written: list[Outgoing], queued: list[Outgoing], why: str) -> None:
-        """End the calls of a session, and report its other messages as dead letters."""
+        """Fail the calls of a session, and report its other messages as dead letters."""
         never = {id(message) for message in queued}
         for call in list(link.waiting.values()):
             if id(call) in never:
@@ -392,27 +398,27 @@ class Inbound:
             if isinstance(message, Call):
                 link.waiting.pop(message.number, None)
                 message.fail(self._kernel.too_large(link, len(message.body), message.address, message.handler))
-        self._report(link, messages, f"over the {link.most_body} bytes that the peer takes", "no", "too_large")
+        self._report(link, messages, f"over the peer's limit of {link.max_body} bytes", "no", "too_large")
 
     def down(self, link: Link, why: str) -> None:
-        """End the calls that wait for a peer that is down."""
+        """Fail the calls that wait for a peer that is down."""
         for call in list(link.waiting.values()):
             call.lose(why, never_sent=call.withdraw())
         self._kernel.monitors.unreachable(link)
         self.large.unreachable(link)
 
     def parted(self, link: Link, reason: Reason) -> None:
-        """Pass on that a node said goodbye."""
+        """Notify the ring that a node said goodbye."""
         if self.ring is not None and link.role is _NODE:
             self.ring.link_parted(link, reason)
 
     def unreached(self, link: Link, dialled: NodeId, error: OSError | ClusterError) -> None:  # noqa: ARG002
-        """Pass on that a dial failed."""
+        """Notify the ring that a dial failed."""
         if self.ring is not None:
             self.ring.unreached(dialled, error)
 
     def refused(self, link: Link, error: JoinError) -> None:
-        """Pass on that a node refused this one."""
+        """Notify the ring that a node refused this one."""
         if self.ring is not None:
             self.ring.link_refused(link, error)
 
@@ -430,7 +436,7 @@ def _text(payload: bytes, code: str) -> str:
 
 
 def _target_of(fields: list[Any]) -> str:
-    """Return the target of a message, read from its elements: so sending need not note it."""
+    """Return the target of a message by reading its elements, so that the sender need not record it."""
     if fields[0] == Op.LARGE:
         fields = fields[1]
     if fields[0] in (_REPLY, _ERROR):
@@ -440,7 +446,7 @@ def _target_of(fields: list[Any]) -> str:
 
 def _read_chain(chain: Any) -> tuple[str, ...]:
     if type(chain) is not list or not all(type(turn) is str for turn in chain):
-        raise ProtocolError("a chain of something else than strings", proven=True)
+        raise ProtocolError("the chain of a call must be a list of strings", proven=True)
     return tuple(chain)
 
 

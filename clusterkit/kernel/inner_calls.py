@@ -1,11 +1,13 @@
-"""Calls between actors of one node that are handled before their callers wait.
+"""Runs local calls inline, before the caller suspends.
 
-The loop would let an idle actor begin in its next iteration, and the caller go on in the one after that. Here the actor
-takes its first step inside of the call, and the answer is often there when the call returns.
+Through the event loop, an idle actor would start in the next iteration, and the caller would resume in the one after
+that. Here the actor takes its first step inside the call, so the reply is often ready when the call returns.
 
-Rules: no more than 4 such calls run inside of each other, so the stack stays short; and after a millisecond of them one
-call goes through the loop, so that a caller in a tight loop does not keep other tasks from running. So does a call
-made while an exception is handled: the actor would see it in `sys.exception`, and as the ``__context__`` of its errors.
+A call goes through the event loop after all in three cases:
+
+- Four inline calls are already nested. This keeps the stack short.
+- Inline calls have used one millisecond. This keeps a caller in a tight loop from starving other tasks.
+- An exception is being handled. The actor would see it in `sys.exception` and as the ``__context__`` of its errors.
 """
 
 import asyncio
@@ -14,13 +16,13 @@ import sys
 from clusterkit.kernel.waiter import Waiter, resume
 from clusterkit.runtime import clock
 
-_MOST_DEEP = 4
-_MOST_SPENT = 0.001  # seconds
-_LEAST_SPENT = 0.00002  # seconds that each call counts at least, because simulated time stands still
+_MAX_DEPTH = 4
+_MAX_SPENT = 0.001  # seconds
+_LEAST_SPENT = 0.00002  # the minimum seconds counted per call, because simulated time does not advance
 
 
 class InnerCalls:
-    """The calls of one node that are handled in this way now."""
+    """Tracks the nesting depth and the time of one node's inline calls."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -30,14 +32,14 @@ class InnerCalls:
 
     @property
     def is_allowed(self) -> bool:
-        """Whether the next call may be one."""
-        if self._spent >= _MOST_SPENT:
+        """Whether the next call may run inline."""
+        if self._spent >= _MAX_SPENT:
             self._spent = 0.0
             return False
-        return self._depth < _MOST_DEEP and sys.exception() is None
+        return self._depth < _MAX_DEPTH and sys.exception() is None
 
     def run(self, reader: Waiter) -> None:
-        """Let an actor handle its new message up to the first wait."""
+        """Let an actor handle its new message until it first suspends."""
         began = self._now()
         self._depth += 1
         try:

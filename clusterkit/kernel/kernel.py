@@ -1,11 +1,15 @@
-"""The kernel routes messages: to a mailbox of this node, or over a link to another one.
+"""The kernel routes messages to a local mailbox, or over a link to another node.
 
-Senders use the same methods for both. Payloads pass by reference on this node, and the sender must not change them any
-more; for another node they are packed here and unpacked by the receiving actor.
+Senders use the same methods for both. Local payloads are passed by reference, so the sender must not change them
+afterwards. Remote payloads are packed here and unpacked by the receiving actor.
 
-Rules: a call ends in a value, a typed error, or at its deadline; a reply goes into
-the session that asked, and no other; what cannot be delivered is a dead letter,
-never silence. What comes from the links is in `clusterkit.kernel.inbound`.
+Rules:
+
+- Every call finishes with a value, a typed error or a timeout.
+- A reply is sent only in the session that carried the request.
+- A message that cannot be delivered is reported as a dead letter.
+
+`clusterkit.kernel.inbound` handles the messages that arrive from links.
 """
 
 import asyncio
@@ -68,8 +72,8 @@ logger = logging.getLogger("clusterkit.kernel")
 protect_loggers()
 
 _RENEW_TIMEOUT = 2.0
-_ERROR_HEAD = 64  # bytes of an ERROR beside its payload
-# Plain ints on the path of every message: an enum's attribute costs 100 ns.
+_ERROR_HEAD = 64  # bytes of an ERROR message besides its payload
+# Plain ints for the path of every message, because looking up an enum member costs 100 ns.
 _REPLY_LANE, _CONTROL_LANE = int(Lane.REPLY), int(Lane.CONTROL)
 _NEW, _REPLY = int(Fate.NEW), int(Op.REPLY)
 _PACKED: type = Packed  # takes the place of a tuple of arguments
@@ -86,7 +90,7 @@ _COUNTED = (
     "restarts",
 )
 
-_DEAD = (  # codes of dead letters, as docs/telemetry.md explains them
+_DEAD = (  # the codes of dead letters, explained in docs/telemetry.md
     "no_server",
     "no_method",
     "bad_arguments",
@@ -102,12 +106,12 @@ _DEAD = (  # codes of dead letters, as docs/telemetry.md explains them
 
 
 def new_incarnation(after: int = 0) -> int:
-    """Draw the incarnation of a run that begins now."""
+    """Draw the incarnation for a run that starts now."""
     return draw_incarnation(int(wall_time() * 1000), int.from_bytes(entropy(4), "big"), after)
 
 
 class Kernel:
-    """The message router of one node or client. It belongs to the loop it was made on."""
+    """The message router of one node or client. It belongs to the event loop on which it was created."""
 
     def __init__(self, me: NodeId, party: Party, keys: tuple[bytes, ...], network: Network, config: Config) -> None:
         self.id = me
@@ -116,7 +120,7 @@ class Kernel:
         self.home = Home(me.name)
         self.loop = self.home.loop
         self.done: asyncio.Future[None] = self.loop.create_future()
-        """A finished future, which all actors that have started share."""
+        """A completed future, shared by all actors that have started."""
         self.done.set_result(None)
         self.inbound = Inbound(self)
         self.links = Links(party, keys, network, config, self.inbound)
@@ -132,7 +136,7 @@ class Kernel:
         self.find = self._boxes.get  # the mailbox of a name or serial on this node
         self._serials = count(1)
         self._numbers = count(1)
-        self.new_number: Callable[[], int] = self._numbers.__next__  # of a call or a monitor, never used twice
+        self.new_number: Callable[[], int] = self._numbers.__next__  # for a call or a monitor; never reused
         self._deadlines = Deadlines[Call](self.loop, lambda call: call.expire(me))
         self._now = clock()
         self._large = LargeSender(self)
@@ -143,9 +147,9 @@ class Kernel:
     # -- names
 
     def register(self, name: str | None, policy: Mailbox) -> Inbox:
-        """Make an inbox; raises `NameInUse`."""
+        """Create and register an inbox. Raises `NameInUse`."""
         if name is not None and name in self._boxes:
-            raise NameInUse(f"an actor named {name!r} runs on {self.id.name}: stop it first, or take another name")
+            raise NameInUse(f"an actor named {name!r} already runs on {self.id.name}: stop it, or use another name")
         inbox: Inbox = Inbox(next(self._serials), name, policy, lambda request, why: self._drop(inbox, request, why))
         self._boxes[inbox.serial] = inbox
         if name is not None:
@@ -153,16 +157,16 @@ class Kernel:
         return inbox
 
     def unregister(self, inbox: Inbox) -> None:
-        """Close an inbox: queued calls get an error, other messages are dead letters."""
+        """Close an inbox. Queued calls fail, and other messages become dead letters."""
         self._boxes.pop(inbox.serial, None)
         if inbox.name is not None and self._boxes.get(inbox.name) is inbox:
             del self._boxes[inbox.name]
         for request in inbox.close():
-            text = f"{inbox.shown} stopped before it took {request.handler!r}"
+            text = f"{inbox.shown} stopped before it handled {request.handler!r}"
             self._refuse(inbox, request, Code.SERVER_DOWN, text)
 
     def _drop(self, inbox: Inbox, request: Request, why: str) -> None:
-        """Report a request that its inbox dropped for another."""
+        """Report a request that a full inbox dropped."""
         self.mailbox_full(inbox, request)
         self._refuse(inbox, request, Code.MAILBOX_FULL, f"{why}: {request.handler!r} was dropped")
 
@@ -181,7 +185,7 @@ class Kernel:
 
     # -- calls
 
-    async def call(  # noqa: C901 - the way of each call, in one piece
+    async def call(  # noqa: C901 - the hot path of every call
         self,
         address: Address,
         handler: str,
@@ -190,10 +194,10 @@ class Kernel:
         timeout: float,
         signature: Signature = UNTYPED,
     ) -> Any:
-        """Ask a server, here or elsewhere, and return its answer.
+        """Call a local or remote actor and return its reply.
 
-        Raises what the handler raised, or a `CallError`; never waits longer than
-        ``timeout`` seconds, nor past a deadline that it inherits. With `Packed` arguments the answer stays packed too.
+        Raises the handler's exception or a `CallError`. Never waits longer than ``timeout`` seconds, or past an
+        inherited deadline. With `Packed` arguments, the reply stays packed too.
         """
         loop = self.loop
         if get_ident() != self.home.thread or task_of(self.loop) is None:
@@ -227,7 +231,7 @@ class Kernel:
         if not ok:
             raise value
         if not packed:
-            del call.request  # it refers back: without that cycle both are freed at once, and the result is not kept
+            del call.request  # break the reference cycle, so that the result is not kept until the next collection
             return value
         try:
             return value if type(args) is _PACKED else decode(value, "reply", signature.result)
@@ -248,7 +252,7 @@ class Kernel:
         self.home.check_loop()
 
     def _put_here(self, address: Address, request: Request, call: Call | None = None) -> tuple[Inbox, Request] | None:
-        """Put a request into the inbox of an actor of this node; return both when its sender has to wait for room."""
+        """Put a request into a local inbox. Returns the inbox and the request if the sender must wait for room."""
         inbox = self.find(address.to)
         if inbox is None:
             text = missing(address.to, self.id.name)
@@ -264,7 +268,7 @@ class Kernel:
         return self._not_put(inbox, request)
 
     def _run_here(self, inbox: Inbox, request: Request) -> tuple[Inbox, Request] | None:
-        """Let an idle actor handle a call up to its first wait, as the loop would do in its next iteration."""
+        """Let an idle actor handle a call until it first suspends, without waiting for the next loop iteration."""
         inbox.arrival.is_done = True  # so `put` does not wake it later
         if not inbox.put(request):
             inbox.arrival.is_done = False
@@ -285,11 +289,11 @@ class Kernel:
         return MailboxFull(inbox.full_text, node=self.id, target=target)
 
     def is_cycle(self, inbox: Inbox, handler: str, chain: Iterable[str]) -> bool:
-        """Return whether a server waits, directly or not, for the very call that reaches it.
+        """Return whether an actor is waiting, directly or indirectly, for the call that is now arriving.
 
-        A chain names turns and not servers: a server that has finished its turn is free, though it was in the chain.
-        The call is never let in while a handler waits, or the fields would change under that handler at each ``await``;
-        a handler that allows it is marked ``concurrent=True``. A cycle that no chain shows is found later.
+        A chain lists turns, not actors, so an actor that has finished its turn is free even if it is in the chain. Such
+        a call is not let in while a handler waits, because the actor's fields could then change at any ``await``. A
+        handler that allows this is marked ``concurrent=True``. `DeadlockDetector` finds cycles that no chain shows.
         """
         if inbox.holder is None or (turn := inbox.holder.turn) is None or turn not in chain:
             self.deadlocks.watch(inbox)
@@ -300,7 +304,7 @@ class Kernel:
         return True
 
     async def _wait_for_place(self, inbox: Inbox, request: Request, deadline: float) -> None:
-        """Wait for room in an inbox of this node that blocks its senders; raises `MailboxFull` at the deadline."""
+        """Wait for room in a local inbox that blocks its senders. Raises `MailboxFull` at the deadline."""
         if not await inbox.put_when_room(request, deadline):
             raise self._not_taken(inbox, request)
 
@@ -314,7 +318,7 @@ class Kernel:
         deadline: float,
         signature: Signature,
     ) -> Awaitable[None] | None:
-        """Queue a request; return the rest of the work if it is large, or the outbox has no room now."""
+        """Queue a remote request. If it is large or the outbox is full, return an awaitable that finishes the job."""
         address, handler = call.address, call.handler
         link = self.links.get(node.name)
         if link is None or link.parting or address.pinned:
@@ -323,16 +327,16 @@ class Kernel:
         if ((connection := link.connection) is None or not connection.open) and link.down:
             raise call.node_down(link.why, "no")
         number = call.number = self.new_number()
-        most = link.most_body
-        packed = encode(args, "args", signature.arguments, most)
-        named = encode(kwargs, "kwargs", signature.named, most) if kwargs else None
+        limit = link.max_body
+        packed = encode(args, "args", signature.arguments, limit)
+        named = encode(kwargs, "kwargs", signature.named, limit) if kwargs else None
         fields: tuple[Any, ...] = (CALL, number, address.to, handler, int((deadline - now) * 1000), packed)
         if call.chain is not None:
             fields += (named, call.chain)
         elif kwargs:
             fields += (named,)
         body = call.body = pack(fields)
-        if len(body) > most or not packed or (kwargs and not named):  # only a `Detached` payload is empty
+        if len(body) > limit or not packed or (kwargs and not named):  # only a `Detached` payload is empty
             return self._large.call(call, LargeMessage(fields), deadline)
         if not link.send(call):
             return wait_for_room(self, link, call, address, handler, deadline)
@@ -340,12 +344,12 @@ class Kernel:
         return None
 
     def too_large(self, link: Link, size: int, address: Address, handler: str) -> MessageTooLarge:
-        """Make the error for a message over the peer's limit."""
-        text = f"a message of {size} bytes to {address}: the maximum is {link.most_body}"
+        """Return the error for a message that exceeds the peer's limit."""
+        text = f"a message of {size} bytes to {address}: the maximum is {link.max_body}"
         return MessageTooLarge(text, node=link.peer, target=f"{address.to}.{handler}")
 
     def link_to(self, address: Address, node: NodeId, handler: str) -> Link:
-        """The link that a message for ``address`` takes; raises `NodeDown` when there is none."""
+        """Return the link for messages to ``address``. Raises `NodeDown` if there is none."""
         link = self.links.get(node.name)
         if link is not None and not link.parting and not (address.pinned and node.incarnation != link.peer.incarnation):
             return link
@@ -355,7 +359,7 @@ class Kernel:
         if link is not None:
             text = f"{address} belongs to an earlier incarnation of {node.name}"
             raise NodeDown(text, node=node, target=target, reason="restarted")
-        known = ", ".join(sorted(each.peer.name for each in self.links if each.role is Role.NODE)) or "none"
+        known = ", ".join(sorted(other.peer.name for other in self.links if other.role is Role.NODE)) or "none"
         raise NodeDown(
             f"no node {node.name!r} is known here (known: {known})", node=node, target=target, reason="unknown"
         )
@@ -371,7 +375,7 @@ class Kernel:
         timeout: float,
         signature: Signature = UNTYPED,
     ) -> None:
-        """Send without an answer; returns when the mailbox here or the outbox has taken it."""
+        """Send a cast. Returns when the local mailbox or the outbox has accepted it."""
         if get_ident() != self.home.thread or task_of(self.loop) is None:
             self.home.check()
         try:
@@ -386,7 +390,7 @@ class Kernel:
             raise
 
     async def info(self, address: Address, value: Any, timeout: float) -> None:
-        """Send a value to ``handle_info``; promises what `cast` does."""
+        """Send a value to ``handle_info``, with the same guarantees as `cast`."""
         if get_ident() != self.home.thread or task_of(self.loop) is None:
             self.home.check()
         try:
@@ -403,28 +407,28 @@ class Kernel:
     def _send_there(
         self, op: int, address: Address, handler: str, args: Any, kwargs: Any, timeout: float, signature: Signature
     ) -> Awaitable[None] | None:
-        """Queue a cast or an info; return the rest of the work if it is large, or has to wait for room."""
+        """Queue a remote cast or info. If it is large or must wait for room, return an awaitable that sends it."""
         node, to = address.node, address.to
         assert node is not None
         link = self.links.get(node.name)
         if link is None or link.parting or address.pinned:
             link = self.link_to(address, node, handler)
-        most, named = link.most_body, None
+        limit, named = link.max_body, None
         fields: tuple[Any, ...]
         if op == CAST:
-            packed = encode(args, "args", signature.arguments, most)
+            packed = encode(args, "args", signature.arguments, limit)
             fields = (CAST, to, handler, packed)
             if kwargs:
-                named = encode(kwargs, "kwargs", signature.named, most)
+                named = encode(kwargs, "kwargs", signature.named, limit)
                 fields += (named,)
         else:
-            packed = encode(args, "info", None, most)
+            packed = encode(args, "info", None, limit)
             fields = (INFO, to, packed)
         body = pack(fields)
         size = len(body)
         if self.pushback.refused:
             self.pushback.check(link, address, handler)
-        if size > most or not packed or (kwargs and not named):  # only a `Detached` payload is empty
+        if size > limit or not packed or (kwargs and not named):  # only a `Detached` payload is empty
             return self._large.cast(link, LargeMessage(fields), address, handler, self._deadline(timeout))
         message = Unanswered()
         message.body, message.fate = body, _NEW
@@ -442,9 +446,9 @@ class Kernel:
     # -- replies
 
     def reply(self, request: Request, value: Any) -> None:
-        """Answer a call; a second answer, or one whose caller has given up, is dropped.
+        """Answer a call. A second reply, or a reply to a caller that has given up, is dropped.
 
-        Raises `UnsupportedPayload` or `MessageTooLarge`, and the call still waits.
+        Raises `UnsupportedPayload` or `MessageTooLarge`, in which case the call is still pending.
         """
         if not request.expects_reply:
             return
@@ -454,16 +458,16 @@ class Kernel:
             request.expects_reply = False
             request.call.finish((request.packed, True, value))
             return
-        packed = encode(value, "reply", request.result, link.most_body)
+        packed = encode(value, "reply", request.result, link.max_body)
         body = pack((_REPLY, request.number, packed))
-        if len(body) > link.most_body or not packed:
+        if len(body) > link.max_body or not packed:
             self._large.reply(link, LargeMessage((_REPLY, request.number, packed)), request)
             return
         request.expects_reply = False
         self._send_back(request, link, body)
 
     def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
-        """End a call with an error."""
+        """Fail a call."""
         if not request.expects_reply:
             return
         link = request.link
@@ -475,9 +479,9 @@ class Kernel:
             else:
                 call.fail(call.refusal(code, error, self.id, maybe=maybe))
             return
-        most = link.most_body - _ERROR_HEAD
+        limit = link.max_body - _ERROR_HEAD
         trace = self.config.tracebacks and link.role is Role.NODE
-        payload = pack_exception(error, most, trace=trace) if isinstance(error, BaseException) else pack_text(error)
+        payload = pack_exception(error, limit, trace=trace) if isinstance(error, BaseException) else pack_text(error)
         request.expects_reply = False
         self._send_back(request, link, pack_error(request.number, code, payload, maybe=maybe))
 
@@ -485,13 +489,13 @@ class Kernel:
         request.body, request.lane = body, _REPLY_LANE
         request.by_name, request.fate = False, _NEW
         if link.session is not request.session or not link.send(request):
-            text = "the session that asked has ended, or its outbox is full"
+            text = "the caller's session has ended, or the outbox to it is full"
             self.dead(request.peer, "reply", text, "maybe", "no_caller")
 
     # -- dead letters
 
     def dead(self, node: NodeId, target: str, reason: str, executed: Executed, code: str) -> None:
-        """Report a dead letter: a message that was not delivered. ``reason`` is a text, ``code`` one of a few."""
+        """Report an undelivered message. ``reason`` is free text, and ``code`` is one of `_DEAD`."""
         self.counters["dead_letters"] += 1
         self.dead_letters[code] += 1
         logger.debug("dead letter for %s on %s: %s", target, node.name, reason)
@@ -500,25 +504,25 @@ class Kernel:
             letter = {"target": target, "node": str(node), "reason": reason, "executed": executed, "code": str(code)}
             self.telemetry.tell(DEAD_LETTER, {"count": 1}, letter)
 
-    # -- the ring, and the end
+    # -- the ring, and closing
 
     def send_ring(self, link: Link, payload: bytes) -> None:
-        """Send membership news if the link is open; otherwise the next open sends it again."""
+        """Send a membership message if the link is open. Otherwise the ring resends it when the link opens."""
         if link.open:
             link.send(Outgoing(pack_ring(payload), _CONTROL_LANE))
 
     def set_port(self, port: int) -> None:
-        """Take the port that was bound where 0 was asked for."""
+        """Record the port that was bound when port 0 was requested."""
         self.id = replace(self.id, port=port)
 
     async def renew(self, incarnation: int) -> None:
-        """Become another incarnation: all links and sessions end first, actors live on."""
+        """Switch to a new incarnation. All links and sessions end first, but actors keep running."""
         await self.links.part_all(Reason.DROP, self.loop.time() + _RENEW_TIMEOUT)
         self.id = self.id.with_incarnation(incarnation)
         self.links.me = replace(self.links.me, boot=self.id.incarnation)
 
     async def aclose(self, reason: Reason, deadline: float) -> None:
-        """Say goodbye to all peers, and end the calls that still wait."""
+        """Say goodbye to all peers and fail the pending calls."""
         await self.deadlocks.aclose()
         await self.links.aclose(reason, deadline)
         self.home.close()

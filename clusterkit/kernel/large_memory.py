@@ -1,7 +1,7 @@
-"""Memory for a large value that arrives in pieces.
+"""Allocates the buffer for a large value that arrives in pieces.
 
-A buffer that grows is copied from time to time, which blocks the event loop. So the whole length is reserved at first;
-the system gives it memory when it is written. Linux is asked for huge pages: with those of 4 KiB, filling a buffer takes
+A growing buffer is copied from time to time, which blocks the event loop. So the full length is reserved up front, and
+the system commits the memory as it is written. On Linux we ask for huge pages: with 4 KiB pages, filling a buffer takes
 five times as long, and freeing 250 MB blocks the loop for 17 ms.
 """
 
@@ -9,7 +9,7 @@ import mmap
 from contextlib import suppress
 from io import BytesIO
 
-_HUGE_FROM = 4 << 20  # bytes: so there is a whole huge page in it
+_HUGE_FROM = 4 << 20  # bytes; large enough to contain a whole huge page
 _MADV_HUGEPAGE: int | None = getattr(mmap, "MADV_HUGEPAGE", None)
 
 
@@ -28,7 +28,7 @@ def reserve(size: int) -> BytesIO:
 
 
 def _advise_huge_pages(view: memoryview) -> None:
-    """Give advice that the system may ignore. `mmap` has it too, but its memory cannot become `bytes` without a copy."""
+    """Call madvise through ctypes. `mmap` offers it too, but its memory cannot become `bytes` without a copy."""
     import ctypes  # noqa: PLC0415 - some builds of Python lack it
 
     address = ctypes.addressof(ctypes.c_char.from_buffer(view))

@@ -1,7 +1,7 @@
-"""The receiving side of large messages: answer their announcements, and collect their pieces.
+"""The receiving side of large messages: answers their announcements and collects their pieces.
 
-Rules: one message of each peer is assembled at a time, and none over this node's limit. A message for an actor is accepted
-only while the mailbox has room for it, so a flood of large messages stays with its senders.
+Only one message per peer is assembled at a time, and none that exceeds this node's limit. A message for an actor is
+accepted only while the mailbox has room for it, so a flood of large messages waits at the senders.
 """
 
 from typing import Any
@@ -15,12 +15,12 @@ from clusterkit.wire.payload import PayloadError, decode, encode
 from clusterkit.wire.pieces import MAX_SEGMENTS, Assembly, check_envelope
 from clusterkit.wire.session import Lane, Notice
 
-PIECES = "clusterkit.pieces"  # the receiver of both questions
+PIECES = "clusterkit.pieces"  # the service name for announcements and pieces
 BEGIN, PIECE = "begin", "piece"
 
 
 class LargeReceiver:
-    """The large messages on their way to one node."""
+    """The large messages that one node is receiving."""
 
     def __init__(self, kernel: Router) -> None:
         self._kernel = kernel
@@ -29,15 +29,15 @@ class LargeReceiver:
     def __len__(self) -> int:
         return len(self._assemblies)
 
-    def asked(self, link: Link, number: int, question: str, args: bytes) -> None:
+    def asked(self, link: Link, number: int, handler: str, args: bytes) -> None:
         """Answer an announcement or a piece; raises `ProtocolError` for an invalid announcement."""
-        answer = self._add(link, args) if question == PIECE else self._begin(link, *_announcement(args))
+        answer = self._add(link, args) if handler == PIECE else self._begin(link, *_announcement(args))
         link.send_always(Notice(pack_reply(number, encode(answer)), Lane.REPLY))
 
     def _begin(self, link: Link, to: str | int | None, size: int, sizes: list[list[int]]) -> bool | int:
         """Return whether there is room now, or the limit if the message exceeds it."""
         self.discard(link)
-        if max(size, sum(sum(each) for each in sizes)) > self._kernel.max_message:
+        if max(size, sum(sum(segments) for segments in sizes)) > self._kernel.max_message:
             return self._kernel.max_message
         if to is not None and (inbox := self._kernel.find(to)) is not None and not inbox.has_room_for_large():
             return False
@@ -55,7 +55,7 @@ class LargeReceiver:
         return None if assembly is None else assembly.fill(envelope)
 
     def unreachable(self, link: Link) -> None:
-        """Free the pieces of a peer that is down, unless all are here: then its sender may have returned already."""
+        """Free the pieces of a peer that is down, unless all have arrived: its sender may already have returned."""
         if link in self._assemblies and not self._assemblies[link].is_complete:
             self.discard(link)
 

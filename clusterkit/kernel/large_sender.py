@@ -1,14 +1,15 @@
-"""The sending side of large messages: announce one, send its pieces between other messages, then queue its envelope.
+"""The sending side of large messages: announces one, sends its pieces, and then queues its envelope.
 
-Pieces are questions in the last lane of the session. So they survive a broken connection, all other messages pass them,
-and their answers limit how many are on their way. A peer of an earlier release answers that it has no such server.
+Pieces are internal calls in the session's lowest-priority lane. They therefore survive a broken connection, all other
+messages overtake them, and their replies limit how many are in flight. A peer of an earlier release replies that it
+has no such server.
 
 Rules:
 
-- The sender of a call, cast or info waits until the envelope is queued. That keeps its messages in order without holding
-  up other senders, and every failure before then has ``executed="no"``.
-- A reply is sent by a task of its link, so that the actor can go on.
-- One large message is on its way to a peer at a time: first come, first served.
+- The sender of a call, cast or info waits until the envelope is queued. This keeps its messages in order without
+  delaying other senders, and any failure before then has ``executed="no"``.
+- A reply is sent by a task of its link, so that the actor can continue.
+- Only one large message is in flight to a peer at a time, first come, first served.
 """
 
 import asyncio
@@ -30,11 +31,11 @@ from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Role
 from clusterkit.wire.session import Lane, Notice, Outgoing
 
-PIECE_SIZE = 120 << 10  # bytes at most; from 128 KiB on, the C library takes fresh pages for each copy
-WINDOW = 8  # pieces without an answer
+PIECE_SIZE = 120 << 10  # maximum bytes; from 128 KiB, the C library maps fresh pages for each copy
+WINDOW = 8  # unacknowledged pieces
 _PAUSE = 0.02  # seconds between two announcements to a full mailbox
-_TTL = 4  # the place of the time left among the elements of a CALL
-_FOREVER = 10**12  # milliseconds: a question has no deadline of its own
+_TTL = 4  # the index of the remaining time among the elements of a CALL
+_FOREVER = 10**12  # milliseconds; the internal calls have no deadline of their own
 
 
 class ReplyRouter(Router, Protocol):
@@ -53,14 +54,14 @@ class _Line:
 
 
 class LargeSender:
-    """The large messages on their way from one node."""
+    """The large messages that one node is sending."""
 
     def __init__(self, kernel: ReplyRouter) -> None:
         self._kernel = kernel
         self._lines: WeakKeyDictionary[Link, _Line] = WeakKeyDictionary()
 
     async def call(self, call: Call, message: LargeMessage, deadline: float) -> None:
-        """Send a call; return when it waits for its answer like any other. Raises a `CallError`."""
+        """Send a call, and return once it is waiting for its reply like any other. Raises a `CallError`."""
         link = call.link
         assert link is not None
 
@@ -80,12 +81,12 @@ class LargeSender:
         await self._send(transfer, lambda: link.send_always(envelope), deadline, LinkFull)
 
     def reply(self, link: Link, message: LargeMessage, request: Request) -> None:
-        """Begin to send a reply; raises `MessageTooLarge` over this node's limit. Later errors go to the caller."""
+        """Start to send a reply. Raises `MessageTooLarge` above this node's limit; later errors go to the caller."""
         transfer, line = _Transfer(self._kernel, link, message, None, request.handler), self._line(link)
         transfer.session = request.session
         request.expects_reply = False
         if line.replies + message.size > 2 * self._kernel.max_message:
-            self._fail(request, transfer.error(LinkFull, f"{line.replies} bytes of large replies wait already"))
+            self._fail(request, transfer.error(LinkFull, f"{line.replies} bytes of large replies are already queued"))
             return
 
         def ended(task: asyncio.Task[None]) -> None:
@@ -114,14 +115,14 @@ class LargeSender:
     async def _send(
         self, transfer: "_Transfer", finish: Callable[[], None], deadline: float, late: type[CallError]
     ) -> None:
-        """Run a transfer in its turn, and again while the mailbox is full; raises ``late`` at the deadline."""
+        """Run a transfer when it is its turn, and retry while the mailbox is full. Raises ``late`` at the deadline."""
         try:
             async with asyncio.timeout_at(deadline):
                 while True:
                     async with self._line(transfer.link).turn:
                         if await transfer.run(finish):
                             return
-                    await asyncio.sleep(_PAUSE)  # without the turn: other actors of that peer may have room
+                    await asyncio.sleep(_PAUSE)  # outside the lock, because other actors of that peer may have room
         except TimeoutError:
             if transfer.has_no_room:
                 raise transfer.error(MailboxFull, "the mailbox stayed full") from None
@@ -129,7 +130,7 @@ class LargeSender:
 
 
 class _Transfer:
-    """One large message on its way, within one session. A reply has no ``address``. Raises `MessageTooLarge`."""
+    """One large message in flight within one session. A reply has no ``address``. Raises `MessageTooLarge`."""
 
     def __init__(
         self, kernel: Router, link: Link, message: LargeMessage, address: Address | None, handler: str
@@ -143,8 +144,8 @@ class _Transfer:
         self._address = address
         self._target = handler if address is None else f"{address.to}.{handler}"
         self._open: deque[tuple[Question, asyncio.Future[Outcome]]] = deque()
-        if link.role is not Role.NODE or len(message.envelope()) > link.most_body:
-            raise self._too_large(link.most_body)
+        if link.role is not Role.NODE or len(message.envelope()) > link.max_body:
+            raise self._too_large(link.max_body)
         if message.size > kernel.max_message:
             raise self._too_large(kernel.max_message)
 
@@ -159,7 +160,7 @@ class _Transfer:
         finally:
             while self._open:
                 self._open.pop()[0].withdraw()
-            if is_accepted and self.link.session is self.session:  # also behind an envelope, which may be withdrawn
+            if is_accepted and self.link.session is self.session:  # even after an envelope, which may be withdrawn
                 self.link.send_always(Notice(pack_discard(), Lane.STREAM))
         return is_accepted
 
@@ -168,20 +169,20 @@ class _Transfer:
         self._ask(BEGIN, encode([to, self.message.size, self.message.sizes]))
         answer = await self._answer()
         if type(answer) is not bool:
-            raise self._too_large(answer if type(answer) is int else self.link.most_body)
+            raise self._too_large(answer if type(answer) is int else self.link.max_body)
         self.has_no_room = not answer
         return answer
 
     async def _send_pieces(self) -> None:
         share = self._kernel.config.outbox_size // (2 * WINDOW)  # half of the outbox stays free for other messages
-        for piece in self.message.pieces(min(PIECE_SIZE, self.link.most_body // 2, share)):
+        for piece in self.message.pieces(min(PIECE_SIZE, self.link.max_body // 2, share)):
             await self._until_open(WINDOW - 1)
             self._ask(PIECE, piece)
             self.sent += len(piece)
         await self._until_open(0)
 
-    async def _until_open(self, most: int) -> None:
-        while len(self._open) > most:
+    async def _until_open(self, limit: int) -> None:
+        while len(self._open) > limit:
             if await self._answer() is not True:
                 raise self._down("it dropped the pieces")
 
@@ -190,15 +191,15 @@ class _Transfer:
         link, loop = self.link, self._kernel.loop
         answer: asyncio.Future[Outcome] = loop.create_future()
         address = Address(link.peer, PIECES, pinned=True)
-        question = Question(loop, address, name, lambda outcome: None if answer.done() else answer.set_result(outcome))
-        question.link, question.lane, question.number = link, Lane.STREAM, self._kernel.new_number()
-        question.body = pack((CALL, question.number, PIECES, name, _FOREVER, args))
-        self._open.append((question, answer))
-        link.waiting[question.number] = question
-        link.send_always(question)
+        request = Question(loop, address, name, lambda outcome: None if answer.done() else answer.set_result(outcome))
+        request.link, request.lane, request.number = link, Lane.STREAM, self._kernel.new_number()
+        request.body = pack((CALL, request.number, PIECES, name, _FOREVER, args))
+        self._open.append((request, answer))
+        link.waiting[request.number] = request
+        link.send_always(request)
 
     async def _answer(self) -> Any:
-        """Return the answer to the oldest question, or None if the peer does not know the question."""
+        """Return the reply to the oldest request, or None if the peer does not support it."""
         _, is_answer, value = await self._open[0][1]
         self._open.popleft()
         if isinstance(value, NodeDown):
@@ -224,11 +225,11 @@ class _Transfer:
         return f"a reply of {size} bytes" if self._address is None else f"a message of {size} bytes to {self._address}"
 
     def error(self, kind: type[CallError], text: str) -> CallError:
-        """Make an error about this message."""
+        """Return an error about this message."""
         return kind(f"{self}: {text}", node=self.link.peer, target=self._target, executed="no")
 
-    def _too_large(self, most: int) -> CallError:
-        return self.error(MessageTooLarge, f"the maximum is {most}")
+    def _too_large(self, limit: int) -> CallError:
+        return self.error(MessageTooLarge, f"the maximum is {limit}")
 
     def _down(self, why: str) -> NodeDown:
         text = f"node {self.link.peer.name} is down ({why}): {self}"

@@ -7,7 +7,7 @@ Each source of events (the node, its ring, its service registry) has one `Listen
     stream = listeners.stream(LatestEvents(1_000))
     listeners.notify(MemberUp(member))
 
-Callbacks follow the rules of `clusterkit.kernel.callbacks`. A stream has a bounded queue, and ends with its source.
+Callbacks follow the rules of `clusterkit.kernel.callbacks`. A stream has a bounded queue and closes with its source.
 """
 
 import asyncio
@@ -25,10 +25,10 @@ K = TypeVar("K")
 
 
 class EventStream(Generic[E]):
-    """A stream of events in order: ``async for event in ring.events()``.
+    """An ordered stream of events: ``async for event in ring.events()``.
 
-    It ends when the node closes, or with `aclose`. A reader that is too slow gets a `Lagged`, which says how many
-    events are missing. Read it from one task only.
+    Iteration stops when the node closes or `aclose` is called. A reader that is too slow gets a `Lagged` with the
+    number of missed events. Read the stream from only one task.
     """
 
     def __init__(self, queue: EventQueue[E], closed: Callable[["EventStream[E]"], object]) -> None:
@@ -43,16 +43,16 @@ class EventStream(Generic[E]):
         self._readable.set()
 
     def wake(self) -> None:
-        """Let the reader look again: its queue was filled directly."""
+        """Wake the reader after its queue was filled directly."""
         self._readable.set()
 
     def close(self) -> None:
-        """End the stream after the events that are in its queue."""
+        """Close the stream. The events that are already queued can still be read."""
         self._closed = True
         self._readable.set()
 
     async def aclose(self) -> None:
-        """End the stream now and drop unread events. May be called twice."""
+        """Close the stream now and drop unread events. May be called more than once."""
         self._queue = LatestEvents(1)
         self.close()
         self._on_close(self)
@@ -70,9 +70,9 @@ class EventStream(Generic[E]):
 
 
 class Listeners(Generic[E]):
-    """The callbacks and streams of one source, which reports events of the types ``kinds``.
+    """The callbacks and streams of one source, which reports events of the types in ``kinds``.
 
-    Errors of callbacks go to ``logger``. ``tasks`` owns the async callbacks.
+    Errors in callbacks are logged to ``logger``. ``tasks`` owns the async callbacks.
     """
 
     def __init__(self, kinds: Iterable[type[E]], logger: logging.Logger, tasks: CallbackTasks | None = None) -> None:
@@ -83,12 +83,12 @@ class Listeners(Generic[E]):
         self._closed = False
 
     def on(self, kind: type[K], callback: Callable[[K], object]) -> Callable[[], None]:
-        """Call ``callback`` with each event of a type, and return a function that stops it.
+        """Call ``callback`` with each event of a type, and return a function that unsubscribes it.
 
-        Raises `UsageError` for a type that this source does not report, and if ``callback`` is not callable.
+        Raises `UsageError` if this source does not report that type, or if ``callback`` is not callable.
         """
         if kind not in self._kinds:
-            known = ", ".join(each.__name__ for each in self._kinds)
+            known = ", ".join(known_kind.__name__ for known_kind in self._kinds)
             raise UsageError(f"unknown event {kind!r}; the events are {known}")
 
         def failed(error: BaseException) -> None:
@@ -98,7 +98,7 @@ class Listeners(Generic[E]):
 
     def stream(self, queue: EventQueue[E], wanted: Callable[[E], bool] | None = None) -> EventStream[E]:
         """Return a stream of all events from now on, or of those for which ``wanted`` returns True."""
-        stream = EventStream(queue, lambda each: self._streams.pop(each, None))
+        stream = EventStream(queue, lambda closed: self._streams.pop(closed, None))
         if self._closed:
             stream.close()
         else:
@@ -112,7 +112,7 @@ class Listeners(Generic[E]):
     def notify(self, *events: E) -> None:
         """Pass events to all streams and to the callbacks for their types.
 
-        Events that happened at once belong in one call: a listener that is added by a callback gets none of them.
+        Pass simultaneous events in one call, so that a listener added by a callback gets none of them.
         """
         for event in events:
             for stream, wanted in self._streams.items():
@@ -122,7 +122,7 @@ class Listeners(Generic[E]):
         self.callbacks.run()
 
     def close(self) -> None:
-        """End all streams, also those that are opened later. Callbacks stay."""
+        """Close all streams, including any that are opened later. Callbacks stay registered."""
         self._closed = True
         for stream in self._streams:
             stream.close()

@@ -1,8 +1,8 @@
-"""Mailboxes: the bounded queue of requests of each actor.
+"""Mailboxes: each actor's bounded queue of requests.
 
-An inbox has two lanes. The *system* lane (stop, suspend, resume) is read first and has no bound. The *user* lane keeps the
-order of arrival. Calls, casts and infos count against its bound; *signals* (`Down`, `Exit`, timers, members) keep their
-place among them, do not count, and are never dropped.
+An inbox has two lanes. The *system* lane (stop, suspend, resume) is read first and is unbounded. The *user* lane is in
+order of arrival. Calls, casts and info messages count against its limit. *Signals* (`Down`, `Exit`, timers and member
+events) are queued in order with them, but do not count and are never dropped.
 """
 
 import asyncio
@@ -20,27 +20,31 @@ from clusterkit.transport.senders import Room, Senders
 __all__ = ["From", "Inbox", "Mailbox", "Overflow"]  # `From` for programs that import it from here
 
 Overflow = Literal["reject", "block", "drop_oldest", "drop_newest"]
-_AHEAD, _AHEAD_SIZE = 32_768, 16 << 20  # a full outbox: a peer may send it before it learns that this mailbox blocks
-_MOST_ASKERS = 4_096  # questions of other nodes that wait for room: two of each sender on each link, and some to spare
-_CLOSED = 1 << 60  # less room than any number of messages makes
-_NONE: deque[Any] = deque(maxlen=0)  # stands for each queue that is not in use: an empty deque takes 760 bytes
-_SWEEP_PERIOD = 0.05  # seconds between two searches of a full inbox for calls whose callers gave up
+_AHEAD, _AHEAD_SIZE = 32_768, 16 << 20  # a full outbox, which a peer may send before it learns that this mailbox blocks
+_MAX_ASKERS = 4_096  # remote requests waiting for room: two per sender and link, with some to spare
+_CLOSED = 1 << 60  # subtracted from the room of a closing inbox, so that it never has room again
+_NONE: deque[Any] = deque(maxlen=0)  # shared by all unused queues, because an empty deque takes 760 bytes
+_SWEEP_PERIOD = 0.05  # seconds between searches of a full inbox for abandoned calls
 
 
 @dataclass(frozen=True, slots=True)
 class Mailbox:
     """The limits of an actor's queue, and what happens to messages beyond them.
 
-    ``limit`` messages and ``bytes`` of packed payload (what comes from this node is not packed, and
-    counts as a message only). ``overflow``: "reject" tells the sender `MailboxFull`; "block" lets
-    senders wait, to their deadlines; "drop_oldest" and "drop_newest" drop: what is dropped is a dead letter on
-    this node, a call that is dropped gets `MailboxFull`. Raises `ConfigError`.
+    The queue holds up to ``limit`` messages and ``bytes`` of packed payload. Local messages are not packed, so they
+    count only against ``limit``. Invalid values raise `ConfigError`. ``overflow`` is one of:
 
-    Messages that come in pieces (over 1 MiB) have ``bytes`` of their own. While these are used up, their senders wait,
-    whatever ``overflow`` says.
+    - "reject": the sender gets `MailboxFull`.
+    - "block": senders wait for room, until their deadlines.
+    - "drop_oldest" or "drop_newest": a message is dropped. A dropped call raises `MailboxFull`, and any other dropped
+      message is a dead letter on this node.
 
-    Not promised: the exact bound of one that blocks, to other nodes. What they sent before they knew that it
-    blocks, about 80 KiB or 300 messages each and an outbox at the most, is taken beyond it, and two windows later on.
+    Messages that arrive in pieces (over 1 MiB) have a separate allowance of ``bytes``. While it is used up, their
+    senders wait, regardless of ``overflow``.
+
+    With "block", the limit is not exact for remote senders. The mailbox also accepts what each node sent before it
+    learned that the mailbox blocks (about 80 KiB or 300 messages, and at most one outbox), and after that up to two
+    flow control windows per node.
 
     >>> Mailbox(10, overflow="block")
     Mailbox(limit=10, bytes=67108864, overflow='block')
@@ -60,7 +64,7 @@ class Mailbox:
 
 
 class Arrival(Waiter):
-    """What the reader of an inbox awaits, again and again."""
+    """The reusable awaitable on which the reader of an inbox waits for messages."""
 
     __slots__ = ("_asyncio_future_blocking", "_context", "_loop", "_step", "is_done")
 
@@ -70,8 +74,8 @@ class Arrival(Waiter):
         self._step = None
 
     def __await__(self) -> Generator[Any, None, None]:
-        if not self.is_done:  # the other task would be forgotten, and could not even be cancelled
-            raise UsageError("another task waits for these messages already; read them from one task only")
+        if not self.is_done:  # the other task would never be resumed, and could not even be cancelled
+            raise UsageError("another task is already waiting for these messages; read them from only one task")
         self.is_done = False
         if USES_FUTURES:  # the next lines are those of `Waiter`, inlined
             return self._wait_for_future()
@@ -86,24 +90,24 @@ class Inbox:
         self.serial = serial
         self.name = name
         self.limit = policy.limit
-        self.most_bytes = policy.bytes
+        self.max_bytes = policy.bytes
         self.overflow = policy.overflow
         self.size = 0  # bytes of packed payload in the queue, without large requests
         self.closing = False  # it accepts nothing new
         self.held = False  # suspended: the user lane waits
         self.holder: Holder | None = None
         self.concurrent: frozenset[str] = frozenset()  # the handlers that may run while another awaits
-        self.watchers: dict[object, Callable[[str], None]] = {}  # monitors and links, called with the reason of its end
-        self._dropped = dropped if policy.overflow.startswith("drop") else None  # it takes memory
+        self.watchers: dict[object, Callable[[str], None]] = {}  # monitors and links, called with the exit reason
+        self._dropped = dropped if policy.overflow.startswith("drop") else None  # kept only if needed, to save memory
         self._loop = asyncio.get_running_loop()
         self._system: deque[Request] = _NONE
         self._user: deque[Request] = _NONE
         self._gone = 0  # calls in the user lane whose callers gave up
         self._room_left = policy.limit  # messages until it is full; far below 0 when it is closing
         self._line: Senders[Request] | None = Senders() if policy.overflow == "block" else None
-        self._askers: deque[Callable[[], None]] = _NONE  # of senders on other nodes that wait for room
+        self._askers: deque[Callable[[], None]] = _NONE  # callbacks for remote senders that wait for room
         self.arrival = Arrival(self._loop)
-        """Await it for a request, or for `wake`. One reader at a time."""
+        """Completes when a request arrives or `wake` is called. Only one reader may wait at a time."""
         self._swept_at = 0.0
 
     def __len__(self) -> int:
@@ -111,12 +115,12 @@ class Inbox:
 
     @property
     def shown(self) -> str:
-        """The name of the actor for people, or its number."""
+        """The actor's name, or its serial number, for logs and errors."""
         return self.name or f"#{self.serial}"
 
     @property
     def full_text(self) -> str:
-        """Why it accepts nothing: the text of an error."""
+        """The error message that says why the inbox accepts nothing."""
         if self.closing:
             return f"{self.shown} is stopping"
         waiting = self.limit - self._room_left
@@ -126,8 +130,8 @@ class Inbox:
     # -- in
 
     def put(self, request: Request) -> bool:
-        """Add to the user lane. False if the mailbox is closing, or is full and does not drop: then the sender gets an error."""
-        if (self._room_left <= 0 or self.size >= self.most_bytes) and not self._has_room():
+        """Add to the user lane. Returns False if the mailbox is closing, or is full and does not drop messages."""
+        if (self._room_left <= 0 or self.size >= self.max_bytes) and not self._has_room():
             return self._overflowed(request)
         self._room_left -= 1  # the next lines are `_append`, inlined
         if self._user is _NONE:
@@ -143,33 +147,33 @@ class Inbox:
         return True
 
     def put_anyway(self, request: Request) -> bool:
-        """Add a message that another node sent before it learned that this mailbox blocks. False far beyond the limit."""
-        if self.closing or self._room_left <= -_AHEAD or self.size >= self.most_bytes + _AHEAD_SIZE:
+        """Add a message sent before its node learned that this mailbox blocks. Returns False far beyond the limit."""
+        if self.closing or self._room_left <= -_AHEAD or self.size >= self.max_bytes + _AHEAD_SIZE:
             return False
         self._append(request)
         return True
 
     async def put_when_room(self, request: Request, deadline: float) -> bool:
-        """Wait for room, in the order of the senders, and add. False at the deadline, or when the mailbox closes."""
+        """Wait in line for room, then add. Returns False at the deadline or when the mailbox closes."""
         assert self._line is not None
         try:
             return await self._line.wait(request, deadline) is Room.TAKEN
         except asyncio.CancelledError:
-            if request.kind == CALL and any(each is request for each in reversed(self._user)):
-                self.remove(request)  # it was let in just now
+            if request.kind == CALL and any(queued is request for queued in reversed(self._user)):
+                self.remove(request)  # it was admitted just before the cancellation
             raise
 
     @property
     def has_room(self) -> bool:
         """Whether a sender on another node may send more."""
-        return self.closing or len(self._askers) >= _MOST_ASKERS or not (self._is_full or self._askers)
+        return self.closing or len(self._askers) >= _MAX_ASKERS or not (self._is_full or self._askers)
 
     def has_room_for_large(self) -> bool:
         """Return whether another node may begin to send a request in pieces. O(n)."""
         if self._gone:
             self._sweep()
         queued = sum(request.packed_size for request in self._user if type(request) is LargeRequest)
-        return self.closing or (queued < self.most_bytes and not (self.overflow == "block" and self._is_full))
+        return self.closing or (queued < self.max_bytes and not (self.overflow == "block" and self._is_full))
 
     def when_room(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` once, when there is room again or the mailbox closes."""
@@ -182,7 +186,7 @@ class Inbox:
         return bool(self._system)
 
     def put_signal(self, request: Request) -> None:
-        """Add a signal, also beyond the limits."""
+        """Add a signal, even beyond the limits."""
         if not self.closing:
             self._user = self._user or deque()
             self._user.append(request)
@@ -211,7 +215,7 @@ class Inbox:
 
     @property
     def _is_full(self) -> bool:
-        return self._room_left <= 0 or self.size >= self.most_bytes
+        return self._room_left <= 0 or self.size >= self.max_bytes
 
     def _has_room(self) -> bool:
         if self.closing or self._line:
@@ -222,7 +226,7 @@ class Inbox:
                 if request.kind == CALL and not request.is_awaited(now):
                     self.remove(request)
             if self._gone:
-                self._sweep()  # for their bytes
+                self._sweep()  # to free their bytes
         return not self._is_full
 
     def _overflowed(self, request: Request) -> bool:
@@ -231,7 +235,7 @@ class Inbox:
         if self.overflow == "drop_newest":
             self._dropped(request, self.full_text)
             return True
-        while self._is_full and (at := self._first(lambda each: each.kind != SIGNAL)) is not None:
+        while self._is_full and (at := self._first(lambda queued: queued.kind != SIGNAL)) is not None:
             text = self.full_text
             oldest = self._pull(at)
             if not self._was_gone(oldest):
@@ -248,7 +252,7 @@ class Inbox:
         return request
 
     def _was_gone(self, request: Request) -> bool:
-        """Count a request that left the user lane. True if its caller had given up."""
+        """Account for a request that left the user lane. Returns True if its caller had given up."""
         self.size -= request.size
         if request.kind == CALL and not request.expects_reply:
             self._gone -= 1
@@ -257,7 +261,7 @@ class Inbox:
         return False
 
     def remove(self, request: Request) -> bool:
-        """Remove a call whose caller gave up; its place is free at once. False if a handler has it. O(1)."""
+        """Remove an abandoned call and free its place, in O(1). Returns False if a handler already has it."""
         if request.holder is not None or not request.expects_reply:
             return False
         request.expects_reply = False  # `take` skips it
@@ -269,7 +273,7 @@ class Inbox:
         return True
 
     def numbered(self, link: Link, numbers: set[int]) -> list[Request]:
-        """Find calls of another node by their numbers there. O(n) for all of them."""
+        """Find the calls with these numbers from one link, in a single O(n) pass."""
         return [
             request
             for request in self._user
@@ -330,13 +334,13 @@ class Inbox:
             self._gone -= 1
 
     def take_reentrant(self) -> Request | None:
-        """Take a call for a concurrent handler that the current turn itself waits for, directly or not.
+        """Take a call to a concurrent handler that the current turn is waiting for, directly or indirectly.
 
-        It cannot keep its place in the queue, because the turn ends only after it.
+        The call must jump the queue, because the turn cannot finish without it.
         """
         turn = self.holder.turn if self.holder is not None else None
         at = self._first(
-            lambda each: each.expects_reply and each.handler in self.concurrent and turn in (each.chain or ())
+            lambda call: call.expects_reply and call.handler in self.concurrent and turn in (call.chain or ())
         )
         if at is None or self.held:
             return None
@@ -349,7 +353,7 @@ class Inbox:
         if self._line:
             self._line.let_in(self._admit)
         if self._askers and not self._is_full:
-            self._askers.popleft()()  # one for each place, because each may send many
+            self._askers.popleft()()  # only one per free place, because each may send many messages
             while self._askers and len(self._user) <= self._gone:
                 self._askers.popleft()()
 

@@ -1,12 +1,11 @@
-"""Monitors and links: notify a process once when another one has ended, after all messages that came from there before.
+"""Monitors and links: notify a process once that another has exited, after all earlier messages from that process.
 
-On the side that watches, a `Monitor` waits for the end of a process of this node, or for DOWN from a peer; if the peer is
-down, restarted or unknown, the reason is "noconnection". On the watched side, the inbox of the process holds the callbacks.
-A link is a monitor in both directions, made by one message: the side that asked gets DOWN, the other side EXIT.
+On the watching side, a `Monitor` waits for a local process to exit, or for DOWN from a peer. If the peer is down, has
+restarted or is unknown, the reason is "noconnection". On the watched side, the process's inbox holds the callbacks.
+A link is a monitor in both directions: the side that requested it gets DOWN, and the other side gets EXIT.
 
-DOWN and EXIT are sent in order with calls and casts, not ahead of them, so that `Down` comes after
-the last message of the process that ended. A link is one message because two monitors could
-fail by half: one process linked, the other not.
+DOWN and EXIT are sent in order with calls and casts, so that `Down` arrives after the last message of the process that
+exited. A link is created by a single message, because with two monitors one could fail and leave it half made.
 """
 
 from collections.abc import Callable
@@ -21,8 +20,8 @@ from clusterkit.wire.session import Lane, Notice
 
 NOPROC = "noproc"
 NOCONNECTION = "noconnection"
-_UNLINKED = ""  # no reason: the other side of a link undid it
-_MOST = 65_536  # monitors of one peer
+_UNLINKED = ""  # in place of a reason: the other side removed the link
+_MAX_MONITORS = 65_536  # monitors per peer
 _REQUEST_LANE = int(Lane.REQUEST)
 
 
@@ -33,9 +32,8 @@ class Monitor:
 
     def __init__(self, address: Address, callback: Callable[[str], None], linked: Inbox | None) -> None:
         self.address = address
-        self.process: Address | None = (
-            None  # the process itself, if ``address`` is a name; of a link to another node once that has answered
-        )
+        # The process that ``address`` resolved to. For a link to another node, known once that node has replied.
+        self.process: Address | None = None
         self._callback: Callable[[str], None] | None = callback
         self._linked = linked  # the process on this side, when it is a link
         self._inbox: Inbox | None = None  # the watched process, if it runs on this node
@@ -48,7 +46,7 @@ class Monitor:
 
     @property
     def is_live(self) -> bool:
-        """Whether the process has not ended, as far as is known here."""
+        """Whether the process is still running, as far as this node knows."""
         return self._callback is not None
 
     def notify(self, reason: str) -> None:
@@ -66,7 +64,7 @@ class _Peer:
     def __init__(self) -> None:
         self.ours: dict[int, Monitor] = {}
         self.theirs: dict[int, Inbox] = {}
-        self.linked: dict[int, Address] = {}  # of theirs that are links: the process over there
+        self.linked: dict[int, Address] = {}  # for their monitors that are links: the remote process
 
 
 class Monitors:
@@ -79,9 +77,9 @@ class Monitors:
     # -- the watcher's side
 
     def watch(self, address: Address, callback: Callable[[str], None], *, linked: Inbox | None = None) -> Monitor:
-        """Call ``callback`` with the reason when a process has ended: once, and never before this method returns.
+        """Call ``callback`` with the reason when a process exits: once, and never before this method returns.
 
-        With ``linked``, a process of this node, it is a link: the other process is notified of the end of that one, too.
+        With ``linked``, the inbox of a local process, this is a link: the other process also learns of that one's exit.
         """
         monitor = Monitor(address, callback, linked)
         if address.node is None:
@@ -120,8 +118,10 @@ class Monitors:
             kernel.loop.call_soon(monitor.notify, NOCONNECTION)
             return
         peer = self._peers.setdefault(link, _Peer())
-        if len(peer.ours) >= _MOST:
-            raise UsageError(f"{_MOST:,} monitors of processes on {link.peer.name}: that is the maximum")
+        if len(peer.ours) >= _MAX_MONITORS:
+            raise UsageError(
+                f"cannot monitor another actor on {link.peer.name}: the maximum is {_MAX_MONITORS:,} monitors"
+            )
         number = monitor._number = kernel.new_number()
         monitor._link = link
         peer.ours[number] = monitor
@@ -147,7 +147,7 @@ class Monitors:
             self._take_back(link, monitor)
 
     def _take_back(self, link: Link, monitor: Monitor) -> None:
-        """Take back a monitor on a peer: by DEMONITOR, or by not sending it if it is still queued."""
+        """Cancel a remote monitor: withdraw its request if that is still queued, and otherwise send DEMONITOR."""
         if monitor._notice is None or not link.withdraw(monitor._notice):
             self._send(link, pack_demonitor(monitor._number))
 
@@ -156,12 +156,12 @@ class Monitors:
         return peer.ours.pop(number, None) if peer is not None else None
 
     def linked(self, link: Link, number: int, serial: int) -> None:
-        """Note which process of a peer a link of ours has reached (LINKED)."""
+        """Handle LINKED, which says which remote process one of our links has reached."""
         if (peer := self._peers.get(link)) is not None and (monitor := peer.ours.get(number)) is not None:
             monitor.process = Address(link.peer, serial, pinned=True)
 
     def down(self, link: Link, number: int, reason: str) -> None:
-        """Notify the monitor of a process of a peer that has ended (DOWN)."""
+        """Handle DOWN: notify the monitor of a remote process that has exited."""
         if (monitor := self._forget_ours(link, number)) is None:
             return
         if reason == _UNLINKED:
@@ -187,7 +187,7 @@ class Monitors:
         """Add a monitor that a peer asked for; with ``serial``, a link to that process of the peer."""
         inbox = self._kernel.find(to)
         peer = self._peers.setdefault(link, _Peer())
-        if inbox is None or len(peer.theirs) >= _MOST:
+        if inbox is None or len(peer.theirs) >= _MAX_MONITORS:
             self._send(link, pack_down(number, NOPROC if inbox is None else NOCONNECTION))
             return
         peer.theirs[number] = inbox
@@ -233,7 +233,7 @@ class Monitors:
         self._forget_theirs(link, number)
 
     def exit(self, link: Link, number: int, reason: str) -> None:
-        """Notify a process that its link to a process of a peer has ended (EXIT)."""
+        """Handle EXIT: notify a local process that the remote process linked to it has exited."""
         if (found := self._forget_theirs(link, number)) is not None:
             self._exited(*found, reason)
 
@@ -244,7 +244,7 @@ class Monitors:
 
     @staticmethod
     def ended(inbox: Inbox, reason: str) -> None:
-        """Notify all monitors and links of a process of this node that has ended."""
+        """Notify all monitors and links of a local process that has exited."""
         watchers, inbox.watchers = inbox.watchers, {}
         for key, callback in watchers.items():
             if isinstance(key, Monitor) and key._linked not in (None, inbox):
@@ -255,7 +255,7 @@ class Monitors:
     # -- peers come and go
 
     def unreachable(self, link: Link) -> None:
-        """End the monitors of processes on a peer that is down. Its own monitors stay."""
+        """Fire our monitors and all links on a peer that is down. The peer's monitors of local processes remain."""
         if (peer := self._peers.get(link)) is not None:
             for number in list(peer.ours):
                 if (monitor := self._forget_ours(link, number)) is not None:
@@ -268,7 +268,7 @@ class Monitors:
                     self._exited(*found, NOCONNECTION)
 
     def forget(self, link: Link) -> None:
-        """End all monitors between this node and a peer whose session has ended."""
+        """Fire or remove all monitors between this node and a peer whose session has ended."""
         peer = self._peers.pop(link, None)
         if peer is None:
             return

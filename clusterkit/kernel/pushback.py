@@ -1,18 +1,17 @@
 """Flow control between nodes: senders learn which messages a full mailbox refused, or wait until it has room.
 
-A sender asks once, behind its first casts and infos to a server, whether its mailbox blocks, and
-goes on for 64 KiB; then it waits for the answer, some seconds at the most. If the mailbox does not
-block, the sender goes on within its outbox. If it does, no more than two *windows* of messages
-are under way to it from then on, each followed by a question that is answered when there is
-room: so a flood stays with its sender. Windows are as large as what the server handles in about a tenth
-of a second: messages of others wait behind them, and have deadlines. Refused messages are counted, and reported
-to the sender once a turn (REFUSED); the next cast to it raises `MailboxFull`.
+After its first casts and info messages to an actor, a sender asks once whether the mailbox blocks. It may send another
+64 KiB, and then waits for the reply, for a few seconds at most. If the mailbox does not block, only the outbox limits
+the sender. If it does block, at most two *windows* of messages are in flight to it from then on. Each window is
+followed by a request that is answered when there is room, so a flood waits at its sender. A window is sized to what the
+actor handles in about a tenth of a second, because other senders' messages queue behind it and have deadlines.
 
-While the link is not open the outbox alone bounds what is sent.
+Refused messages are counted and reported to the sender once per loop iteration (REFUSED). The sender's next cast to
+that actor then raises `MailboxFull`. While the link is not open, only the outbox limits what is sent.
 
-Why not a credit for each message: each pair of node and server would need an account on both sides that
-survives breaks and restarts exactly, and a credit that is lost stops a sender. Why not hold the connection: one
-slow actor would stop all traffic between two nodes, probes of the failure detector included.
+Two alternatives were rejected. A credit per message would need an account for each pair of node and actor, kept exact
+on both sides across disconnections and restarts, and a lost credit would stall a sender. Pausing the connection would
+let one slow actor stop all traffic between two nodes, including the failure detector's probes.
 """
 
 import asyncio
@@ -32,43 +31,43 @@ from clusterkit.wire.messages import Code, pack_call, pack_refused, pack_reply
 from clusterkit.wire.payload import PayloadError, decode, encode
 from clusterkit.wire.session import Lane, Notice
 
-ROOM = "clusterkit.room"  # the receiver of both questions
-WINDOW = 128 << 10  # bytes between two questions to a mailbox that blocks, at the most
-LEAST_WINDOW = 2 << 10  # to one that is slow
-_FIRST = 16 << 10  # before the first question
-_UNSURE = 64 << 10  # that go while the answer to it is awaited
-_AGAIN = 7 * WINDOW  # before the second question, if it does not: the sender waits, and hears what was refused
-_SELDOM = 32 * WINDOW  # from then on: another actor may have its name by now
-MESSAGE_COST = 256  # bytes that a message counts beside its own
-_MOST_OPEN = 2
-_BACKLOG = 0.1  # seconds that a window may wait for room, beside its way there and back
-_MOST_FLOWS = 4_096  # actors of one peer with a count
-_MOST_REFUSED = 1_024
+ROOM = "clusterkit.room"  # the service name for both requests
+WINDOW = 128 << 10  # maximum bytes between two requests to a mailbox that blocks
+LEAST_WINDOW = 2 << 10  # the window for a slow actor
+_FIRST = 16 << 10  # bytes before the first request
+_UNSURE = 64 << 10  # bytes that may be sent while waiting for its reply
+_AGAIN = 7 * WINDOW  # bytes before a second request if the mailbox does not block; the sender then learns of refusals
+_SELDOM = 32 * WINDOW  # bytes between later requests, which are needed because another actor may take the name
+MESSAGE_COST = 256  # bytes counted per message in addition to its size
+_MAX_OPEN = 2
+_BACKLOG = 0.1  # seconds that a window may wait for room, not counting the round trip
+_MAX_FLOWS = 4_096  # actors per peer whose flows are tracked
+_MAX_REFUSED = 1_024
 _NO, _YES = b"\xc2", b"\xc3"  # false and true, packed
-_PATIENCE = 5.0  # seconds that senders wait to hear whether a mailbox blocks
-_FOREVER = 1e9  # seconds: the question has no deadline of its own
+_REPLY_TIMEOUT = 5.0  # seconds that senders wait to hear whether a mailbox blocks
+_FOREVER = 1e9  # seconds; the request has no deadline of its own
 _REPLY_LANE, _REQUEST_LANE = int(Lane.REPLY), int(Lane.REQUEST)
 
 
 class Flow:
-    """The casts and infos on their way to one actor of a peer."""
+    """The casts and info messages in flight to one remote actor."""
 
     __slots__ = ("_is_sure", "_pace", "_trip", "blocks", "cost", "is_held", "line", "open", "unsure_until", "window")
 
     def __init__(self) -> None:
-        self.cost = 0  # bytes since the last question
+        self.cost = 0  # bytes since the last request
         self.window = _FIRST  # bytes before the next one
-        self.blocks: bool | None = None  # whether its mailbox does; None: that is not known
-        self.open = 0  # windows on their way
+        self.blocks: bool | None = None  # whether the mailbox blocks; None if unknown
+        self.open = 0  # windows in flight
         self.is_held = False  # senders have to wait
-        self.unsure_until: float | None = None  # until then, if the first question is not answered
+        self.unsure_until: float | None = None  # when to stop waiting for the reply to the first request
         self.line: list[asyncio.Future[None]] = []
         self._pace = _FIRST  # the window, if its mailbox blocks
-        self._trip = inf  # seconds of the quickest answer
-        self._is_sure = False  # it has said twice that its mailbox does not block
+        self._trip = inf  # seconds of the fastest round trip
+        self._is_sure = False  # the peer has replied twice that the mailbox does not block
 
     def keep_pace(self, took: float) -> None:
-        """Fit the window to a server whose answer took so many seconds."""
+        """Adjust the window after a reply that took ``took`` seconds."""
         self._trip = min(self._trip, took)
         waited = took - self._trip
         if waited > _BACKLOG:
@@ -77,7 +76,7 @@ class Flow:
             self._pace = min(WINDOW, self._pace * 2)
 
     def set_blocks(self, blocks: bool | None, *, is_sure: bool = False) -> None:
-        """Note whether the mailbox blocks its senders; None if the question was lost."""
+        """Record whether the mailbox blocks its senders. None means that the request was lost."""
         self.blocks = blocks
         self.unsure_until = None
         self.window = _FIRST if blocks is None else self._pace if blocks else _SELDOM
@@ -87,7 +86,7 @@ class Flow:
 
     def look_again(self) -> None:
         """Wake all waiting senders, in their order, to check again."""
-        self.is_held = bool(self.blocks) and self.open >= _MOST_OPEN
+        self.is_held = bool(self.blocks) and self.open >= _MAX_OPEN
         line, self.line = self.line, []
         for waiter in line:
             if not waiter.done():
@@ -106,26 +105,26 @@ class Pushback:
 
     def new_flow(self, link: Link, to: str | int) -> Flow:
         """Begin to count the messages to one actor."""
-        if len(link.flows) >= _MOST_FLOWS:
+        if len(link.flows) >= _MAX_FLOWS:
             link.flows.pop(next(iter(link.flows)))
         flow = link.flows[to] = Flow()
         return flow
 
     async def wait(self, link: Link, address: Address, handler: str, deadline: float) -> None:
-        """Wait until the server has room for more, or the link is not open; raises `MailboxFull` at the deadline."""
+        """Wait until the actor has room or the link is no longer open. Raises `MailboxFull` at the deadline."""
         while link.open and (flow := link.flows.get(address.to)) is not None and flow.is_held:
             waiter = self._kernel.loop.create_future()
             flow.line.append(waiter)
-            patience = deadline if flow.unsure_until is None else min(deadline, flow.unsure_until)
+            wake_at = deadline if flow.unsure_until is None else min(deadline, flow.unsure_until)
             try:
-                async with asyncio.timeout_at(patience):
+                async with asyncio.timeout_at(wake_at):
                     await waiter
             except TimeoutError:
-                if patience < deadline:
+                if wake_at < deadline:
                     flow.set_blocks(False, is_sure=True)  # until it says otherwise
                     return
-                why = "has had no room for more" if flow.blocks else "has not said whether it has room"
-                text = f"{address} {why} since two windows of messages to it"
+                why = "has had no room for more messages" if flow.blocks else "has not reported whether it has room"
+                text = f"{address} {why}, and two windows of messages are already in flight to it"
                 raise MailboxFull(text, node=link.peer, target=f"{address.to}.{handler}") from None
 
     def filled(self, link: Link, flow: Flow, address: Address) -> None:
@@ -133,14 +132,14 @@ class Pushback:
         flow.cost = 0
         if flow.blocks:
             flow.open += 1
-            flow.is_held = flow.open >= _MOST_OPEN
+            flow.is_held = flow.open >= _MAX_OPEN
             self._ask(link, flow, address, self._has_room)
         elif flow.blocks is None and flow.window == _UNSURE:
             flow.is_held = True
         else:
             if flow.blocks is None:
                 flow.window = _UNSURE
-                flow.unsure_until = self._kernel.loop.time() + _PATIENCE
+                flow.unsure_until = self._kernel.loop.time() + _REPLY_TIMEOUT
             self._ask(link, flow, address, self._has_said)
 
     def _ask(self, link: Link, flow: Flow, address: Address, answered: Callable[[Flow, Outcome], None]) -> None:
@@ -150,12 +149,12 @@ class Pushback:
             flow.keep_pace(loop.time() - asked)
             answered(flow, outcome)
 
-        question = Question(loop, Address(address.node, ROOM), str(address.to), came)
-        question.link = link
-        question.number = self._kernel.new_number()
-        question.body = pack_call(question.number, ROOM, "", _FOREVER, encode([address.to, bool(flow.blocks)]), None)
-        link.waiting[question.number] = question
-        link.send_always(question)
+        request = Question(loop, Address(address.node, ROOM), str(address.to), came)
+        request.link = link
+        request.number = self._kernel.new_number()
+        request.body = pack_call(request.number, ROOM, "", _FOREVER, encode([address.to, bool(flow.blocks)]), None)
+        link.waiting[request.number] = request
+        link.send_always(request)
 
     @staticmethod
     def _has_said(flow: Flow, outcome: Outcome) -> None:
@@ -180,28 +179,28 @@ class Pushback:
         if code == Code.MAILBOX_FULL:
             refused = self.refused.setdefault(link, OrderedDict())
             refused[to] = refused.get(to, 0) + count
-            if len(refused) > _MOST_REFUSED:
+            if len(refused) > _MAX_REFUSED:
                 refused.popitem(last=False)
 
     def check(self, link: Link, address: Address, handler: str) -> None:
-        """Raise `MailboxFull` if earlier messages to this actor were refused, once for all of them."""
+        """Raise `MailboxFull` once if earlier messages to this actor were refused."""
         refused = self.refused.get(link)
         if refused and (count := refused.pop(address.to, 0)):
             if not refused:
                 del self.refused[link]
             lost = f"{count} message{'s' if count > 1 else ''} before this one"
-            text = f"the mailbox of {address} was full: {lost} did not get in, and this one was not sent"
+            text = f"the mailbox of {address} was full: it refused {lost}, and this one was not sent"
             raise MailboxFull(text, node=link.peer, target=f"{address.to}.{handler}")
 
     # -- the receiver's side
 
     def asked(self, link: Link, number: int, args: bytes) -> None:
-        """Answer whether a mailbox blocks; the question for room is answered when there is room."""
-        to, waits = _question_of(args)
+        """Reply whether a mailbox blocks. A request for room is answered only when there is room."""
+        to, waits = _parse_request(args)
         inbox, session = self._kernel.find(to), link.session
 
         def answer(*, blocks: bool) -> None:
-            if link.session is session:  # else the sender does not wait any more
+            if link.session is session:  # otherwise the sender is no longer waiting
                 link.send_always(Notice(pack_reply(number, _YES if blocks else _NO), _REPLY_LANE))
 
         if inbox is None or inbox.overflow != "block":
@@ -212,7 +211,7 @@ class Pushback:
             inbox.when_room(lambda: answer(blocks=True))
 
     def refuse(self, link: Link, to: str | int, code: Code) -> None:
-        """Count a refused message of the peer. REFUSED is sent at the end of this turn of the event loop."""
+        """Count a refused message from the peer. REFUSED is sent at the end of this loop iteration."""
         if not self._unreported:
             self._kernel.loop.call_soon(self._report)
         self._unreported.setdefault(link, Counter())[to, code] += 1
@@ -239,8 +238,8 @@ class FlowRouter(Router, Protocol):
     pushback: Pushback
 
 
-def _question_of(args: bytes) -> tuple[str | int, bool]:
-    """Return the actor that a question is about, "" if it is invalid, and whether it asks for room."""
+def _parse_request(args: bytes) -> tuple[str | int, bool]:
+    """Return the actor that a request is about ("" if the request is invalid), and whether it asks for room."""
     try:
         to, waits = decode(args)
     except (PayloadError, TypeError, ValueError):

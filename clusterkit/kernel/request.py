@@ -1,8 +1,8 @@
-"""The request: one message to an actor, from the kernel that takes it to the handler that works on it.
+"""`Request`: one message to an actor, from its arrival in the kernel until its handler has finished.
 
-Each call, cast and info is one `Request`, made where it enters this node: by `Kernel.call` and its like for a sender on
-this node, by `Inbound` for one on another. The mailbox holds it, the handler is found by it, and the reply goes back by it.
-The runtime puts its own messages into mailboxes in the same form.
+Each call, cast and info message is one `Request`. `Kernel` creates it for a local sender, and `Inbound` for a remote
+one. The same object is queued in the mailbox, selects the handler and carries the reply back. The runtime's own
+messages are requests too.
 """
 
 from collections.abc import Callable
@@ -16,35 +16,35 @@ from clusterkit.wire.payload import Packed
 from clusterkit.wire.session import Outgoing, Session
 from clusterkit.wire.signatures import LazyCodec
 
-# The kinds of requests: plain ints, because an enum's attribute costs 100 ns. A sender's are numbered as on the wire.
-CALLBACK = 0  # no message: a callback of the actor that the runtime runs, as `init`
+# Request kinds are plain ints, because looking up an enum member costs 100 ns. CALL, CAST and INFO match the wire.
+CALLBACK = 0  # not a message: a callback that the runtime runs, such as `init`
 CALL, CAST, INFO = int(Op.CALL), int(Op.CAST), int(Op.INFO)
-SIGNAL = 4  # an info of the runtime's own, as `Down`
+SIGNAL = 4  # an info message from the runtime, such as `Down`
 STOP, SUSPEND, RESUME, FAILED = range(5, 9)  # system messages
 
 
 class Caller(Protocol):
-    """What a request needs of the call that waits for its reply on this node (`clusterkit.kernel.calls.Call`)."""
+    """A local `clusterkit.kernel.calls.Call` as its request sees it. That module imports this one."""
 
     is_done: bool
     started: bool
 
     def finish(self, outcome: tuple[bool, bool, Any]) -> None:
-        """End the call with ``(packed, ok, value or error)``."""
+        """Complete the call with ``(packed, ok, value or error)``."""
 
     def fail(self, error: BaseException) -> None:
-        """End the call with an error."""
+        """Complete the call with an error."""
 
     def refusal(self, code: str, text: str, node: NodeId, *, maybe: bool) -> Exception:
-        """Make the error for a code."""
+        """Return the exception for an error code."""
 
 
 class Holder(Protocol):
-    """What the kernel needs of the process that reads an inbox."""
+    """The kernel's view of the process that reads an inbox."""
 
     @property
     def turn(self) -> str | None:
-        """The name of the turn that lets no other message in now; None when there is none."""
+        """The name of the turn that currently keeps other messages waiting, or None."""
 
     def is_held_by(self, request: "Request") -> bool:
         """Whether that turn handles this request."""
@@ -53,20 +53,22 @@ class Holder(Protocol):
         """Return the turns that wait for the current one, apart from those whose calls are queued."""
 
     def give_up(self, link: Link | None, number: int, call: Caller | None) -> None:
-        """Cancel the handler of a call whose caller gave up: a number on a link, or a call of this node."""
+        """Cancel the handler of an abandoned call, identified by ``link`` and ``number``, or by a local ``call``."""
 
     def exited(self, address: Address, reason: str) -> None:
-        """A linked process ended."""
+        """Handle the exit of a linked process."""
 
 
 class Request(Outgoing):
-    """One message to an actor: its content, its sender, and the place for the reply.
+    """One message to an actor: its content, its sender, and where the reply goes.
 
-    Handlers get it as ``frm``, and `GenServer.caller` returns it. ``peer`` is the node of the sender; ``deadline`` the
-    moment (loop time, seconds) at which the caller gives up, None for a cast; ``expects_reply`` is True for a call
-    that is not answered yet: a reply to a cast does nothing. All other fields are the runtime's.
+    Handlers receive it as ``frm``, and `GenServer.caller` returns it. Three fields are public:
 
-    The answer to a call of another node goes back as the same object, as its `Outgoing`.
+    - ``peer`` is the sender's node.
+    - ``deadline`` is the loop time, in seconds, at which the caller gives up. It is None for a cast.
+    - ``expects_reply`` is True for a call that has not been answered yet. Replying to a cast does nothing.
+
+    For a remote call, this object is reused as the `Outgoing` message that carries the reply.
     """
 
     __slots__ = (
@@ -89,13 +91,13 @@ class Request(Outgoing):
         "size",
     )
 
-    # Set where they mean something, for this is made for each message.
-    size: int  # in a mailbox: the bytes that it counts there
-    call: Caller  # a call of this node
-    number: int  # a call of another node: its number there,
-    session: Session  # the session that asked,
-    result: LazyCodec  # and how the result of its handler crosses
-    is_wanted: Callable[[], bool] | None  # a signal: asked when it is taken, whether it is still to be handled
+    # To keep messages cheap, these are set only where they apply.
+    size: int  # while queued: the bytes counted against the mailbox
+    call: Caller  # for a local call
+    number: int  # for a remote call: its number on the caller's node,
+    session: Session  # the session that carried it,
+    result: LazyCodec  # and the codec for the handler's result
+    is_wanted: Callable[[], bool] | None  # for a signal: called when it is dequeued; False skips it
 
     def __init__(
         self,
@@ -117,7 +119,7 @@ class Request(Outgoing):
         self.deadline = deadline
         self.expects_reply = kind == CALL
         self.chain = chain  # the turns that wait for this request
-        self.link = link  # to the sender, on another node
+        self.link = link  # the link to a remote sender
         self.holder: Holder | None = None  # the process that handles it now
 
     def __repr__(self) -> str:
@@ -129,7 +131,7 @@ class Request(Outgoing):
         return len(self.args) + len(self.kwargs or b"") if self.packed else 0
 
     def forget_caller(self, number: int) -> None:
-        """Note that the call with this number on the request's link was cancelled: no turn waits for it any more."""
+        """Record that the call with this number on the request's link was cancelled, so no turn waits for it."""
         if self.kind == CALL and self.number == number:
             self.chain = None
 
@@ -141,10 +143,10 @@ class Request(Outgoing):
 
 
 From = Request
-"""The name by which users annotate ``frm``."""
+"""The public name for annotating ``frm``."""
 
 
 class LargeRequest(Request):
-    """A request that came in pieces. A mailbox counts its bytes apart, or one such request would shut out all others."""
+    """A request that arrived in pieces. A mailbox counts its bytes separately, so it cannot displace all others."""
 
     __slots__ = ()

@@ -1,8 +1,8 @@
-"""Drive a state machine that does no I/O: events go in one at a time, effects are carried out, a timer follows.
+"""Drives a pure state machine: feeds it events one at a time, carries out its effects, and sets its timer.
 
-Machines take time as an argument and return effects as values, so tests run them without a loop. At
-work they need the same three things: the clock, a queue for events that an effect causes, and a
-timer for the machine's next deadline.
+State machines take the time as an argument and return effects as values, so tests run them without an event loop. In
+production they all need the same three things: the clock, a queue for events caused by effects, and a timer for the
+machine's next deadline.
 """
 
 import asyncio
@@ -22,14 +22,14 @@ class StateMachine(Protocol[Event_contra, Effect_co]):
     """A state machine without I/O."""
 
     def step(self, event: Event_contra, now: float) -> Iterable[Effect_co]:
-        """Take an event, and return what is to be done."""
+        """Handle an event and return the effects to carry out."""
         ...
 
 
 class Stepper(Generic[Event, Effect]):
-    """Steps one machine. An event that an effect causes is taken after all effects of the current one.
+    """Drives one machine. An event caused by an effect is handled after all effects of the current event.
 
-    ``next_deadline`` returns when to call ``on_deadline``, or None; a machine without deadlines needs neither.
+    ``next_deadline`` returns when to call ``on_deadline``, or None. A machine without deadlines needs neither.
     """
 
     def __init__(
@@ -48,10 +48,10 @@ class Stepper(Generic[Event, Effect]):
         self._events: deque[Event] = deque()
         self._is_stepping = False
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = 0.0  # the handle of some loops does not say
+        self._timer_at = 0.0  # the timer handles of some loops do not expose their time
 
     def step(self, event: Event) -> None:
-        """Take an event; raises what the machine raises."""
+        """Handle an event. Errors from the machine propagate."""
         self._events.append(event)
         if self._is_stepping:
             return
@@ -65,7 +65,7 @@ class Stepper(Generic[Event, Effect]):
         self._arm()
 
     def close(self) -> None:
-        """Take no more events, and cancel the timer."""
+        """Ignore further events and cancel the timer."""
         self.is_closed = True
         self._events.clear()
         self._arm()
@@ -78,8 +78,8 @@ class Stepper(Generic[Event, Effect]):
             self._timer.cancel()
             self._timer = None
         if at is not None:
-            self._timer, self._timer_at = asyncio.get_running_loop().call_at(at, self._ring), at
+            self._timer, self._timer_at = asyncio.get_running_loop().call_at(at, self._timer_fired), at
 
-    def _ring(self) -> None:
+    def _timer_fired(self) -> None:
         self._timer = None
         self._on_deadline()

@@ -1,10 +1,10 @@
-"""Telemetry: named events of a node, each with measurements (numbers) and metadata (text or None).
+"""Telemetry: named events of a node, each with measurements (numbers) and metadata (strings or None).
 
-Modelled on Erlang's telemetry. An attached function is called at once, on the loop, in the order of attaching. One that
-fails is logged and detached, because otherwise it would cost every message.
+This is modelled on Erlang's telemetry. Attached functions are called immediately, on the event loop, in the order in
+which they were attached. A function that fails is logged and detached, so that it does not fail on every message.
 
-Rules: an event without a function costs one look-up. All functions get the same two mapping objects, so a
-function may keep them but must not change them. docs/telemetry.md explains each event.
+An event with no function attached costs one lookup. All functions get the same two mapping objects, so a function may
+keep them but must not change them. docs/telemetry.md explains each event.
 """
 
 import logging
@@ -18,11 +18,11 @@ logger = logging.getLogger("clusterkit.telemetry")
 
 Listener = Callable[[str, Mapping[str, float], Mapping[str, Any]], object]
 CallTimer = Callable[[str, str, float, str], object]
-"""Takes the class of the actor, the handler, the seconds that it ran, and the outcome, as `CALL_STOP` has them."""
+"""Takes the actor's class name, the handler, its duration in seconds and its outcome, as in `CALL_STOP`."""
 
 
 class Shape(NamedTuple):
-    """What an event carries: the keys of its two mappings."""
+    """The keys of an event's two mappings."""
 
     measurements: tuple[str, ...]
     metadata: tuple[str, ...]
@@ -67,7 +67,7 @@ class Telemetry:
 
     def __init__(self) -> None:
         self.calls = False
-        """Whether anybody wants to know of calls. Each call reads this attribute."""
+        """Whether any listener or timer observes calls. Every call reads this attribute."""
         self._timer: CallTimer | None = None
         self.callbacks: Callbacks[str] = Callbacks(CallbackTasks())
 
@@ -75,10 +75,10 @@ class Telemetry:
         return f"<Telemetry {', '.join(sorted(self.callbacks)) or 'without listeners'}>"
 
     def attach(self, event: str, fn: Listener) -> Callable[[], None]:
-        """Call ``fn(event, measurements, metadata)`` at every such event, and return a function that detaches it.
+        """Call ``fn(event, measurements, metadata)`` for every such event, and return a function that detaches it.
 
-        ``fn`` may be an ``async def``: its calls are awaited one after the other. Raises `UsageError` for an unknown
-        event, and if ``fn`` is not callable.
+        ``fn`` may be an ``async def``, in which case its calls are awaited one at a time. Raises `UsageError` if the
+        event is unknown or ``fn`` is not callable.
         """
         if event not in EVENTS:
             raise UsageError(f"unknown event {event!r}; the events are {', '.join(EVENTS)}")
@@ -89,7 +89,7 @@ class Telemetry:
 
         def failed(error: BaseException) -> None:
             detach()
-            logger.error("%r failed at %s, and is detached from it", fn, event, exc_info=error)
+            logger.error("%r failed while handling %s, and is detached from that event", fn, event, exc_info=error)
 
         remove = self.callbacks.add(event, fn, failed)
         self._set_calls()
@@ -97,7 +97,7 @@ class Telemetry:
 
     @property
     def timer(self) -> CallTimer | None:
-        """The function that gets the time of each call, for metrics: an event would cost three times as much."""
+        """The function that gets each call's duration, for metrics. An event would cost three times as much."""
         return self._timer
 
     @timer.setter
@@ -106,7 +106,7 @@ class Telemetry:
         self._set_calls()
 
     def wants(self, event: str) -> bool:
-        """Return whether a function is attached to an event; if not, its mappings need not be made."""
+        """Return whether a function is attached to an event, so that callers can skip building its mappings."""
         return event in self.callbacks
 
     def tell(self, event: str, measurements: Mapping[str, float], metadata: Mapping[str, Any]) -> None:

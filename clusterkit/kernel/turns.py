@@ -1,11 +1,11 @@
-"""What a call inherits from the handler that makes it: a deadline, and the chain of waiting callers.
+"""A call inherits two things from the handler that makes it: a deadline, and the chain of waiting callers.
 
-A *turn* is one handler at work. Calls that it makes end at its caller's deadline, and name
-it in their chain: a server in the chain waits, directly or not, for this very call, and
-could never answer it. A task that outlives the turn it was started in inherits nothing.
+A *turn* is one execution of a handler. Calls made during a turn expire at its caller's deadline, and list the turn in
+their chain. An actor whose current turn is in the chain is waiting for this call, directly or indirectly, so it could
+never answer it. A task that outlives the turn in which it was started inherits nothing.
 
-Both are in one context variable: a call reads it once, and they cannot disagree. They are not arguments, or the
-calls that a library makes in a handler would be without them.
+Both values live in one context variable, so a call reads it once and they cannot disagree. If they were arguments,
+calls that a library makes inside a handler would not get them.
 """
 
 import asyncio
@@ -19,11 +19,11 @@ from clusterkit.errors import ConfigError, UsageError
 from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.request import Request
 
-_MOST_CHAIN = 64  # turns that a chain names: a longer cycle ends at its deadline
+_MAX_CHAIN = 64  # turns listed in a chain; a longer cycle times out
 
 
 class Bounded:
-    """A `deadline` block: what it was entered in, and when it ends (loop time)."""
+    """A `deadline` block: the request during which it was entered, and the loop time at which it expires."""
 
     __slots__ = ("at", "request")
 
@@ -33,17 +33,17 @@ class Bounded:
 
 
 AMBIENT: ContextVar[Request | Bounded | None] = ContextVar("clusterkit_ambient", default=None)
-"""The message that is being handled here, or a deadline inside of that; asked by each call."""
+"""The request that is being handled in this context, or a deadline block inside it. Every call reads this."""
 
 
 def current_turn() -> Request | None:
-    """The message that is being handled here."""
+    """Return the request that is being handled in this context, or None."""
     ambient = AMBIENT.get()
     return ambient.request if type(ambient) is Bounded else ambient  # type: ignore[return-value]
 
 
 def inherited(deadline: float) -> tuple[float, tuple[str, ...] | None]:
-    """The deadline of a call that is made here now, ``deadline`` at the latest, and its chain."""
+    """Return the deadline (``deadline`` at the latest) and the chain for a call made in this context."""
     ambient = AMBIENT.get()
     if isinstance(ambient, Bounded):
         deadline = min(deadline, ambient.at)
@@ -54,7 +54,7 @@ def inherited(deadline: float) -> tuple[float, tuple[str, ...] | None]:
         deadline = ambient.deadline
     chain = ambient.chain
     if holder.is_held_by(ambient) and (turn := holder.turn) is not None:
-        chain = (*chain[1 - _MOST_CHAIN :], turn) if chain else (turn,)
+        chain = (*chain[1 - _MAX_CHAIN :], turn) if chain else (turn,)
     return deadline, chain
 
 
@@ -62,21 +62,22 @@ def cycle_text(inbox: Inbox, chain: Iterable[str]) -> str:
     """Describe a cycle of calls."""
     turns = list(chain)
     if inbox.holder is not None and turns[-1:] == [inbox.holder.turn]:
-        return f"{inbox.shown} calls itself and would wait forever: `await self.method()` needs no call"
-    return f"{inbox.shown} waits for this very call: {' -> '.join([*turns, inbox.shown])}"
+        return f"{inbox.shown} calls itself and would wait forever: use `await self.method()` instead of a call"
+    return f"deadlock: {inbox.shown} is waiting for this call: {' -> '.join([*turns, inbox.shown])}"
 
 
 class deadline:  # noqa: N801 - used like a function
-    """Limit all calls made inside, and those that they cause on other nodes, to ``seconds`` in total.
+    """Limit all calls made in the block, and the calls that they cause on any node, to ``seconds`` in total.
 
     ::
 
         with deadline(2.0):
             await ref.call(...)
 
-    After that they raise `CallTimeout`. The body is not cancelled: other awaits continue. An earlier outer deadline
-    stays in force. With 0 no call begins. ``async with`` works too. Raises `ConfigError` for an invalid number, and
-    `UsageError` when it is entered twice.
+    Once the time is up, calls raise `CallTimeout`. The block itself is not cancelled, so other awaits continue. An
+    earlier outer deadline stays in force. With 0 seconds, no call starts. ``async with`` works too.
+
+    Raises `ConfigError` for an invalid number, and `UsageError` if the same object is entered twice.
     """
 
     def __init__(self, seconds: float) -> None:

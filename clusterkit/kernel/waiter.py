@@ -1,13 +1,13 @@
-"""What a task awaits here, so that the runtime can resume it in the moment in which its message arrives.
+"""An awaitable that lets the runtime resume a task as soon as its message arrives.
 
-A future resumes its task one iteration of the loop later, and needs a handle of the loop for it. A `Waiter` keeps the
-function that takes the next step of its task, and `resume` calls it: in the task's own context, as the current task.
+A future resumes its task one loop iteration later, and allocates a loop handle to do so. A `Waiter` keeps the function
+that runs its task's next step, and `resume` calls it directly, in the task's own context and as the current task.
 
-asyncio's tasks wait for any object with the attribute ``_asyncio_future_blocking`` (see `asyncio.isfuture`): they hand it
-that function by ``add_done_callback``, ask it for its ``result`` when they go on, and pass their cancellation to it.
+An asyncio task can wait for any object with the attribute ``_asyncio_future_blocking`` (see `asyncio.isfuture`). It
+passes the step function to ``add_done_callback``, calls ``result`` when it resumes, and forwards cancellation.
 
-Switching the current task takes two private functions of asyncio. Without them, a task awaits a plain future instead, and
-is resumed by the loop as any other: slower, but with the same results.
+Switching the current task requires two private functions of asyncio. If they are missing, a task awaits a plain future
+instead and is resumed by the loop. That is slower, but gives the same results.
 """
 
 import asyncio
@@ -25,19 +25,19 @@ USES_FUTURES = _enter_task is None or _leave_task is None
 
 
 class Waiter:
-    """Is awaited by one task at a time. A subclass has all annotated names as slots, and sets the first three.
+    """Awaited by one task at a time. A subclass declares all annotated names as slots, and sets the first three.
 
-    ``is_done`` is True from the moment in which the task is to go on, and while no task waits.
+    ``is_done`` is True once the task is due to resume, and while no task is waiting.
     """
 
-    if not TYPE_CHECKING:  # for which a class without slots has no attributes either
+    if not TYPE_CHECKING:  # with empty slots, type checkers would reject the attributes below
         __slots__ = ()
     _loop: asyncio.AbstractEventLoop
     is_done: bool
     _step: Callable[[Any], object] | None
     _asyncio_future_blocking: bool
     _context: Context
-    result = NoneType  # the task calls it: it returns None without running Python
+    result = NoneType  # the task calls this; it returns None without running Python code
 
     def __await__(self) -> Generator[Any, None, None]:
         """Wait until `resume` or `wake`."""
@@ -58,47 +58,47 @@ class Waiter:
             yield from future
         finally:
             if self._step is step:
-                self.is_done = True  # also after a cancellation
+                self.is_done = True  # even after a cancellation
 
     def wake(self) -> None:
-        """Let the task go on in the next iteration of the loop; does nothing if none waits."""
+        """Resume the task in the next loop iteration. Does nothing if no task is waiting."""
         if not self.is_done:
             self.is_done = True
-            if self._step is not None:  # else the task has not begun to wait, and will not
+            if self._step is not None:  # otherwise the task has not started to wait, and now will not
                 self._loop.call_soon(self._step, self, context=self._context)
 
     def resume_later(self) -> None:
-        """Do as `wake` for one whose ``is_done`` was set for `resume`."""
+        """Like `wake`, for a waiter whose ``is_done`` was already set in preparation for `resume`."""
         self.is_done = False
         self.wake()
 
     def done(self) -> bool:
-        """Return ``is_done``: anyio asks that of whatever a task waits for."""
+        """Return ``is_done``. anyio calls this on whatever a task is waiting for."""
         return self.is_done
 
     # -- called by the task
 
     def add_done_callback(self, step: Callable[["Waiter"], object], *, context: Context | None = None) -> None:
-        """Keep the function that lets the task go on."""
+        """Store the function that resumes the task."""
         self._step = step
-        self._context = copy_context() if context is None else context  # an empty one is false
+        self._context = copy_context() if context is None else context  # not `or`: an empty context is falsy
 
     def cancel(self, msg: object = None) -> bool:
-        """Let the task go on with its cancellation; return False if it is to go on already."""
+        """Resume the task with a cancellation. Returns False if it is already due to resume."""
         if self.is_done:
             return False
         self.is_done = True
         if self._step is not None:
-            cancelled = self._loop.create_future()  # not kept here: another task may wait before this one goes on
+            cancelled = self._loop.create_future()  # not stored, because another task may wait before this one resumes
             cancelled.cancel(msg)
             self._loop.call_soon(self._step, cancelled, context=self._context)
         return True
 
 
 def resume(loop: asyncio.AbstractEventLoop, waiters: Sequence[Waiter]) -> None:
-    """Let the tasks of waiters go on here and now, one after the other, each up to its next ``await`` that waits.
+    """Resume the waiters' tasks right now, one after the other, each until it next suspends.
 
-    The caller has set their ``is_done``, and handles no exception: the tasks would see it as their own.
+    The caller must have set their ``is_done``, and must not be handling an exception, which the tasks would see.
     """
     if USES_FUTURES:
         for waiter in waiters:
@@ -111,8 +111,8 @@ def resume(loop: asyncio.AbstractEventLoop, waiters: Sequence[Waiter]) -> None:
         for waiter in waiters:
             try:
                 waiter._context.run(waiter._step, waiter)  # type: ignore[arg-type]
-            except BaseException as error:  # noqa: BLE001 - it goes where it goes from all that the loop runs
-                if _is_entered(waiter._context):  # shared with a task further up the stack, so the step has not begun
+            except BaseException as error:  # noqa: BLE001 - re-raised in the loop, like an error in any callback
+                if _is_entered(waiter._context):  # shared with a task further up the stack, so the step has not started
                     waiter.resume_later()
                 else:
                     loop.call_soon(_raise, error)

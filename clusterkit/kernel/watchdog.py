@@ -1,15 +1,15 @@
-"""The watchdog: a thread that notices a blocked event loop, and logs which handler blocks it.
+"""The watchdog: a thread that notices a blocked event loop and logs which handler is blocking it.
 
-The loop ticks four times in ``limit`` seconds, and the thread sleeps until a tick would be ``limit`` late. Then it finds
-the running task and its line, and logs them at once, because the loop may never continue. When the loop ticks again, it
-reports the telemetry event ``clusterkit.loop.lag`` with the delay. Each stall is logged and reported once.
+The loop ticks four times per ``limit`` seconds, and the thread sleeps until a tick would be ``limit`` late. It then
+finds the running task and its line and logs them immediately, because the loop may never continue. When the loop ticks
+again, it reports the delay as the telemetry event ``clusterkit.loop.lag``. Each stall is logged and reported once.
 
-A handler is not always to blame. If the thread itself woke late, either something kept the interpreter's lock (the
-process used its processor in that time, so the running handler is to blame), or the process was stopped or got no
-processor. A loop that a debugger has stopped, or that waits for its sockets, is not blocked.
+A handler is not always the cause. If the thread itself woke late, there are two possibilities. If the process used CPU
+in that time, the running handler held the GIL. Otherwise the process was suspended or got no CPU. A loop that is paused
+in a debugger, or waiting for its sockets, does not count as blocked.
 
-Rules: the thread shares four plain attributes with the loop and touches nothing else of the node. It ends with the
-watchdog or with its loop. In a simulation there is none. Nodes on one loop with the same limit share one thread and one
+The thread shares four plain attributes with the loop and touches nothing else in the node. It exits when the watchdog
+or its loop closes, and is not started in a simulation. Nodes on one loop with the same limit share one thread and one
 warning.
 """
 
@@ -35,24 +35,24 @@ logger = logging.getLogger("clusterkit.watchdog")
 Cause = Literal["blocked", "gil", "stopped"]
 Find = Callable[[asyncio.Task[Any]], tuple[str, str] | None]
 
-_TICKS = 4  # in one limit
-_SHORTEST = 0.005  # the minimum of seconds between two ticks: a tick takes some 20 us
-_IDLE = 0.25  # a process that uses the processor for less than this part of the time did not run
+_TICKS = 4  # ticks per `limit`
+_SHORTEST = 0.005  # minimum seconds between ticks; a tick takes about 20 us
+_IDLE = 0.25  # a process that used the CPU for less than this fraction of the time was not running
 _FRAMES = 16  # innermost calls in a report
-_MOST_TEXT = 4096  # characters of a stack
-_LOOP_CODE = asyncio.Handle._run.__code__  # calls outside of it belong to the loop
+_MAX_TEXT = 4096  # characters of a stack
+_LOOP_CODE = asyncio.Handle._run.__code__  # frames outside this one belong to the loop
 _OURS = str(Path(__file__).parents[1]) + os.sep
 _STANDARD = str(Path(asyncio.__file__).parents[1]) + os.sep
-_OF_CLUSTERKIT = "this is code of clusterkit, not of the program: the machine is probably busy"
+_OF_CLUSTERKIT = "this is clusterkit's own code, not the program's: the machine is probably busy"
 _ADVICE = {
-    "blocked": "what blocks belongs in a thread: @call(thread=True) on a plain def, or `await asyncio.to_thread(...)`",
-    "gil": "a thread does not help here: run it in another process, as with concurrent.futures.ProcessPoolExecutor",
+    "blocked": "run blocking code in a thread: @call(thread=True) on a plain def, or `await asyncio.to_thread(...)`",
+    "gil": "a thread does not help here: use another process, for example concurrent.futures.ProcessPoolExecutor",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class _Seen:
-    """The report of the thread on the missing tick of ``due``."""
+    """The thread's report on the tick that was due at ``due`` and did not come."""
 
     due: float
     cause: Cause
@@ -66,18 +66,18 @@ class _Seen:
     @property
     def stack(self) -> str:
         """The calls as in a traceback, with their source lines."""
-        return "".join(traceback.StackSummary.from_list(self.calls).format())[-_MOST_TEXT:]
+        return "".join(traceback.StackSummary.from_list(self.calls).format())[-_MAX_TEXT:]
 
     def __str__(self) -> str:
         if self.server is not None:
-            return f"{self.handler} of {self.server}"
-        return "something" if self.task is None else f"task {self.task}"
+            return f"{self.server}.{self.handler}"
+        return "unknown code" if self.task is None else f"task {self.task}"
 
 
 class Watchdog:
-    """Watches the loop on which it was started, for the node of the name ``node``.
+    """Watches the event loop on which it was created, for the node named ``node``.
 
-    The thread calls ``find`` for the server and the handler of a task.
+    The thread calls ``find`` to get the actor and the handler of a task.
     """
 
     def __init__(self, limit: float, node: str, telemetry: Telemetry, find: Find) -> None:
@@ -112,7 +112,7 @@ class Watchdog:
 
     @property
     def _all(self) -> "tuple[Watchdog, ...]":
-        """All watchdogs of this loop with this limit. The first one works for all."""
+        """All watchdogs of this loop with this limit. The first one does the work for all."""
         return _WATCHED.get((self._loop, self._limit), ())
 
     def _share(self, watchdogs: "tuple[Watchdog, ...]") -> None:
@@ -126,8 +126,8 @@ class Watchdog:
         self._daemon = Daemon(f"clusterkit/{self._node}/watchdog", self._watch)
 
     def close(self) -> None:
-        """End the thread, or let the next node of the loop continue. May be called twice."""
-        others = tuple(each for each in self._all if each is not self)
+        """Stop the thread, handing over to the next node on the loop, if any. May be called more than once."""
+        others = tuple(watchdog for watchdog in self._all if watchdog is not self)
         if self._daemon is not None and others:
             others[0]._begin()
         self._share(others)
@@ -152,13 +152,12 @@ class Watchdog:
         if late < self._limit or self._paused == due:
             return
         if (seen := self._seen) is not None and seen.due == due:
-            logger.info("the event loop of node %s runs again after %.2f s", self._node, late)
+            logger.info("event loop of node %s is running again after %.2f s", self._node, late)
             self._notify(late, seen)
         elif self._judged == due:  # the thread is examining this stall, but the loop runs again
             self._report(late, _Seen(due, "blocked", self._node))
-        elif (
-            late >= self._limit + self._interval and not has_debugger()
-        ):  # the thread had no chance to look, so it was blocked too
+        elif late >= self._limit + self._interval and not has_debugger():
+            # The thread had no chance to look, so it was blocked too.
             self._report(late, _Seen(due, "stopped" if used < late * _IDLE else "gil", self._node))
 
     def _report(self, late: float, seen: _Seen) -> None:
@@ -173,9 +172,9 @@ class Watchdog:
             "cause": seen.cause,
             "stack": seen.stack,
         }
-        for each in self._all:
-            each.stalls += seen.cause != "stopped"
-            each._telemetry.tell(LOOP_LAG, {"seconds": late}, metadata)
+        for watchdog in self._all:
+            watchdog.stalls += seen.cause != "stopped"
+            watchdog._telemetry.tell(LOOP_LAG, {"seconds": late}, metadata)
 
     # -- on the thread
 
@@ -210,7 +209,7 @@ class Watchdog:
         task, calls = asyncio.current_task(self._loop), _innermost(frame)
         del frame  # it keeps the handler's objects alive
         node, server, handler = self._find_in_all(task)
-        if self._due == due:  # else the loop has just continued, and this is the task after the stall
+        if self._due == due:  # otherwise the loop has just resumed, and this task came after the stall
             name = task.get_name() if task is not None else None
             cause: Cause = "gil" if overslept > late / 2 else "blocked"
             self._seen = seen = _Seen(due, cause, node, handler, server, name, calls)
@@ -220,20 +219,20 @@ class Watchdog:
     def _find_in_all(self, task: asyncio.Task[Any] | None) -> tuple[str, str | None, str | None]:
         """Return the node, the server and the handler of a task."""
         if task is not None:
-            for each in self._all:
-                if (found := each._find(task)) is not None:
-                    return each._node, *found
+            for watchdog in self._all:
+                if (found := watchdog._find(task)) is not None:
+                    return watchdog._node, *found
         return self._node, None, None
 
     # -- on the loop or the thread
 
     def _log(self, late: float, seen: _Seen) -> None:
         if seen.cause == "stopped":
-            text = "the process of node %s stood still for %.2f s: it was stopped, or the machine had no time for it"
+            text = "process of node %s paused for %.2f s: it was suspended, or the machine gave it no CPU time"
             logger.warning(text, self._node, late)
         else:
-            text = "the loop of node %s stands still for %.2f s%s: %s runs%s"
-            held = ", and so do all threads (the GIL is kept)" if seen.cause == "gil" else ""
+            text = "event loop of node %s blocked for %.2f s%s in %s%s"
+            held = " (and all threads, because the GIL is held)" if seen.cause == "gil" else ""
             stack = f"\n{seen.stack}".rstrip()
             advice = _OF_CLUSTERKIT if _is_ours(seen.calls) else _ADVICE[seen.cause]
             logger.warning(text, seen.node, late, held, seen, f"{stack}\n  {advice}", extra=MULTILINE)
@@ -243,12 +242,12 @@ _WATCHED: dict[tuple[asyncio.AbstractEventLoop, float], tuple[Watchdog, ...]] = 
 
 
 def _waits_for_sockets(frame: FrameType | None) -> bool:
-    """Return whether the loop is between two handlers, and continues as soon as it gets the processor."""
+    """Return whether the loop is between callbacks, and will continue as soon as it gets the CPU."""
     return frame is not None and frame.f_globals.get("__name__") == "selectors"
 
 
 def _is_ours(calls: Sequence[traceback.FrameSummary]) -> bool:
-    """Return whether clusterkit itself runs, perhaps in the standard library, and not a program that it has called."""
+    """Return whether the innermost code outside the standard library is clusterkit's own."""
     for call in reversed(calls):
         is_standard = call.filename.startswith((_STANDARD, "<frozen")) and "site-packages" not in call.filename
         if not is_standard:

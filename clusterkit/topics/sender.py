@@ -84,7 +84,7 @@ class BatchSender:
         except NodeDown:
             self._retry_later(peer)
             return
-        if (batch := outbox.next(link.most_body - HEAD)) is None:
+        if (batch := outbox.next(link.max_body - HEAD)) is None:
             return
         request = peer.request = Question(self._loop, peer.address, "take", partial(self.replied, peer, peer.contacts))
         request.link = link

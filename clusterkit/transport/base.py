@@ -1,7 +1,6 @@
-"""The interface between links and the network: three protocols and their rules.
+"""The interface between links and the network.
 
-`clusterkit.transport.tcp` implements them over asyncio streams, the simulation in memory. No layer above the transport
-uses them.
+`clusterkit.transport.tcp` implements these protocols with asyncio, and the simulation implements them in memory.
 """
 
 from collections.abc import Callable
@@ -9,13 +8,14 @@ from typing import Protocol, runtime_checkable
 
 
 class Stream(Protocol):
-    """A connection: bytes in both directions, in order, until one end closes.
+    """A connection: ordered bytes in both directions, until one end closes.
 
     Rules:
 
-    - Before `established` has returned, only `remote`, `abort` and `aclose` may be used.
-    - Bytes that were written before `aclose` are sent before the end of the stream.
-    - A lost connection shows as `OSError` (often `ConnectionError`) or as the end of the stream, never as wrong bytes.
+    - Until `established` has returned, only `remote`, `abort` and `aclose` may be used.
+    - Bytes written before `aclose` are sent before the end of the stream.
+    - A lost connection appears as `OSError` (often `ConnectionError`) or as the end of the stream, never as wrong
+      bytes.
     - `write` never blocks, and never raises for a lost connection.
     """
 
@@ -32,17 +32,17 @@ class Stream(Protocol):
         """The number of written bytes that the network has not taken yet."""
 
     async def established(self) -> None:
-        """Wait until bytes can be sent, over TLS until its handshake is done.
+        """Wait until bytes can be sent. With TLS, that is when the TLS handshake is done.
 
-        Await it once on an accepted stream; on a dialled one it returns at once. Raises `OSError` (`ssl.SSLError` is
-        one). The caller sets the timeout; when cancelled, this aborts the stream.
+        Await this once on an accepted stream; on a dialled stream it returns immediately. Raises `OSError`, including
+        `ssl.SSLError`. The caller sets the timeout. Cancellation aborts the stream.
         """
 
     async def proven(self) -> None:
-        """Allow the stream to buffer incoming bytes, because the other end has proven the cookie.
+        """Allow the stream to buffer incoming bytes, because the other end has proven that it knows the cookie.
 
-        Until then an accepted stream takes only the bytes from the network that `read` asks for. Raises `OSError` if the
-        connection was lost in the meantime.
+        Until then, an accepted stream reads only as many bytes from the network as `read` asks for. Raises `OSError`
+        if the connection was lost in the meantime.
         """
 
     async def read(self, size: int) -> bytes:
@@ -55,7 +55,7 @@ class Stream(Protocol):
         """Wait until few bytes are unsent; raises `OSError` if the connection is lost."""
 
     def abort(self) -> None:
-        """Drop the connection at once, with its unsent bytes. May be called at any time, and twice."""
+        """Drop the connection and its unsent bytes immediately. May be called at any time, and more than once."""
 
     async def aclose(self) -> None:
         """Send the unsent bytes, then close; never raises for a lost connection.
@@ -66,19 +66,19 @@ class Stream(Protocol):
 
 @runtime_checkable
 class PouringStream(Stream, Protocol):
-    """A stream that can pass on bytes without a task that reads them, which saves an iteration of the loop."""
+    """A stream that can pass bytes to a callback instead of a reading task, which saves one loop iteration."""
 
     async def pour(self, take: Callable[[bytes], object]) -> None:
-        """Call ``take`` with all bytes in the moment in which they arrive, until the end of the stream.
+        """Call ``take`` with each chunk of bytes as soon as it arrives, until the end of the stream.
 
-        Raises what ``take`` raises, and `OSError` if the connection is lost. Await it once, after `Stream.proven`.
+        Errors from ``take`` propagate. Raises `OSError` if the connection is lost. Await this once, after `proven`.
         """
 
     def pause(self) -> None:
-        """Take no more bytes from the network during `pour`, until `resume`. Those that have arrived may still come."""
+        """Stop reading from the network during `pour`, until `resume`. Bytes already read may still be passed on."""
 
     def resume(self) -> None:
-        """Take bytes from the network again."""
+        """Resume reading from the network."""
 
 
 class Listener(Protocol):
@@ -86,7 +86,7 @@ class Listener(Protocol):
 
     @property
     def port(self) -> int:
-        """The bound port, also if port 0 was requested."""
+        """The bound port, even if port 0 was requested."""
 
     @property
     def pauses(self) -> int:

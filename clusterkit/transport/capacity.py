@@ -14,12 +14,12 @@ if sys.platform != "win32":
     import resource
 
 K = TypeVar("K")
-_FILES = 32_768  # descriptors: enough for all ports of one command at their limits
+_FILES = 32_768  # file descriptors; enough for all ports of one command at their limits
 _QUIET = 60.0  # seconds until a warning is repeated
 
 
 def connection_limit(limit: int, share: float) -> int:
-    """Return ``limit``, or less if that is more than this share of the files that the process may open."""
+    """Return ``limit``, reduced if necessary to this share of the files that the process may open."""
     if sys.platform == "win32":
         return limit
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
@@ -29,7 +29,7 @@ def connection_limit(limit: int, share: float) -> int:
 
 
 def raise_file_limit() -> None:
-    """Raise the soft limit on open files, often only 1,024, as far as the hard limit allows: it bounds the connections."""
+    """Raise the soft limit on open files, often only 1,024, within the hard limit. It caps the connections."""
     if sys.platform == "win32":
         return
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -41,10 +41,11 @@ def raise_file_limit() -> None:
 
 
 class Occupancy(Generic[K]):
-    """The connections of a port, at most ``limit``. When it is full, an unused connection makes room for a new one.
+    """Tracks up to ``limit`` connections of a port. When it is full, an unused connection is evicted for a new one.
 
-    A connection is new until its first request is complete, and then idle or busy. A busy one is never closed. New ones go
-    first once they take a quarter of the places, so that a flood of silent clients cannot displace those that work.
+    A connection is new until its first request is complete, and then idle or busy. A busy connection is never evicted.
+    New connections are evicted first once they fill a quarter of the limit, so that a flood of silent clients cannot
+    displace the working ones.
 
     >>> port = Occupancy(2)
     >>> port.admit("ada"), port.admit("bob"), port.busy("ada"), port.admit("eve")
@@ -61,7 +62,7 @@ class Occupancy(Generic[K]):
         return len(self._new) + len(self._idle) + len(self._busy)
 
     def admit(self, connection: K) -> K | None:
-        """Add a connection. Return the one that the caller must close, if any: it is this one when all others are busy."""
+        """Add a connection, and return one that the caller must close, if any: the new one if all others are busy."""
         evicted = None
         if self.is_full:
             if (evicted := self.next_to_close) is None:
@@ -102,7 +103,7 @@ class Occupancy(Generic[K]):
 
 
 class Budget(Generic[K]):
-    """Bytes that all connections together may hold. ``measure`` returns what one of them holds now.
+    """A limit on the bytes that all connections hold together. ``measure`` returns the bytes that one holds now.
 
     >>> held = {"ada": 6, "bob": 6}
     >>> budget = Budget(10, held.__getitem__)
@@ -117,7 +118,7 @@ class Budget(Generic[K]):
         self._held: OrderedDict[K, int] = OrderedDict()  # longest without progress first
 
     def update(self, connection: K) -> list[K]:
-        """Measure a connection. Return those that the caller must close: the ones that have been stalled the longest."""
+        """Measure a connection. Return the connections that the caller must close: those stalled the longest."""
         self.discard(connection)
         self._add(connection, self._measure(connection))
         evicted = []
@@ -141,7 +142,7 @@ class Budget(Generic[K]):
 
 
 class Throttle(logging.Filter):
-    """Lets each warning of a logger pass once a minute, so that clients cannot fill the log."""
+    """Lets each warning of a logger through only once a minute, so that clients cannot fill the log."""
 
     def __init__(self) -> None:
         super().__init__()

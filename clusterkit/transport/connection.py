@@ -1,14 +1,14 @@
-"""One connection: moves bytes between a `Channel` and a stream, runs its timers, and reports how it ended.
+"""One connection: moves bytes between a `Channel` and a stream, runs its timers, and reports why it closed.
 
 Rules:
 
-- Reading never waits for writing, or two peers that both send would wait for each other.
-- All messages of one iteration of the loop leave in one record, because a record costs one MAC and one write.
-- An iteration with more than 32 messages makes several records, each larger than the one before, so that the other
-  process can begin: with a single record two processes took turns.
-- When the network is slow, one task waits for it, and messages stay in the session's queue, which has a bound.
+- Reading never waits for writing. Otherwise two peers that both send would deadlock.
+- All messages of one loop iteration are sent in one record, because each record costs one MAC and one write.
+- An iteration with more than 32 messages sends several records of growing size, so that the other process can start
+  early. With a single record, the two processes would work alternately instead of in parallel.
+- When the network is slow, one task waits for it, and messages stay in the session's bounded queue.
 
-Waiting a fixed time for more messages would only delay a lone call.
+There is no fixed delay to collect messages, because it would only slow down a single call.
 """
 
 import asyncio
@@ -26,9 +26,9 @@ from clusterkit.wire.session import Resume, Session
 logger = logging.getLogger("clusterkit.transport")
 
 _READ_SIZE = 256 << 10
-SHARE = 32  # messages of one loop iteration after which a record is sent; twice as many before the next, and so on
+SHARE = 32  # messages in one loop iteration that trigger a record; the number doubles for each further record
 _HIGH_WATER = 64 << 10  # unsent bytes above which messages stay in the session's queue
-_CHECKED = 8 << 10  # bytes written between two looks at that
+_CHECKED = 8 << 10  # bytes written between checks of the high-water mark
 _FAREWELLS = {
     Reason.STOP: "stopped",
     Reason.LEAVE: "left",
@@ -43,7 +43,7 @@ class Ended:
 
     why: str
     goodbye: Reason | None = None
-    broken: bool = False  # a peer that has proven the cookie broke the protocol: the session ends
+    broken: bool = False  # an authenticated peer violated the protocol, which ends the session
     forged: bool = False  # a MAC did not match
     silent: bool = False  # cut, because the peer did not answer
     lost: bool = False  # the network failed
@@ -60,8 +60,8 @@ class _Over(Exception):
 class Connection:
     """Runs one channel over one stream.
 
-    Callbacks: ``resumed`` gets the peer's RESUME and opens the channel; ``deliver`` gets each batch of messages;
-    ``progressed`` is called after incoming bytes, which may have acknowledged messages.
+    ``resumed`` gets the peer's RESUME and opens the channel. ``deliver`` gets each batch of messages. ``progressed`` is
+    called after incoming bytes, which may have acknowledged messages.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class Connection:
     ) -> None:
         self.channel = channel
         self.stream = stream
-        self.cookie = cookie  # the key of the cookie that proved it
+        self.cookie = cookie  # the key of the cookie that authenticated this connection
         self.dialled = dialled
         self.open = False
         self.ended: asyncio.Future[Ended] = asyncio.get_running_loop().create_future()
@@ -92,7 +92,7 @@ class Connection:
         self.busy = False  # more than one message in this iteration of the loop, or the last
         self._stalled = False
         self.bytes_in = self.bytes_out = 0  # of records
-        self._unchecked = 0  # bytes written since the last look at what the network has not taken
+        self._unchecked = 0  # bytes written since the last check of the unsent bytes
         self.held = 0  # messages queued since the last record of this iteration
         self.share_at = SHARE
         self.closed = False  # cut, or ended
@@ -101,7 +101,7 @@ class Connection:
         self._ack: asyncio.TimerHandle | None = None
         self._pongs: dict[int, asyncio.Future[None]] = {}
 
-    # -- life
+    # -- lifecycle
 
     async def run(self) -> Ended:
         """Read until the connection ends, close the stream, and return how it ended."""
@@ -129,11 +129,11 @@ class Connection:
         except (CrossedDials, ProtocolError, OSError) as error:
             return self._ended_by(error)
         except Exception as error:
-            logger.exception("an internal error ends the connection to %s", self.stream.remote)
+            logger.exception("closing the connection to %s because of an internal error", self.stream.remote)
             return Ended(f"internal error: {error!r}", broken=True)
 
     def _receive(self, data: bytes) -> None:
-        """Take bytes from the other end. All that is sent in the meantime, as the answers, leaves in one record at the end."""
+        """Handle incoming bytes. Everything sent in the meantime, such as replies, is written as one record."""
         self.bytes_in += len(data)
         channel, time = self.channel, self._now()
         before = self.flushing, self.busy
@@ -162,7 +162,7 @@ class Connection:
             self._ack = self._loop.call_at(ack_at, self._ack_due)
 
     def _over(self) -> "_Over":
-        """Return why nothing more is received: perhaps another connection replaced it, on which the peer resends that."""
+        """Return why nothing more is received. If another connection replaced this one, the peer resends on that."""
         return _Over(self._cut or Ended("closed by the other end"))
 
     def _ended_by(self, error: CrossedDials | ProtocolError | OSError) -> Ended:
@@ -216,10 +216,10 @@ class Connection:
         self.flush_soon()
 
     def flush_soon(self) -> None:
-        """Write queued messages at the end of this iteration of the loop.
+        """Write the queued messages at the end of this loop iteration.
 
-        If the last iteration had only one message, write at once: a single caller that waits for each answer saves an
-        iteration at both ends, while the messages of many callers still share records.
+        If the last iteration had only one message, write immediately. A single caller that waits for each reply then
+        saves an iteration at both ends, while the messages of many callers still share records.
         """
         if self.flushing:
             self.busy = True
@@ -231,7 +231,7 @@ class Connection:
         self.busy = False
 
     def share(self) -> None:
-        """Send a record in the middle of a long iteration, so that the other process can begin."""
+        """Send a record in the middle of a long iteration, so that the other process can start early."""
         self.held = 0
         self.share_at *= 2
         self._flush(self._now())
@@ -275,7 +275,7 @@ class Connection:
         try:
             await self.stream.drain()
         except OSError:
-            return  # the reader gets an error too, and ends the connection
+            return  # the reader also gets an error, and closes the connection
         self._stalled = False
         self._flush(self._now())
 
@@ -332,7 +332,7 @@ class Connection:
         await asyncio.wait(either, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
 
     async def settled(self, deadline: float) -> bool:
-        """Wait until all messages are acknowledged; return False at ``deadline``, or if the connection ends before."""
+        """Wait until all messages are acknowledged. Returns False at ``deadline`` or if the connection closes first."""
         if self.open and not self._idle():
             self._settling = self._loop.create_future()
             self.flush_soon()
@@ -340,7 +340,7 @@ class Connection:
         return self.open and self._idle()
 
     async def part(self, reason: Reason) -> bool:
-        """Say goodbye, and wait a second for the other end to close. Return False if the connection was lost before."""
+        """Say goodbye and wait one second for the other end to close. Returns False if the connection was lost."""
         if self.closed:
             return False
         self.channel.say_goodbye(reason)

@@ -1,7 +1,7 @@
-"""Dials one peer whenever it is wanted and there is no connection, and knows whether the peer is down.
+"""Dials a peer whenever a connection to it is wanted but missing, and tracks whether the peer is down.
 
-`clusterkit.transport.redial` decides when to dial, and after which failures a peer is down. As soon as the ring judges
-a peer, only the ring's verdict counts, and failed dials are reported to the ring.
+`clusterkit.transport.redial` decides when to dial and which failures mean that the peer is down. Once the ring
+monitors the peer, only the ring's verdict counts, and failed dials are reported to the ring.
 """
 
 import asyncio
@@ -42,11 +42,11 @@ logger = logging.getLogger("clusterkit.transport")
 _FINAL = (DialledSelf, NameConflict, OldIncarnation, VersionMismatch, WrongRing)  # another dial will not help
 
 Connect = Callable[[str, int, str | None, Callable[[], None]], Awaitable[tuple[Stream, Proven]]]
-"""Opens and proves a connection to a host and port, whose node has this name; calls back when it is challenged."""
+"""Opens and authenticates a connection to a host, port and expected node name. Calls back when CHAL arrives."""
 
 
 class DialledLink(Protocol):
-    """What a `Dialler` needs of the link to its peer."""
+    """A link as its `Dialler` sees it."""
 
     @property
     def peer(self) -> NodeId:
@@ -57,16 +57,16 @@ class DialledLink(Protocol):
         """Whether a connection is open."""
 
     async def carry(self, stream: Stream, proven: Proven, *, dialled: bool) -> None:
-        """Run a proven connection to its end."""
+        """Run an authenticated connection until it closes."""
 
     def unreached(self, dialled: NodeId, error: OSError | ClusterError) -> None:
-        """Report a failed dial to the ring, which judges the peer."""
+        """Report a failed dial to the ring, which decides whether the peer is down."""
 
     def refused(self, error: JoinError) -> None:
         """Report that the peer refuses this node, and that another dial will not help."""
 
     def unreachable(self, why: str) -> None:
-        """Take note that the dials, or a silent connection, say that the peer is down."""
+        """Report that the peer is down, judging by failed dials or a silent connection."""
 
 
 class Dialler:
@@ -74,16 +74,16 @@ class Dialler:
 
     def __init__(self, link: DialledLink, connect: Connect, redial: Reach, tasks: Tasks) -> None:
         self.down = False
-        """Whether the peer is down: calls fail at once."""
+        """Whether the peer is down, so that calls fail immediately."""
         self.is_judged = False
-        """Whether the ring decides if the peer is down, and failed dials do not."""
+        """Whether the ring, rather than failed dials, decides if the peer is down."""
         self.challenged_at: float | None = None
-        """When a dial got its CHAL, until its connection opens or fails."""
+        """When the current dial received CHAL. None once its connection has opened or failed."""
         self._link = link
         self._connect = connect
         self._redial = redial
         self._tasks = tasks
-        self._verdict = ""  # why the ring called the peer down
+        self._verdict = ""  # why the ring declared the peer down
         self._dial: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
@@ -96,7 +96,7 @@ class Dialler:
 
     @property
     def out_of_reach(self) -> bool:
-        """Whether the peer is down, or only this node cannot reach it."""
+        """Whether the peer is down, or unreachable from this node only."""
         return self.down or self._redial.down
 
     @property
@@ -110,7 +110,7 @@ class Dialler:
         return self._verdict or self._redial.why
 
     def step(self, event: Event) -> None:
-        """Take an event of the connection or of the peer, and dial if it is time."""
+        """Handle an event of the connection or the peer, and dial if it is time."""
         effects = self._redial.step(event, now())
         if not self.is_judged:
             self.down = self._redial.down
@@ -130,7 +130,7 @@ class Dialler:
             self._timer = asyncio.get_running_loop().call_at(at, self.step, RedialTick())
 
     def judge(self, why: str | None) -> bool:
-        """Take the ring's verdict: why the peer is down, or None. Return whether that is new."""
+        """Record the ring's verdict: why the peer is down, or None. Returns True if the peer is newly down."""
         was_down, self.is_judged = self.down, True
         self.down, self._verdict = why is not None, why or ""
         return self.down and not was_down
@@ -149,7 +149,7 @@ class Dialler:
         self.step(Hurry())
 
     def opened(self) -> None:
-        """Take note that a connection opened, whoever dialled."""
+        """Record that a connection opened, whichever side dialled."""
         self.challenged_at = None
         self._has_warned = False
         self.step(Opened())
@@ -160,7 +160,7 @@ class Dialler:
             self._dial.cancel()
 
     def close(self) -> None:
-        """Dial no more, and set no timer."""
+        """Stop dialling and cancel the timer."""
         self._closed = True
         self.step(Unwanted())
 
@@ -194,6 +194,6 @@ class Dialler:
             return
         if isinstance(error, AuthFailed) and not self._has_warned:
             self._has_warned = True
-            logger.warning("node %s does not take this node's cookie: %s", self._link.peer, error)
+            logger.warning("node %s does not accept this node's cookie: %s", self._link.peer, error)
         refused = isinstance(error, ConnectionRefusedError)
         self.step(DialFailed(refused=refused, why=str(error) or type(error).__name__))

@@ -1,7 +1,7 @@
-"""An accepted connection whose other end has not proven the cookie yet.
+"""An accepted connection that is not authenticated yet.
 
-asyncio's stream reads up to 256 KiB ahead of its reader, so strangers could fill the memory. A `Doorway` takes only the
-bytes from the network that a read asks for.
+asyncio's stream reads up to 256 KiB ahead of its reader, so unauthenticated clients could exhaust the memory. A
+`Doorway` reads only as many bytes from the network as `read` asks for.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from typing import cast
 
 from clusterkit.transport.inflow import Inflow
 
-_UNASKED = 64  # bytes that a loop may read before the first `read`; they are kept for it
+_UNASKED = 64  # bytes that a loop may deliver before the first `read`; they are kept for it
 
 
 class Doorway(asyncio.BufferedProtocol):
@@ -85,7 +85,7 @@ class Doorway(asyncio.BufferedProtocol):
         return data
 
     def enter(self) -> tuple[Inflow, asyncio.StreamWriter]:
-        """Return asyncio's streams for the connection, which read ahead; raises `ConnectionError` if it was lost."""
+        """Return asyncio's read-ahead streams for the connection. Raises `ConnectionError` if it was lost."""
         if self.lost.done() or self.transport.is_closing():
             raise ConnectionAbortedError("lost before it was used")
         inflow = Inflow()

@@ -1,4 +1,4 @@
-"""Runs the machines of `clusterkit.wire.handshake` over a stream."""
+"""Runs the state machines of `clusterkit.wire.handshake` over a stream."""
 
 import asyncio
 import ssl
@@ -29,7 +29,7 @@ from clusterkit.wire.proof import Party
 
 
 async def initiate(stream: Stream, machine: Initiator, me: Party, challenged: Callable[[], None]) -> Proven:
-    """Prove the cookie to the node at the other end; raises the error with its reason if it refuses.
+    """Authenticate to the node at the other end. If it refuses, raise the error that gives its reason.
 
     ``challenged`` is called when the other end has answered our HELLO.
     """
@@ -56,9 +56,9 @@ async def respond(
     admit: Callable[[Stream, Responder], Awaitable[Event]],
     judge: Callable[[Party], Awaitable[Judged]],
 ) -> Proven:
-    """Check the proof of the caller; raises the error for which the connection must be closed.
+    """Authenticate the caller. If this raises an error, the connection must be closed.
 
-    ``admit`` waits until the proof may be checked, or another event comes; ``judge`` returns whether the caller is
+    ``admit`` waits until the proof may be checked or another event occurs. ``judge`` decides whether the caller is
     accepted.
     """
     effects: list[Effect] = []
@@ -80,7 +80,7 @@ async def respond(
 
 
 def _step(machine: Initiator | Responder, event: Event) -> list[Effect]:
-    """Step a machine. For a `HandshakeTick` the time is at least the deadline: some loops fire timers up to a millisecond early."""
+    """Step a machine. A `HandshakeTick` counts as at the deadline, because some loops fire timers up to 1 ms early."""
     at = max(now(), machine.next_deadline or 0.0) if isinstance(event, HandshakeTick) else now()
     return machine.step(event, at)
 
@@ -92,9 +92,8 @@ async def until_admitted(stream: Stream, machine: Responder, wait: float) -> Eve
         async with asyncio.timeout_at(min(admitted_at, deadline)):
             data = await stream.read(1)
     except TimeoutError:
-        return (
-            Admitted() if admitted_at <= deadline else HandshakeTick()
-        )  # compared with each other, not with the clock
+        # Compare the two times with each other, not with the clock.
+        return Admitted() if admitted_at <= deadline else HandshakeTick()
     except OSError:
         return PeerClosed()
     return Received(data) if data else PeerClosed()
@@ -108,6 +107,6 @@ async def _next_event(stream: Stream, machine: Initiator | Responder) -> Event:
         return HandshakeTick()
     except OSError as error:
         if isinstance(error, ssl.SSLError) and isinstance(machine, Initiator):
-            raise  # it has the reason of the other end, for example a refused certificate
+            raise  # it carries the other end's reason, such as a rejected certificate
         return PeerClosed()
     return Received(data) if data else PeerClosed()

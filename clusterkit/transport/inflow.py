@@ -1,7 +1,7 @@
-"""asyncio's streams for a proven TCP connection, which can also pass on bytes in the moment in which they arrive.
+"""asyncio streams for an authenticated TCP connection that can also pass bytes to a callback as they arrive.
 
-A task that reads gets its bytes one iteration of the loop later, and asyncio makes room for 256 KiB before each of its
-reads, which takes longer than all the rest of a small message. `Inflow.pour` has neither.
+A reading task gets its bytes one loop iteration later. asyncio also allocates 256 KiB before each read, which takes
+longer than all the rest of a small message. `Inflow.pour` avoids both costs.
 """
 
 import asyncio
@@ -34,9 +34,9 @@ class Inflow(asyncio.StreamReaderProtocol):
         return asyncio.StreamWriter(transport, self, self.reader, asyncio.get_running_loop())
 
     async def pour(self, take: Callable[[bytes], object]) -> None:
-        """Call ``take`` with all bytes, as they arrive, until the end of the stream.
+        """Call ``take`` with each chunk of bytes as it arrives, until the end of the stream.
 
-        Raises what ``take`` raises, and `OSError` if the connection is lost.
+        Errors from ``take`` propagate. Raises `OSError` if the connection is lost.
         """
         if data := await self.reader.read(_ALL):  # the first bytes, and all that came with them
             take(data)
@@ -54,7 +54,7 @@ class Inflow(asyncio.StreamReaderProtocol):
 
 
 class _Pouring(asyncio.BufferedProtocol):
-    """The protocol during `Inflow.pour`. What concerns writing is still the business of the streams."""
+    """The protocol that is installed during `Inflow.pour`. It forwards write flow control to the streams."""
 
     def __init__(self, streams: Inflow, take: Callable[[bytes], object]) -> None:
         self.end: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -63,7 +63,7 @@ class _Pouring(asyncio.BufferedProtocol):
         self._buffer = _buffers.of_thread
 
     def finish(self, error: BaseException | None) -> None:
-        """Take nothing more."""
+        """Stop passing on bytes, and complete `pour`."""
         if not self.end.done():
             self.end.set_result(None) if error is None else self.end.set_exception(error)
 
@@ -83,13 +83,13 @@ class _Pouring(asyncio.BufferedProtocol):
             self.finish(error)
 
     def eof_received(self) -> bool:
-        """End `pour`; the connection stays open for writing."""
+        """Complete `pour`. The connection stays open for writing."""
         self._streams.eof_received()
         self.finish(None)
         return True
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End `pour`, and all waits of the streams."""
+        """Complete `pour`, and wake everything that waits on the streams."""
         self._streams.connection_lost(exc)
         self.finish(exc)
 
@@ -103,7 +103,7 @@ class _Pouring(asyncio.BufferedProtocol):
 
 
 class _Buffers(threading.local):
-    """A buffer for each thread: a loop fills it and has it read before it goes on to the next connection."""
+    """One buffer per thread. A loop fills and consumes it before it turns to the next connection."""
 
     def __init__(self) -> None:
         self.of_thread = memoryview(bytearray(_BUFFER))

@@ -1,14 +1,14 @@
-"""The link to one peer: its session, and the connections that carry it one after the other.
+"""The link to one peer: its session, and the successive connections that carry it.
 
-The session outlives its connections (`clusterkit.wire.session`): messages that are sent while there is none wait, and
-written messages that were not acknowledged are sent again on the next connection. A `Dialler` dials the peer.
+The session outlives its connections (`clusterkit.wire.session`). Messages sent while there is no connection are queued,
+and unacknowledged messages are resent on the next connection. A `Dialler` dials the peer.
 
 Rules (docs/wire.md, "Sessions"):
 
-- Only one connection at a time is open, the newest.
-- A connection that was replaced takes no messages from the session, and delivers none.
-- The session ends with a final goodbye, with another incarnation of the peer, when the peer breaks the protocol, or when
-  this side forgets the peer.
+- Only the newest connection is open.
+- A replaced connection neither sends nor delivers messages.
+- The session ends after a final goodbye, when the peer has a new incarnation, when the peer violates the protocol, or
+  when this side forgets the peer.
 """
 
 import asyncio
@@ -42,10 +42,10 @@ _REQUEST = int(Lane.REQUEST)
 
 
 class Link:
-    """The link to one peer, for the layer above.
+    """The link to one peer.
 
-    That keeps its own records here: ``waiting``, the calls that wait for a reply, by number, and ``flows``, the messages
-    in flight to each server.
+    The kernel keeps two of its own tables here: ``waiting`` holds the pending calls by number, and ``flows`` the flow
+    control state for each remote actor.
     """
 
     def __init__(self, owner: "LinkOwner[Link]", peer: NodeId, role: Role = Role.NODE) -> None:
@@ -57,9 +57,9 @@ class Link:
         self.session = owner.new_session()
         self.connection: Connection | None = None
         self._heard_at = 0.0
-        self._said_farewell = False  # a final goodbye, and no connection since
+        self._said_farewell = False  # the peer said a final goodbye and has not connected since
         self.parting = False  # closing: nothing new is accepted
-        self.most_body = config.message_limit - OVERHEAD
+        self.max_body = config.message_limit - OVERHEAD
         self._owner = owner
         self._observer = owner.observer
         self._tasks = Tasks(f"link/{peer.name}", owner.tasks)
@@ -67,7 +67,7 @@ class Link:
         self._dialler = Dialler(self, owner.dial, Reach(backoff, config.down_after), self._tasks)
         self._senders = Senders[Outgoing]()
         self._replying: list[asyncio.Task[None]] = []
-        self._changed = asyncio.Event()  # set when the link opened, is down or forgotten, and when a connection ended
+        self._changed = asyncio.Event()  # set when the link opens, goes down or is forgotten, or a connection closes
         self._forgotten = False
         self._carried = 0  # the number of connections, open or opening
         self._openings = 0  # the number of connections that have opened so far
@@ -84,7 +84,7 @@ class Link:
 
     @property
     def down(self) -> bool:
-        """Whether the peer is down: calls fail at once."""
+        """Whether the peer is down, so that calls fail immediately."""
         return self._dialler.down
 
     @property
@@ -94,12 +94,12 @@ class Link:
 
     @property
     def challenged_at(self) -> float | None:
-        """When a dial of this node got its CHAL, until its connection opens or fails."""
+        """When this node's current dial received CHAL. None once its connection has opened or failed."""
         return self._dialler.challenged_at
 
     @property
     def out_of_reach(self) -> bool:
-        """Whether the peer is down, or only this node cannot reach it, so that a full outbox stays full."""
+        """Whether the peer is down or unreachable from this node, so that a full outbox will stay full."""
         return not self.open and self._dialler.out_of_reach
 
     @property
@@ -141,7 +141,7 @@ class Link:
         return True
 
     def send_always(self, message: Outgoing) -> None:
-        """Queue a message even if the outbox is full; the number of such messages must have another bound."""
+        """Queue a message even if the outbox is full. The caller must limit the number of such messages."""
         self.session.put_always(message)
         if self.connection is not None:
             self.connection.flush_soon()
@@ -164,7 +164,7 @@ class Link:
         return task
 
     def send_after_replies(self, notice: Outgoing) -> None:
-        """Queue a notice like `send_always`, behind the large replies that have begun, unless the session ends before."""
+        """Like `send_always`, but after the large replies in progress. Dropped if the session ends first."""
         if not self._replying:
             self.send_always(notice)
             return
@@ -197,9 +197,9 @@ class Link:
         self._dialler.step(Wanted())
 
     def judge(self, why: str | None) -> None:
-        """Take the ring's verdict, which counts from now on: why the peer is down, or None if it is not.
+        """Record the ring's verdict, which is authoritative from now on: why the peer is down, or None.
 
-        The connection to a peer that is down is replaced, because its path may have forgotten it.
+        The connection to a peer that is down is replaced, because a firewall or NAT may have forgotten it.
         """
         if self._dialler.judge(why):
             if self.connection is not None:
@@ -207,7 +207,7 @@ class Link:
             self._call_down(why or "")
 
     def release(self) -> None:
-        """Stop dialling: the peer has left, and says goodbye when it has sent all that it had."""
+        """Stop dialling a peer that has left. It says goodbye once it has sent its remaining messages."""
         self._dialler.release()
 
     async def parted_by(self, deadline: float) -> None:
@@ -222,7 +222,7 @@ class Link:
         self._dialler.hurry()
 
     def unreached(self, dialled: NodeId, error: OSError | ClusterError) -> None:
-        """Report a failed dial to the ring, which judges the peer."""
+        """Report a failed dial to the ring, which decides whether the peer is down."""
         self._observer.unreached(self, dialled, error)
 
     def refused(self, error: JoinError) -> None:
@@ -230,13 +230,13 @@ class Link:
         self._observer.refused(self, error)
 
     def unreachable(self, why: str) -> None:
-        """Report that the peer is down, after failed dials or a silent connection, unless the ring judges that."""
+        """Report that the peer is down after failed dials or a silent connection, unless the ring decides that."""
         self._senders.turn_away() if self._dialler.is_judged else self._call_down(why)
 
     def _call_down(self, why: str) -> None:
         if self.role is Role.NODE:
             logger.info("node %s is down: %s", self.peer, why)
-        self._look_again()  # first, because the next call makes room for them
+        self._look_again()  # wake the senders first, because the next line frees room in the outbox
         self._observer.down(self, why)
 
     def _look_again(self) -> None:
@@ -247,7 +247,7 @@ class Link:
     # -- connections
 
     async def carry(self, stream: Stream, proven: Proven, *, dialled: bool) -> None:
-        """Run a proven connection to its end. A dialled one is dropped if another connection opened in the meantime."""
+        """Run an authenticated connection until it closes. A dialled one is dropped if another opened first."""
         self._carried += 1
         try:
             await self._carry(stream, proven, dialled=dialled)
@@ -286,7 +286,7 @@ class Link:
         channel = Channel(
             proven.keys,
             initiator=dialled,
-            most=self._owner.config.message_limit,
+            limit=self._owner.config.message_limit,
             health=self._owner.health,
             expects_reply=lambda: bool(self.waiting),
         )
@@ -329,13 +329,13 @@ class Link:
         self._said_farewell = False
         self._openings += 1
         connection.open = True
-        self.most_body = min(self._owner.config.message_limit, theirs.most) - OVERHEAD
+        self.max_body = min(self._owner.config.message_limit, theirs.limit) - OVERHEAD
         self._owner.attached(self)
         if before not in (0, self.session.peer):
             self._observer.session_ended(self, lost, [], "the peer ended the session")
         if lost:
             self._observer.closed(self, "the peer ended the session", _count(lost))
-        if over := self.session.withdraw_over(self.most_body):
+        if over := self.session.withdraw_over(self.max_body):
             self._observer.too_large(self, over)
         self._dialler.opened()
         self._made_room()
@@ -344,7 +344,7 @@ class Link:
         self._observer.opened(self)
 
     def _refuse_late(self, connection: Connection, boot: int, openings: int) -> None:
-        """Raise `CrossedDials` if a connection is outdated because of an event since it was proven."""
+        """Raise `CrossedDials` if a connection has become outdated since it was authenticated."""
         name = self.peer.name
         if self._forgotten:
             raise CrossedDials(f"the link to {name} was closed in the meantime")
@@ -358,16 +358,16 @@ class Link:
             raise CrossedDials(f"our own connection to {name} is opening")
 
     def _is_crossed(self, boot: int) -> bool:
-        """Return whether both sides dialled at once, and our connection wins, which is the one of the lower name.
+        """Return whether both sides dialled simultaneously and our connection wins, because our name is lower.
 
-        Without this rule each side would close its own connection for the other's, and both would be lost. It applies
-        only to a recent dial of ours: the other end of an older one may be gone.
+        Without this rule, each side would close its own connection in favour of the other's, and both would be lost.
+        It applies only to a recent dial of ours, because the other end of an older one may be gone.
         """
         lower = self._owner.me.name < self.peer.name
         return self._opening.has_fresh_dial and lower and not self.open and boot == self.peer.incarnation
 
     def _give_up_others(self, but: Connection | None, why: str) -> None:
-        """Cut all connections except ``but``, also those that are opening. The session continues."""
+        """Cut all connections except ``but``, including those that are opening. The session continues."""
         if self.connection is not None and self.connection is not but:
             self._heard_at = self.heard_at
             self.connection.cut(why)
@@ -375,13 +375,13 @@ class Link:
         self._opening.cut(why, but=but)
 
     def _finish_closing(self) -> None:
-        """Cut a connection that has said goodbye: messages on it after our RESUME would be missing in the RESUME's count."""
+        """Cut a connection that has said goodbye. Our RESUME could not count messages that arrive on it later."""
         if (closing := self.connection) is not None:
             closing.cut("another connection opens")
             self._ended(Ended("another connection opens"))
 
     def _meet(self, boot: int) -> None:
-        """Store the incarnation of the peer. A new one gets the messages that were never written."""
+        """Record the peer's incarnation. A new incarnation gets the messages that were never written."""
         if boot != self.peer.incarnation:
             if self.peer.incarnation and (lost := self._end_session("restarted", to_next=True)):
                 self._observer.closed(self, "restarted", lost)
@@ -407,9 +407,8 @@ class Link:
     def _never_opened(self, end: Ended, *, dialled: bool) -> None:
         if end.broken and (lost := self._end_session(end.why)):
             self._observer.closed(self, end.why, lost)
-        if (
-            self._dialler.expects_connection and self.connection is None
-        ):  # the open connection had been dropped for this one
+        if self._dialler.expects_connection and self.connection is None:
+            # The open connection had been dropped in favour of this one.
             self._dialler.step(Lost(end.why))
         elif dialled:
             self._dialler.step(DialFailed(refused=False, why=end.why))
@@ -419,37 +418,37 @@ class Link:
     # -- the session
 
     def end_session(self, why: str) -> None:
-        """End the session and its connections; the next connection begins another session."""
+        """End the session and close its connections. The next connection starts a new session."""
         self._give_up_others(None, why)
         self._observer.closed(self, why, self._end_session(why))
 
     def _end_session(self, why: str, *, to_next: bool = False) -> int:
-        """End the session, report its messages, and return the number of written ones, which are in doubt.
+        """End the session, report its messages, and return how many were written and may or may not have arrived.
 
-        With ``to_next`` queued messages that are addressed by name stay queued for the next incarnation.
+        With ``to_next``, queued messages that are addressed by name stay queued for the next incarnation.
         """
         written, queued = self.session.end()
         self.session = self._owner.new_session()
         self._owner.attached(self)
-        refused = [each for each in queued if not (to_next and each.by_name and self.session.put(each))]
-        self._senders.turn_away()  # messages for the earlier incarnation only must not enter the new session
+        refused = [message for message in queued if not (to_next and message.by_name and self.session.put(message))]
+        self._senders.turn_away()  # messages meant for the earlier incarnation must not enter the new session
         self._observer.session_ended(self, written, refused, why)
         return _count(written)
 
-    # -- the end
+    # -- closing
 
     def cookies_changed(self) -> None:
         """Replace connections whose cookie was withdrawn. The session continues."""
-        for each in self._opening:
-            if not self._owner.accepts(each.cookie):
-                each.cut("its cookie was withdrawn")
+        for opening in self._opening:
+            if not self._owner.accepts(opening.cookie):
+                opening.cut("its cookie was withdrawn")
         if (connection := self.connection) is not None and not self._owner.accepts(connection.cookie):
             self._tasks.spawn(connection.part(Reason.AGAIN), "another cookie")
 
     async def part(self, reason: Reason, deadline: float) -> None:
-        """Say goodbye and forget the peer; messages without an acknowledgement by ``deadline`` are reported.
+        """Say goodbye and forget the peer. Messages that are unacknowledged at ``deadline`` are reported.
 
-        If there is no connection, or it is lost before the peer has the goodbye, the next connection repeats it.
+        If there is no connection, or it is lost before the goodbye arrives, the next connection repeats the goodbye.
         """
         await self.settle(deadline)
         while not await self._said_goodbye(reason, deadline):
@@ -482,7 +481,7 @@ class Link:
         return not len(self.session) or not await self._comes_back(deadline)
 
     async def _comes_back(self, deadline: float) -> bool:
-        """Wait until a connection opens, or another change; return False if none can be expected until ``deadline``."""
+        """Wait for a connection to open, or another change. Returns False if none is expected before ``deadline``."""
         out_of_reach = not self.wanted or (self.down and not self._opening)
         if out_of_reach or now() >= deadline:
             return False
@@ -495,7 +494,7 @@ class Link:
         return True
 
     async def forget(self, why: str) -> None:
-        """Close the link at once: end its connections, its session and its tasks."""
+        """Close the link immediately, with its connections, its session and its tasks."""
         self._forgotten = self.parting = True
         self._dialler.close()
         self._look_again()
@@ -516,5 +515,5 @@ class Link:
 
 
 def _count(messages: list[Outgoing]) -> int:
-    """Count the messages of users: messages of the ring and notices are not reported as lost."""
+    """Count the user messages. Ring messages and notices are not reported as lost."""
     return sum(message.lane != Lane.CONTROL and not message.is_notice for message in messages)

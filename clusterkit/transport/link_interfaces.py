@@ -1,6 +1,6 @@
-"""What a link needs of its surroundings: the `LinkOwner` that keeps all links, and the `LinkObserver` above it.
+"""The interfaces that a link uses: the `LinkOwner` that keeps all links, and the `LinkObserver` in the layer above.
 
-Both name links by a type variable, because `clusterkit.transport.link` imports them.
+Both refer to links through a type variable, because `clusterkit.transport.link` imports this module.
 """
 
 from collections import Counter
@@ -21,19 +21,19 @@ L_contra = TypeVar("L_contra", contravariant=True)
 
 
 class LinkObserver(Protocol[L_contra]):
-    """The layer above, which takes the messages of all links and learns what happens to the links."""
+    """The layer above the links. It receives their messages and is notified of their state changes."""
 
     def delivered(self, link: L_contra, messages: list[Any]) -> None:
-        """Take messages that arrived, in order. Raises `ProtocolError` for a malformed one."""
+        """Handle received messages, in order. Raises `ProtocolError` for a malformed one."""
 
     def opened(self, link: L_contra) -> None:
-        """A connection opened, whoever dialled."""
+        """A connection opened, whichever side dialled."""
 
     def closed(self, link: L_contra, why: str, lost: int) -> None:
-        """The open connection ended, or a session without one; ``lost`` written messages are in doubt."""
+        """The connection closed, or a session without one ended. ``lost`` messages may not have arrived."""
 
     def session_ended(self, link: L_contra, written: list[Outgoing], queued: list[Outgoing], why: str) -> None:
-        """The session ended: ``written`` messages are in doubt, ``queued`` ones were never sent."""
+        """The session ended. ``written`` messages may or may not have arrived; ``queued`` ones were never sent."""
 
     def too_large(self, link: L_contra, messages: list[Outgoing]) -> None:
         """Queued messages exceed the peer's limit and were withdrawn."""
@@ -45,7 +45,7 @@ class LinkObserver(Protocol[L_contra]):
         """The peer said goodbye."""
 
     def unreached(self, link: L_contra, dialled: NodeId, error: OSError | ClusterError) -> None:
-        """A dial failed, and the ring judges whether the peer is down."""
+        """A dial failed. The ring decides whether the peer is down."""
 
     def refused(self, link: L_contra, error: JoinError) -> None:
         """The peer refuses this node, and another dial will not help."""
@@ -67,7 +67,7 @@ class LinkOwner(Protocol[L_contra]):
     async def dial(
         self, host: str, port: int, expected: str | None, challenged: Callable[[], None]
     ) -> tuple[Stream, Proven]:
-        """Open and prove a connection; raises `OSError` or `ClusterError`."""
+        """Open and authenticate a connection. Raises `OSError` or `ClusterError`."""
 
     def new_session(self) -> Session:
         """Create a session with a number that was never used before."""

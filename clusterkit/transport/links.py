@@ -1,11 +1,11 @@
-"""All links of a node: accepts and dials connections, and keeps the link of each peer.
+"""All links of a node: accepts and dials connections, and keeps one link per peer.
 
 Rules (docs/wire.md, "Handshake" and "Limits"):
 
-- A caller is judged only after it has proven the cookie, in the order of the status table.
-- Connections without a proof are bounded; past the bound the oldest one of the busiest source is closed.
-- Each source has a limit of proofs checked a second; further ones wait.
-- Sessions that wait for their peers are bounded.
+- A caller is admitted or refused only after it has proven that it knows the cookie, in the order of the status table.
+- The number of unauthenticated connections is limited. Beyond it, the oldest one of the busiest source is closed.
+- The number of proofs checked per second is limited for each source. Further proofs wait.
+- The number of sessions that wait for their peers to reconnect is limited.
 """
 
 import asyncio
@@ -39,11 +39,11 @@ from clusterkit.wire.session import Outbox, Session
 
 logger = logging.getLogger("clusterkit.transport")
 
-_PROBE_TIMEOUT = 2.0  # seconds in which the other boot of a name must answer a PING
+_PROBE_TIMEOUT = 2.0  # seconds in which another incarnation of the same name must answer a PING
 _BEFORE_NAME_TAKEN = (Status.VERSION, Status.SELF, Status.RING, Status.OLD_BOOT)
 COUNTERS = (
     "accepted",  # connections
-    "evicted",  # accepted ones that were closed without a proof to make room
+    "evicted",  # unauthenticated connections closed to make room
     "refused",  # accepted ones that failed the handshake
     "invalid_checksum",  # proofs and records with a wrong MAC
     "cookie_mismatch",  # our own proofs that another node refused
@@ -141,11 +141,11 @@ class Links:
         self._detached.pop(link, None)
 
     def detached(self, link: Link) -> None:
-        """Count a session that waits for a connection; past the bound end that of a client, or the oldest."""
+        """Count a session that waits for a connection. Beyond the limit, end a client's session or the oldest one."""
         self._detached[link] = None
         if len(self._detached) > self.config.session_limit:
             waiting = iter(self._detached)
-            oldest = next((each for each in self._detached if each.role is Role.CLIENT), None) or next(waiting)
+            oldest = next((other for other in self._detached if other.role is Role.CLIENT), None) or next(waiting)
             self.counters["sessions_evicted"] += 1
             oldest.end_session("too many sessions wait for their peers")
             if oldest.role is Role.CLIENT:
@@ -226,7 +226,7 @@ class Links:
         return proven
 
     async def _admit(self, stream: Stream, machine: Responder) -> Event:
-        """Wait until the proof of a source may be checked, within its limit a second."""
+        """Wait until the source's rate limit allows its proof to be checked."""
         bucket = self._proofs.of(source_of(stream.remote), now())
         wait = bucket.take(now())
         if not wait:
@@ -241,7 +241,7 @@ class Links:
         return event
 
     async def _judge(self, stream: Stream, caller: Party) -> Judged:
-        self._unproven.discard(stream)  # it has proven the cookie, so a flood of strangers must not evict it
+        self._unproven.discard(stream)  # it is authenticated, so a flood of other connections must not evict it
         if caller.role is Role.NODE:
             _check_certificate(stream.names, caller.name)
         here = self._here(caller)
@@ -319,7 +319,7 @@ class Links:
     async def dial(
         self, host: str, port: int, expected: str | None, challenged: Callable[[], None] = lambda: None
     ) -> tuple[Stream, Proven]:
-        """Open a connection and prove the cookie; raises `OSError`, or the `JoinError` with the reason of the refusal."""
+        """Open and authenticate a connection. Raises `OSError`, or a `JoinError` that says why it was refused."""
         for key in keys_to_dial_with(self._keys):  # at least one
             try:
                 return await self._dial_with(key, host, port, expected, challenged)
@@ -360,7 +360,7 @@ class Links:
         return stream, proven
 
     async def dial_seed(self, host: str, port: int, name: str | None = None) -> Link:
-        """Dial an address, also without knowing its node's name, and return the link, open or opening."""
+        """Dial an address whose node name may be unknown, and return the link, which is open or opening."""
         stream, proven = await self.dial(host, port, name)
         peer = proven.peer
         link = self._links.get(peer.name)
@@ -373,13 +373,13 @@ class Links:
         await link.carry(stream, proven, dialled=True)
         await self._drop_unused(link)
 
-    # -- the end
+    # -- closing
 
     async def part_all(self, reason: Reason, deadline: float) -> None:
-        """Say goodbye to all nodes, also to those that connect in the meantime, and forget their links.
+        """Say goodbye to all nodes, including any that connect in the meantime, and forget their links.
 
-        First all nodes get their messages, then all get the goodbye, because a node that hears of it from another one
-        closes its link.
+        All nodes get their messages before any gets the goodbye, because a node that hears of the goodbye from another
+        node closes its link.
         """
         while links := list(self._links.values()):
             await asyncio.gather(*(link.settle(deadline) for link in links))
@@ -389,7 +389,7 @@ class Links:
                     del self._links[link.peer.name]
 
     async def aclose(self, reason: Reason, deadline: float) -> None:
-        """Stop accepting, say goodbye to all, and end every task."""
+        """Stop accepting, say goodbye to all peers, and cancel every task."""
         self.leaving = True
         if self._listener is not None:
             await self._listener.aclose()
@@ -405,7 +405,7 @@ class Links:
 
 @lru_cache(1024)
 def source_of(remote: str) -> str:
-    """Return the source that an address counts for: itself, or for IPv6 its /64 network, which has one customer.
+    """Return the source that an address is counted under: itself or, for IPv6, its /64 network (one customer).
 
     >>> source_of("10.0.0.7"), source_of("2001:db8::1:2:3:4")
     ('10.0.0.7', '2001:db8::/64')
@@ -420,16 +420,16 @@ def _why_not_bound(error: OSError) -> str:
         case errno.EADDRNOTAVAIL:
             return f"{reason}: this machine does not have that address. Use one of its own, or listen='0.0.0.0:PORT'"
         case errno.EACCES:
-            return f"{reason}: ports below 1024 may need more rights"
+            return f"{reason}: ports below 1024 may require privileges"
         case _:
-            return f"{reason}; is another program there?"
+            return f"{reason}; is another program using this port?"
 
 
 def _check_certificate(names: frozenset[str] | None, name: str) -> None:
-    """Raise `WrongCertificate` if TLS is on and the other end's certificate is not for the name that it has proven."""
+    """Raise `WrongCertificate` if TLS is on and the peer's certificate does not contain its authenticated name."""
     if names is not None and name not in names:
         raise WrongCertificate(
-            f"the certificate of {name!r} is for {', '.join(sorted(names)) or 'nobody'}, not for that name"
+            f"the certificate of {name!r} is for {', '.join(sorted(names)) or 'no DNS name'}, not for that name"
         )
 
 

@@ -1,4 +1,4 @@
-"""The connections of one link that are opening: proven, but without the RESUME of both sides."""
+"""A link's opening connections: those that are authenticated but have not yet exchanged RESUME."""
 
 from collections.abc import Iterator
 
@@ -9,7 +9,7 @@ CROSSING = 1.0  # seconds for which an opening dial of ours takes precedence ove
 
 
 class Openings:
-    """These connections, each with the time at which it was proven."""
+    """The opening connections of one link, each with the time at which it was authenticated."""
 
     def __init__(self) -> None:
         self._since: dict[Connection, float] = {}
@@ -33,26 +33,26 @@ class Openings:
 
     def cut(self, why: str, *, but: Connection | None = None) -> None:
         """Cut all connections except ``but``."""
-        for each in self:
-            if each is not but:
-                each.cut(why)
+        for connection in self:
+            if connection is not but:
+                connection.cut(why)
 
     def has_second_dial(self) -> bool:
-        """Return whether another dial of ours is opening; one that has taken longer than a second is cut instead.
+        """Return whether another dial of ours is opening. A dial that has taken more than a second is cut instead.
 
         Only one RESUME of ours may be in flight, because the peer could not tell which of two is older.
         """
         if self.has_fresh_dial:
             return True
-        for each in self._dials:
-            each.cut("dialled again")
+        for connection in self._dials:
+            connection.cut("dialled again")
         return False
 
     @property
     def has_fresh_dial(self) -> bool:
         """Whether a dial of ours began to open less than a second ago."""
-        return any(now() - self._since[each] < CROSSING for each in self._dials)
+        return any(now() - self._since[connection] < CROSSING for connection in self._dials)
 
     @property
     def _dials(self) -> list[Connection]:
-        return [each for each in self._since if each.dialled and not each.closed]
+        return [connection for connection in self._since if connection.dialled and not connection.closed]

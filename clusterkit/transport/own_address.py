@@ -1,4 +1,4 @@
-"""What this machine is called, and at which of its addresses another one can reach it."""
+"""Finds this machine's name, and the address at which another machine can reach it."""
 
 import socket
 
@@ -9,7 +9,7 @@ def host_name() -> str:
 
 
 def address_towards(host: str, port: int) -> str:
-    """Return the address from which this machine reaches another one. Nothing is sent. Raises `OSError` without a way.
+    """Return this machine's source address for a destination, without sending. Raises `OSError` if there is no route.
 
     >>> address_towards("127.0.0.1", 7022)
     '127.0.0.1'

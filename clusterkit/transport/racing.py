@@ -1,7 +1,8 @@
 """Connects to the first of several addresses that answers (RFC 8305, "Happy Eyeballs").
 
-Some addresses of a host name may never answer: a broken IPv6 route, a machine that is gone. So the next address is tried
-after 250 ms, or as soon as the one before it fails. The first connection wins, and the other attempts end.
+Some addresses of a host name may never answer, because of a broken IPv6 route or a machine that is gone. So the next
+address is tried after 250 ms, or as soon as the previous one fails. The first connection wins, and the other attempts
+are cancelled.
 """
 
 import asyncio
@@ -19,7 +20,7 @@ class Abortable(Protocol):
     """A connection that can be dropped."""
 
     def abort(self) -> None:
-        """Drop the connection at once."""
+        """Drop the connection immediately."""
 
 
 C = TypeVar("C", bound=Abortable)
@@ -32,9 +33,9 @@ def interleaved(addresses: Iterable[Address]) -> list[Address]:
     [('::1', 1), ('10.0.0.1', 1), ('::2', 1)]
     """
     addresses = list(addresses)
-    first = [each for each in addresses if (":" in each[0]) == (":" in addresses[0][0])]
-    second = [each for each in addresses if each not in first]
-    return [each for each in chain.from_iterable(zip_longest(first, second)) if each is not None]
+    first = [address for address in addresses if (":" in address[0]) == (":" in addresses[0][0])]
+    second = [address for address in addresses if address not in first]
+    return [address for address in chain.from_iterable(zip_longest(first, second)) if address is not None]
 
 
 async def connect_first(

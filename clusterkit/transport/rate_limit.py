@@ -1,18 +1,18 @@
-"""Rate limits for each source address: token buckets in a bounded table.
+"""Rate limits per source address: token buckets in a bounded table.
 
-A bucket fills at a constant rate up to its burst. `TokenBucket.take` may take a token in advance and returns how long to
-wait for it, so that sources queue. A caller that gives up gives the token back.
+A bucket fills at a constant rate, up to its burst size. `TokenBucket.take` may borrow a future token and returns how
+long to wait for it, so requests queue up. A caller that gives up returns its token.
 
-Rules: an unknown source has a full bucket, so full buckets are not kept. Past the maximum of sources the first ones are
-forgotten, which is in their favour.
+An unknown source has a full bucket, so full buckets need not be stored. Beyond the maximum number of sources, the
+oldest are forgotten, which only works in their favour.
 
-Sources wait instead of being refused, because a cluster that restarts behind one address must get in. Each source has its
-own bucket, because otherwise a flood from one address would delay all.
+Sources wait instead of being refused, because a cluster that restarts behind one address must be able to connect. Each
+source has its own bucket, so that a flood from one address does not delay the others.
 """
 
 from itertools import islice
 
-_MOST_SOURCES = 4_096
+_MAX_SOURCES = 4_096
 
 
 class TokenBucket:
@@ -74,6 +74,6 @@ class TokenBuckets:
 
     def _sweep(self, now: float) -> None:
         self._buckets = {source: bucket for source, bucket in self._buckets.items() if not bucket.is_full(now)}
-        if (over := len(self._buckets) - _MOST_SOURCES // 2) > 0:  # by many at once, so that a sweep is rare
+        if (over := len(self._buckets) - _MAX_SOURCES // 2) > 0:  # drop many at a time, so that sweeps are rare
             self._buckets = dict(islice(self._buckets.items(), over, None))
-        self._sweep_at = min(_MOST_SOURCES, max(64, 2 * len(self._buckets)))
+        self._sweep_at = min(_MAX_SOURCES, max(64, 2 * len(self._buckets)))

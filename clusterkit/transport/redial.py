@@ -1,12 +1,12 @@
-"""The machine that decides when to dial a peer, and when the peer is down.
+"""The state machine that decides when to dial a peer, and when the peer is down.
 
 Rules:
 
-- While the peer is *wanted* and has no connection, it is dialled indefinitely, with backoff between the tries.
-- The peer is *down* when a dial was refused, when no dial succeeded for ``patience`` seconds, or when its connection was
-  cut because it did not answer. `CallDown` is returned once, until the next `Opened`.
-- A connection that lasted a second is redialled at once when it is lost. A shorter one waits for the backoff, or it would
-  be opened and lost in a loop.
+- While the peer is *wanted* and has no connection, it is dialled indefinitely, with backoff between attempts.
+- The peer is *down* when a dial is refused, when no dial has succeeded for ``timeout`` seconds, or when its connection
+  is cut because it did not answer. `CallDown` is returned only once until the next `Opened`.
+- A lost connection is redialled immediately if it had lasted a second. A shorter one waits for the backoff, so that it
+  is not opened and lost in a tight loop.
 
 The caller carries out the effects, and steps the machine with `RedialTick` at ``next_deadline``.
 """
@@ -37,15 +37,15 @@ class DialFailed:
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """A connection opened, whoever dialled."""
+    """A connection opened, whichever side dialled."""
 
 
 @dataclass(frozen=True, slots=True)
 class Lost:
-    """The open connection ended without a final goodbye.
+    """The open connection closed without a final goodbye.
 
-    ``silent``: it was cut because the peer did not answer, so the peer is down. ``again``: the peer asked for another
-    connection at once.
+    ``silent`` means that it was cut because the peer did not answer, so the peer is down. ``again`` means that the peer
+    asked for a new connection immediately.
     """
 
     why: str
@@ -99,7 +99,7 @@ class _State(Enum):
 
 
 class Reach:
-    """The machine of one peer.
+    """The redial state machine for one peer.
 
     >>> from random import Random
     >>> reach = Reach(Backoff(0.1, 5.0, Random(1)))
@@ -111,12 +111,12 @@ class Reach:
     (True, True)
     """
 
-    def __init__(self, backoff: Backoff, patience: float = 3.0) -> None:
+    def __init__(self, backoff: Backoff, timeout: float = 3.0) -> None:
         self.down = False
         self.wanted = False
         self.why = ""
         self._backoff = backoff
-        self._patience = patience
+        self._timeout = timeout
         self._state = _State.IDLE
         self._since: float | None = None  # since when a wanted connection is missing
         self._dial_at: float | None = None
@@ -130,14 +130,14 @@ class Reach:
     @property
     def next_deadline(self) -> float | None:
         """When to step with `RedialTick`; None if no timer is needed."""
-        give_up = self._since + self._patience if self._since is not None and not self.down else None
+        give_up = self._since + self._timeout if self._since is not None and not self.down else None
         return min((at for at in (give_up, self._dial_at) if at is not None), default=None)
 
     def step(self, event: Event, now: float) -> list[Effect]:
-        """Take an event, and return its effects."""
+        """Handle an event and return its effects."""
         effects = self._step(event, now)
-        if self._since is not None and not self.down and now >= self._since + self._patience:
-            effects += self._call_down(self.why or f"no answer for {self._patience:g} s")
+        if self._since is not None and not self.down and now >= self._since + self._timeout:
+            effects += self._call_down(self.why or f"no answer for {self._timeout:g} s")
         if self._dial_at is not None and now >= self._dial_at:
             self._dial_at = None
             self._state = _State.DIALLING

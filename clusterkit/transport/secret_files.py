@@ -1,10 +1,11 @@
-"""Files with a secret (the cookie, a private key), which no other user may read.
+"""Files that hold a secret (the cookie or a private key), which no other user may read.
 
-These files are accepted:
+A file is accepted in any of these cases:
 
-- only the owner may read or write it (0600, 0400);
-- root owns it and lets one group read it, with this process in that group (0640, 0440), as with Kubernetes' ``fsGroup``;
-- nobody may write it (0440, 0444), in a folder that no other user may enter, as with systemd's LoadCredential.
+- Only its owner may read or write it (0600, 0400).
+- Root owns it and lets one group read it, and this process is in that group (0640, 0440), as with Kubernetes'
+  ``fsGroup``.
+- It is read-only (0440, 0444) and in a folder that no other user may enter, as with systemd's LoadCredential.
 """
 
 import os
@@ -19,15 +20,17 @@ _NO_COOKIE = (
     "`clusterkit keygen` makes one"
 )
 _SIZE = 1 << 16  # bytes of a cookie file that are read
-_USE, _ENTER = 0o077, 0o011  # rights that group and others must not have on a file, and on a folder
+_USE, _ENTER = 0o077, 0o011  # permissions that group and others must not have on a file, and on a folder
 _WRITE = 0o222
 
 
 def exposed_mode(path: str | os.PathLike[str], status: os.stat_result) -> str:
-    """Return the mode, as ``"0644"``, if other users may read or write a file; else an empty text."""
+    """Return the mode, such as ``"0644"``, if other users may read or write a file, and otherwise an empty string."""
     if os.name != "posix" or _is_closed(status, _USE):
         return ""
-    if not status.st_mode & _WRITE and any(_is_closed(each.stat(), _ENTER) for each in Path(path).resolve().parents):
+    if not status.st_mode & _WRITE and any(
+        _is_closed(folder.stat(), _ENTER) for folder in Path(path).resolve().parents
+    ):
         return ""
     return f"{stat.S_IMODE(status.st_mode):04o}"
 
@@ -42,7 +45,7 @@ def _is_closed(status: os.stat_result, rights: int) -> bool:
 
 
 def read_cookie(path: str | os.PathLike[str]) -> tuple[bytes, str]:
-    """Read a cookie file; return the cookie without its final line end, and `exposed_mode`. Raises `OSError`."""
+    """Return a cookie file's content without the final newline, and its `exposed_mode`. Raises `OSError`."""
     with Path(path).open("rb") as file:
         mode = exposed_mode(path, os.fstat(file.fileno()))
         text = file.read(_SIZE)
@@ -60,7 +63,7 @@ def has_cookies(environ: Mapping[str, str]) -> bool:
 
 
 def find_cookies(environ: Mapping[str, str]) -> list[bytes]:
-    """Return the cookies of CLUSTERKIT_COOKIE, or else of the files that CLUSTERKIT_COOKIE_FILE names. Raises `ConfigError`."""
+    """Return the cookie in CLUSTERKIT_COOKIE, or the cookies in CLUSTERKIT_COOKIE_FILE. Raises `ConfigError`."""
     if given := environ.get("CLUSTERKIT_COOKIE"):
         return [os.fsencode(given)]
     cookies = [_read(path) for path in cookie_files(environ)]

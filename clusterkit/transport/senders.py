@@ -1,4 +1,4 @@
-"""The queue of senders that wait for room in a full outbox or mailbox: first come, first served, until a deadline."""
+"""The line of senders that wait for room in a full outbox or mailbox, first come, first served."""
 
 import asyncio
 from collections import OrderedDict
@@ -49,7 +49,7 @@ class Senders(Generic[T]):
             del self.waiting[answer]
 
     def turn_away(self) -> None:
-        """End all waits with `Room.CHANGED`."""
+        """Wake all senders with `Room.CHANGED`."""
         waiting, self.waiting = self.waiting, OrderedDict()
         for answer in waiting:
             if not answer.done():

@@ -1,12 +1,12 @@
 """Implements the protocols of `clusterkit.transport.base` with asyncio and TCP.
 
-Rules of accepting:
+Rules for accepting connections:
 
-- A connection is reported before its TLS handshake, so that it counts as unproven during that too.
-- An error of one connection does not stop accepting others.
-- Without free descriptors accepting pauses, logs one warning, and continues.
+- A connection is reported before its TLS handshake, so that it counts as unauthenticated during the handshake.
+- An error on one connection does not stop others from being accepted.
+- When file descriptors run out, accepting pauses, logs one warning, and then continues.
 
-No socket stays open in a forked child, see `forks.keep_from_children`.
+No socket stays open in a forked child; see `forks.keep_from_children`.
 """
 
 import asyncio
@@ -63,7 +63,7 @@ class TcpStream:
         return -1 if self._socket is None else self._socket.fileno()
 
     def detach(self) -> socket.socket:
-        """Hand an accepted socket to a server with an asyncio protocol of its own, instead of calling `established`."""
+        """Hand an accepted socket to a server with its own asyncio protocol, instead of calling `established`."""
         accepted, self._accepted = self._accepted, None
         assert accepted is not None
         return accepted
@@ -117,16 +117,16 @@ class TcpStream:
         return await self._reader.read(size)
 
     async def pour(self, take: Callable[[bytes], object]) -> None:
-        """Call ``take`` with all bytes in the moment in which they arrive, until the end of the stream."""
+        """Call ``take`` with each chunk of bytes as soon as it arrives, until the end of the stream."""
         await self._inflow.pour(take)
 
     def pause(self) -> None:
-        """Take no more bytes from the network during `pour`, until `resume`."""
+        """Stop reading from the network during `pour`, until `resume`."""
         if self._transport is not None and not self._transport.is_closing():
             cast("asyncio.Transport", self._transport).pause_reading()
 
     def resume(self) -> None:
-        """Take bytes from the network again."""
+        """Resume reading from the network."""
         if self._transport is not None and not self._transport.is_closing():
             cast("asyncio.Transport", self._transport).resume_reading()
 
@@ -180,7 +180,7 @@ def _keep_alive(sock: socket.socket) -> None:
 
 
 def _bound_unsent(sock: socket.socket) -> None:
-    """Let the system hold little that it has not sent: a probe stands behind all of it."""
+    """Limit the unsent bytes that the system buffers, because a failure detector probe queues behind them."""
     if (option := getattr(socket, "TCP_NOTSENT_LOWAT", None)) is not None:
         sock.setsockopt(socket.IPPROTO_TCP, option, _UNSENT)
 
@@ -234,7 +234,7 @@ class TcpListener:
     def _pause(self, sock: socket.socket, error: OSError) -> None:
         if not self._exhausted:
             self._exhausted = True
-            logger.warning("no connection can be accepted for now (%s): trying again every %g s", error, _PAUSE)
+            logger.warning("cannot accept connections (%s): trying again every %g s", error, _PAUSE)
         self._pauses += 1
         self._suspend(sock, _PAUSE)
 
@@ -293,7 +293,7 @@ def _bind_each(host: str, addresses: Iterable[str], port: int) -> list[socket.so
 
 
 def _whole(family: socket.AddressFamily, address: str, port: int) -> tuple[Any, ...]:
-    """Return the socket address of a numeric address, with the scope of an IPv6 address; does not use the resolver."""
+    """Return the socket address for a numeric address, including an IPv6 scope, without using the resolver."""
     return socket.getaddrinfo(address, port, family, socket.SOCK_STREAM, 0, socket.AI_NUMERICHOST)[0][4]
 
 
@@ -325,7 +325,7 @@ class TcpNetwork:
         self._tls = tls
 
     async def connect(self, host: str, port: int) -> Stream:
-        """Connect to the first address of ``host`` that answers; raises `ssl.SSLError` if TLS failed on the last one."""
+        """Connect to the first address of ``host`` that answers. Raises `ssl.SSLError` if TLS fails on the last one."""
         addresses = interleaved(await runtime.resolve(host, port))
         failure = OSError(f"{host!r} has no address")
         while addresses:

@@ -1,11 +1,11 @@
-"""TLS below the cookie's handshake: its settings, and a stream with TLS.
+"""TLS underneath the cookie handshake: its settings, and a TLS stream.
 
-Both sides show a certificate and verify the other's. The certificate of a node contains its name, which the other side
-compares with the name that the cookie's handshake has proven. Without this any holder of a certificate could relay the
-handshake and read along, because it is not bound to the TLS channel (Python's ssl has no exporter for TLS 1.3).
+Both sides present a certificate and verify the other's. A node's certificate contains its name, which the other side
+compares with the name authenticated by the cookie handshake. Without this check, any certificate holder could relay the
+handshake and eavesdrop, because the handshake is not bound to the TLS channel (Python's ssl has no TLS 1.3 exporter).
 
-The stream uses `ssl.SSLObject` instead of asyncio's TLS, which refuses a certificate without sending the alert with the
-reason, does not count unsent bytes, and takes 256 KiB for each connection, also for strangers.
+The stream uses `ssl.SSLObject` instead of asyncio's TLS, which rejects a certificate without sending the alert that
+gives the reason, does not count unsent bytes, and allocates 256 KiB even for unauthenticated connections.
 """
 
 import os
@@ -25,12 +25,12 @@ _CHUNK = 64 << 10  # bytes of ciphertext in one read
 
 @dataclass(frozen=True)
 class TLS:
-    """The TLS settings of a node: a context for accepted connections, and one for dialled ones.
+    """The TLS settings of a node: one context for accepted connections, and one for dialled connections.
 
-    Both must require a certificate (``verify_mode = CERT_REQUIRED``) and at least TLS 1.2; `from_files` creates them for
-    TLS 1.3. With ``verify_names`` the DNS names in the subjectAltName of a node's certificate must contain the node's
-    exact name; a client that is not a node needs no name. Host names are checked only if ``client.check_hostname`` is
-    on. Raises `ConfigError`.
+    Both must require a certificate (``verify_mode = CERT_REQUIRED``) and at least TLS 1.2. `from_files` creates
+    suitable contexts for TLS 1.3. With ``verify_names``, the DNS names in the subjectAltName of a node's certificate
+    must include the node's exact name; a client that is not a node needs no name. Host names are checked only if
+    ``client.check_hostname`` is on. Raises `ConfigError` for an unsuitable context.
     """
 
     server: ssl.SSLContext
@@ -48,8 +48,8 @@ class TLS:
         """Create both contexts from PEM files, for TLS 1.3 with certificates on both sides.
 
         ``certificate`` contains the node's own certificate first, then those of intermediate authorities. ``authority``
-        contains one or more trusted authorities, roots or intermediate ones. ``key`` must be readable by its owner only,
-        and have no passphrase. Raises `ConfigError`, which names the file.
+        contains one or more trusted authorities, roots or intermediate ones. ``key`` must be readable by its owner
+        only, and have no passphrase. Raises `ConfigError`, which names the file.
         """
         for path in (certificate, key, authority):
             _check_file(Path(path), secret=path is key)
@@ -63,7 +63,7 @@ class TLS:
 def _context(protocol: int, certificate: str | Path, key: str | Path, authority: str | Path) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # a node has its name wherever it runs
+    context.check_hostname = False  # a node keeps its name on any host
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate authority may be trusted without its root
     _load_own(context, certificate, key)
@@ -75,14 +75,14 @@ def _check(context: ssl.SSLContext, which: str, wrong: int) -> None:
     if not isinstance(context, ssl.SSLContext):
         raise ConfigError(f"TLS: {which} must be an ssl.SSLContext, not {type(context).__name__}")
     if context.protocol == wrong:
-        raise ConfigError(f"TLS: the {which} context is made for the other side: give ssl.PROTOCOL_TLS_{which.upper()}")
+        raise ConfigError(f"TLS: the {which} context is made for the other side: use ssl.PROTOCOL_TLS_{which.upper()}")
     if context.verify_mode != ssl.CERT_REQUIRED:
         raise ConfigError(
-            f"TLS: the {which} context asks for no certificate: set {which}.verify_mode = ssl.CERT_REQUIRED"
+            f"TLS: the {which} context does not require a certificate: set {which}.verify_mode = ssl.CERT_REQUIRED"
         )
     if context.minimum_version < ssl.TLSVersion.TLSv1_2:
         raise ConfigError(
-            f"TLS: the {which} context takes versions below 1.2: "
+            f"TLS: the {which} context allows versions below 1.2: "
             f"set {which}.minimum_version = ssl.TLSVersion.TLSv1_3 (or TLSv1_2)"
         )
 
@@ -101,13 +101,13 @@ def _check_file(path: Path, *, secret: bool) -> None:
 
 def _load_own(context: ssl.SSLContext, certificate: str | Path, key: str | Path) -> None:
     def ask() -> str:
-        raise ConfigError(f"TLS: the private key {key} has a passphrase: give a key without one")
+        raise ConfigError(f"TLS: the private key {key} has a passphrase: use a key without one")
 
     try:
         context.load_cert_chain(certificate, key, password=ask)
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
-            raise ConfigError(f"TLS: the private key {key} is not that of the certificate {certificate}") from None
+            raise ConfigError(f"TLS: the private key {key} does not match the certificate {certificate}") from None
         raise ConfigError(
             f"TLS: {certificate} and {key} are not a valid PEM certificate and key ({error.reason or error})"
         ) from None
@@ -222,7 +222,7 @@ class TlsStream:
             if not parts:
                 raise self._failure(error) from error
         finally:
-            self._push()  # TLS may have an answer of its own
+            self._push()  # TLS may have its own reply to send
         return b"".join(parts)
 
     def write(self, data: bytes) -> None:
@@ -248,7 +248,7 @@ class TlsStream:
         self._below.abort()
 
     async def aclose(self) -> None:
-        """Announce the end of the stream, and close the stream below, without waiting for the other end's announcement."""
+        """Send close_notify and close the stream below, without waiting for the other end's close_notify."""
         if self._secured and not self._closed:
             self._closed = True
             with suppress(ssl.SSLError):  # raised because the other end has not announced its end
@@ -267,7 +267,7 @@ class TlsStream:
             self._below.write(self._outgoing.read())
 
     def _failure(self, error: OSError) -> ssl.SSLError:
-        """Return the failure with a readable text."""
+        """Return the error with a readable message."""
         return ssl.SSLError(ssl.SSL_ERROR_SSL, f"TLS with {self._where} failed: {_reason(error)}")
 
 

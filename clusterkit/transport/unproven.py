@@ -1,7 +1,7 @@
-"""Connections that have not proven the cookie yet, by source address.
+"""Connections that are not authenticated yet, by source address.
 
-When there are too many, the oldest one of the source with the most connections is closed. In a flood that happens at each
-connection, so every operation is O(1).
+When there are too many, the oldest connection of the busiest source is closed. During a flood this happens for every
+new connection, so all operations are O(1).
 """
 
 import asyncio
@@ -10,13 +10,13 @@ from clusterkit.transport.base import Stream
 
 
 class Unproven:
-    """These connections, each with the task that serves it."""
+    """The unauthenticated connections, each with the task that serves it."""
 
     def __init__(self) -> None:
         self._held: dict[str, dict[Stream, asyncio.Task[None]]] = {}  # by source, oldest first
         self._source: dict[Stream, str] = {}
         self._holders: dict[int, dict[str, None]] = {}  # sources, by their number of connections
-        self._most = 0
+        self._max_count = 0
 
     def __len__(self) -> int:
         return len(self._source)
@@ -29,7 +29,7 @@ class Unproven:
         self._recount(source, len(held) - 1, len(held))
 
     def discard(self, stream: Stream) -> None:
-        """Remove a connection that has proven the cookie or ended. May be called twice."""
+        """Remove a connection that has authenticated or closed. May be called more than once."""
         source = self._source.pop(stream, None)
         if source is not None:
             held = self._held[source]
@@ -45,18 +45,18 @@ class Unproven:
                 del self._holders[was]
         if now:
             self._holders.setdefault(now, {})[source] = None
-        if now > self._most or self._most not in self._holders:
-            self._most = now
+        if now > self._max_count or self._max_count not in self._holders:
+            self._max_count = now
 
     def evict(self) -> None:
-        """Close the oldest connection of the source with the most. There must be at least one."""
-        source = next(iter(self._holders[self._most]))
+        """Close the oldest connection of the busiest source. There must be at least one connection."""
+        source = next(iter(self._holders[self._max_count]))
         stream, task = next(iter(self._held[source].items()))
         self.discard(stream)
         task.cancel()
         stream.abort()
 
     def abort(self) -> None:
-        """Close all connections; the owner ends their tasks."""
+        """Close all connections. The owner cancels their tasks."""
         for stream in self._source:
             stream.abort()

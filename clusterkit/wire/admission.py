@@ -1,7 +1,7 @@
-"""Decides whether a listener accepts a caller that has proven the cookie.
+"""Decides whether a listener accepts an authenticated caller.
 
-The rules are checked in the order of `Status`; the first that applies is the answer. The caller raises the error that
-`refusal` makes of it. See docs/wire.md, "Handshake".
+The rules are checked in the order of `Status`, and the first that applies is the answer. `refusal` turns that status
+into the error that the caller raises. See docs/wire.md, "Handshake".
 """
 
 from dataclasses import dataclass
@@ -29,8 +29,8 @@ class Here:
     """What the responder knows about itself and the caller's name."""
 
     me: Party
-    known_boot: int = 0  # the greatest proven boot of the caller's name; 0 for none
-    other_boot_alive: bool = False  # another boot of this name has a link and answered a PING
+    known_boot: int = 0  # the greatest authenticated incarnation of the caller's name; 0 for none
+    other_boot_alive: bool = False  # another incarnation of this name has a link and answered a PING
     dialling_it: bool = False  # we are dialling this name, and its CHAL came less than 1 s ago
     leaving: bool = False
     full: bool = False
@@ -80,7 +80,7 @@ def refusal(status: Status, responder: Party, me: Party) -> JoinError:
         case Status.NAME_TAKEN:
             return NameConflict(f"{who} says that another live node is named {me.name!r}")
         case Status.CROSSED:
-            return CrossedDials(f"{who} dials this node at the same time")
+            return CrossedDials(f"{who} is dialling this node at the same time")
         case Status.LEAVING:
             return PeerLeaving(f"{who} is leaving")
         case _:

@@ -1,7 +1,7 @@
-"""Finds the codec (`clusterkit.wire.codec`) of an annotation.
+"""Finds the codec (`clusterkit.wire.codec`) for an annotation.
 
-`codec_of` never fails: values of an unknown or unresolvable annotation are sent as if they had none. A type variable
-stands for the type that a subclass gives it, else for its bound. Aliases and classes may contain themselves.
+`codec_of` never fails: a value with an unknown or unresolvable annotation is sent as if it had none. A type variable
+stands for the type that a subclass gives it, or otherwise for its bound. Aliases and classes may be recursive.
 """
 
 import inspect
@@ -74,26 +74,26 @@ def codecs_in(cls: type) -> dict[type, CodecOf]:
 
 
 def names_in(cls: type) -> dict[str, Any]:
-    """Return the names that annotations in a class may use beside those of its module: its own and its type variables."""
-    return {cls.__name__: cls} | {each.__name__: each for each in getattr(cls, "__type_params__", ())}
+    """Return the extra names that a class's annotations may use: the class itself and its type variables."""
+    return {cls.__name__: cls} | {variable.__name__: variable for variable in getattr(cls, "__type_params__", ())}
 
 
 def hints_of(owner: Any, names: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the annotations of a function or class that can be resolved, with ``names`` beside those of its module."""
+    """Return the resolvable annotations of a function or class. ``names`` are added to its module's names."""
     names = dict(names)
     try:
         return get_type_hints(owner, localns=names)
     except Exception:  # noqa: BLE001 - a quoted annotation may be any expression
         hints: dict[str, Any] = {}
-    for each in reversed(owner.__mro__) if isinstance(owner, type) else [owner]:
-        for name, annotation in written_annotations(each).items():
+    for base in reversed(owner.__mro__) if isinstance(owner, type) else [owner]:
+        for name, annotation in written_annotations(base).items():
             hints.pop(name, None)
-            hints.update(_one_hint(each, name, annotation, names))
+            hints.update(_one_hint(base, name, annotation, names))
     return hints
 
 
 def written_annotations(owner: Any) -> dict[str, Any]:
-    """Return the annotations of a function or class itself. In Python 3.14 and later, unknown names are references."""
+    """Return the annotations written on a function or class. From Python 3.14, unknown names become references."""
     library: Any = sys.modules.get("annotationlib")  # `inspect` imports it where it exists
     if library is None:
         return inspect.get_annotations(owner)
@@ -111,7 +111,7 @@ def _one_hint(owner: Any, name: str, annotation: Any, names: dict[str, Any]) -> 
 
 
 class _Compiler:
-    """Makes codecs. ``variables`` has those of type variables, ``known`` those of classes and aliases made so far."""
+    """Builds codecs. ``variables`` maps type variables to codecs, and ``known`` caches classes and aliases."""
 
     def __init__(self, variables: Variables, known: dict[Any, Codec]) -> None:
         self.variables = variables
@@ -135,9 +135,9 @@ class _Compiler:
         if origin is Unpack and is_typeddict(args[0]):
             return OptionsCodec(self.fields(args[0]))
         if origin is Literal:  # it may hold enum members
-            return UnionCodec([self.codec(each) for each in dict.fromkeys(map(type, args))])
+            return UnionCodec([self.codec(value_type) for value_type in dict.fromkeys(map(type, args))])
         if origin in {Union, types.UnionType}:
-            return UnionCodec([self.codec(each) for each in args])
+            return UnionCodec([self.codec(member) for member in args])
         kind: Any = type(None) if annotation is None else origin or annotation
         if type(kind).__name__ == "TypeAliasType":  # in typing from Python 3.12 on
             return self._once(kind, args, lambda inner: inner.codec(kind.__value__))
@@ -149,7 +149,7 @@ class _Compiler:
         if variable in self.variables:
             return self.variables[variable]
         if variable.__constraints__:
-            return UnionCodec([self.codec(each) for each in variable.__constraints__])
+            return UnionCodec([self.codec(constraint) for constraint in variable.__constraints__])
         return PLAIN if variable.__bound__ is None else self.codec(variable.__bound__)
 
     def _inside(self, kind: Any, args: tuple[Any, ...]) -> "_Compiler":
@@ -167,7 +167,7 @@ class _Compiler:
         return found
 
     def _once(self, kind: Any, args: tuple[Any, ...], make: Callable[["_Compiler"], Codec]) -> Codec:
-        """Make the codec of a class or alias once. Inside itself, a `RecursiveCodec` stands for it."""
+        """Build the codec of a class or alias only once. A `RecursiveCodec` represents recursive references to it."""
         inner = self._inside(kind, args)
         key = kind, *inner.variables.values()
         if key not in self._known:
@@ -182,7 +182,7 @@ class _Compiler:
 
         if kind is tuple:
             is_open = not args or args[-1] is Ellipsis
-            return TupleCodec([part(0)] if is_open else [self.codec(each) for each in args], is_open=is_open)
+            return TupleCodec([part(0)] if is_open else [self.codec(argument) for argument in args], is_open=is_open)
         if kind in _LISTS:
             return ListCodec(part(0))
         if kind in _SETS:
@@ -214,7 +214,7 @@ class _Compiler:
 
     def model_fields(self, kind: Any) -> dict[str, Codec]:
         kind.model_rebuild(raise_errors=False)  # resolves names that were defined later
-        return {name: self.codec(each.annotation) for name, each in kind.model_fields.items()}
+        return {name: self.codec(info.annotation) for name, info in kind.model_fields.items()}
 
 
 def _default_of(args: tuple[Any, ...]) -> Callable[[], Any] | None:

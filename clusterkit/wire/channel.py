@@ -1,15 +1,15 @@
-"""One connection after its handshake, seen from one end: records, acknowledgements, health and goodbye. No I/O.
+"""One end of a connection after its handshake: records, acknowledgements, health checks and goodbye. No I/O.
 
-A channel connects a `Session`, which outlives it, with the keys of one connection. It turns bytes into effects
-(`receive`) and queued messages into records (`next_record`), and checks the peer's health (`watch`).
+A channel combines a `Session`, which outlives it, with the keys of one connection. It turns bytes into effects
+(`receive`), turns queued messages into records (`next_record`), and checks the peer's health (`watch`).
 
 Rules (docs/wire.md, "Sessions" and "State machines"):
 
-- Each side first sends RESUME, the initiator before the other.
+- Each side first sends RESUME, starting with the initiator.
 - Records start small and grow, so that messages get through even if every connection breaks early.
-- An acknowledgement goes with the next record, or alone after 20 ms, 64 KiB or 1,024 messages. Up to 64 ring messages
-  that each came alone need none of their own.
-- An idle channel sends nothing. A channel that waits for an answer sends PING after 5 s of silence, and is cut after 15 s.
+- An acknowledgement is sent with the next record, or by itself after 20 ms, 64 KiB or 1,024 messages. Ring messages
+  that arrive one at a time do not trigger an acknowledgement until there are 64.
+- An idle channel sends nothing. A channel that expects an answer sends PING after 5 s of silence and is cut after 15 s.
 """
 
 from collections import deque
@@ -28,27 +28,27 @@ from clusterkit.wire.record import Kind, RecordReader, RecordWriter, part
 from clusterkit.wire.session import Outgoing, Resume, Session, StaleSession
 
 FLUSH_SIZE = 64 << 10
-FIRST_FLUSH = 1 << 10  # of a new connection: if connections break early, each still delivers something
-OVERHEAD = 128  # maximum bytes of a record beside one message
+FIRST_FLUSH = 1 << 10  # for a new connection, so that it delivers something even if it breaks early
+OVERHEAD = 128  # maximum bytes of a record in addition to one message
 _MAX_ELEMENTS = 65_535
 _unpack: Callable[..., Any] = msgpack.unpackb
 _RING = [int(Op.RING)]  # a ring message begins with these elements
 _ACK_MESSAGES = 1_024
 _ACK_SIZE = 64 << 10
-_RING_MESSAGES = 64  # so many lone ring messages wait for the next record: at rest there are only probes
+_RING_MESSAGES = 64  # single ring messages left unacknowledged; an idle cluster sends only probes
 _MAX_PONGS = 64  # further PINGs are ignored: a peer that sends so many does not wait for each answer
 _PONGS_PER_RECORD = 4
-_DATA, _ACK = int(Kind.DATA), int(Kind.ACK)  # of every record: an enum's attribute costs 100 ns
+_DATA, _ACK = int(Kind.DATA), int(Kind.ACK)  # plain ints, because looking up an enum member costs 100 ns
 _pack_ack, _read_ack = Struct(">IBQ").pack, Struct(">Q").unpack  # length, kind and number; the number
 _pack_few, _pack_many = Struct(">IBB").pack, Struct(">IBBH").pack  # length, kind and the head of an array
 _OVERSLEPT = 1.0  # seconds; a check this late says nothing about the peer
 
 
 class Reason(IntEnum):
-    """Why a side closes a link.
+    """Why one side closes a link.
 
-    After STOP and LEAVE the receiver tells all members that the sender is gone. So a node that drops a removed member
-    says DROP: else live members would be reported down.
+    After STOP or LEAVE, the receiver announces to all members that the sender is gone. A node that drops a removed
+    member must therefore say DROP, or live members would be reported as down.
     """
 
     STOP = 1
@@ -82,7 +82,7 @@ class Ponged:
     token: int
 
 
-@dataclass(slots=True)  # a frozen one takes four times as long to make
+@dataclass(slots=True)  # not frozen, which would make it four times slower to create
 class Deliver:
     """Messages in order. They count as received."""
 
@@ -106,8 +106,8 @@ class LinkCut(ConnectionError):
 class Channel:
     """The record phase of one connection.
 
-    The initiator calls `start` with its session; both sides call `open` after `Resumed`. ``expects_reply`` returns
-    whether a call waits for this peer. ``most`` is the maximum size of a received record, in bytes.
+    The initiator calls `start` with its session, and both sides call `open` after `Resumed`. ``expects_reply`` returns
+    whether a call is waiting for this peer. ``limit`` is the maximum size of a received record, in bytes.
     """
 
     _session: Session
@@ -117,7 +117,7 @@ class Channel:
         keys: RecordKeys,
         *,
         initiator: bool,
-        most: int,
+        limit: int,
         health: Health,
         expects_reply: Callable[[], bool],
     ) -> None:
@@ -126,9 +126,9 @@ class Channel:
             mine, theirs = theirs, mine
         self.opened = False
         self._writer = RecordWriter(mine)
-        self._reader = RecordReader(theirs, most)
+        self._reader = RecordReader(theirs, limit)
         self._initiator = initiator
-        self._most = most
+        self._limit = limit
         self._health = health
         self._expects_reply = expects_reply
         self._flush_size = FIRST_FLUSH  # doubles with each record
@@ -160,10 +160,10 @@ class Channel:
         self._resume = self._resume_of(session)
 
     def _resume_of(self, session: Session) -> bytes:
-        return part(Kind.RESUME, session.resume(self._most).pack())
+        return part(Kind.RESUME, session.resume(self._limit).pack())
 
     def open(self, session: Session, theirs: Resume) -> list[Outgoing]:
-        """Attach the session; return messages written in an earlier session, which are lost or done.
+        """Attach the session. Return the messages written in an earlier session, which may or may not have arrived.
 
         Raises `ProtocolError` like `Session.resumed`, and `StaleSession` if the session given to `start` has ended.
         """
@@ -249,13 +249,13 @@ class Channel:
 
     def next_record(self, now: float) -> bytes | None:
         """Return the next record, or None. It has at most 64 KiB plus one message."""
-        if self._resume:  # the first record is nothing else
+        if self._resume:  # the first record contains only the RESUME
             record, self._resume = self._writer.seal([self._resume]), b""
             return record
         if not self.opened or self._ended:
             return None
         session = self._session
-        bodies = session.take(self._flush_size, session.peer_most - OVERHEAD) if not self._goodbye else []
+        bodies = session.take(self._flush_size, session.peer_limit - OVERHEAD) if not self._goodbye else []
         urgent = self._urgent
         if self._pongs:
             urgent += [self._pongs.popleft() for _ in range(min(len(self._pongs), _PONGS_PER_RECORD))]
@@ -304,7 +304,7 @@ class Channel:
 
     @property
     def awaits(self) -> bool:
-        """Whether an answer of the peer is due, so its silence would be a fault."""
+        """Whether an answer from the peer is due, so that silence would be a failure."""
         return self.opened and (self.held > 0 or self._ping_sent or self._expects_reply())
 
     def probe(self, token: int) -> None:
@@ -313,10 +313,10 @@ class Channel:
         self._ping_sent = True
 
     def watch(self, now: float, unsent: int) -> float | None:
-        """Check the peer's health; return when to check again, or None while idle. Raises `LinkCut`.
+        """Check the peer's health. Return when to check again, or None while idle. Raises `LinkCut`.
 
-        ``unsent`` is the number of bytes that the network has not taken. If this call comes much too late, because the
-        process was stopped or the loop blocked, all waiting times start again: the silence may have been our own.
+        ``unsent`` is the number of bytes that the network has not accepted. If this call is very late, because the
+        process was suspended or the loop was blocked, all timers restart: the silence may have been our own fault.
         """
         if self._check_at is not None and now - self._check_at > _OVERSLEPT:
             self._watch_from = self._moved_at = now
@@ -357,7 +357,7 @@ class Channel:
 
 
 def _data_head(bodies: list[bytes]) -> bytes:
-    """Return the bytes of a DATA before its messages, which are copied only into the record."""
+    """Return the header of a DATA part. The messages are not joined here, so that they are copied only once."""
     count = len(bodies)
     size = len(bodies[0]) if count == 1 else sum(map(len, bodies))
     return _pack_few(size + 2, _DATA, 0x90 | count) if count < 16 else _pack_many(size + 4, _DATA, 0xDC, count)

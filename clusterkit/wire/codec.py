@@ -1,13 +1,13 @@
-"""Codecs: how values are sent whose type msgpack lacks.
+"""Codecs convert values of the types that msgpack lacks.
 
-A codec belongs to one annotation. The sender's codec turns a `Decimal` into a `Tagged` value,
-``Tagged("Decimal", "1.10")``. The receiver's codec, made of the same annotation, turns it back.
+A codec belongs to one annotation. The sender's codec turns a `Decimal` into a `Tagged` value such as
+``Tagged("Decimal", "1.10")``. The receiver's codec, built from the same annotation, turns it back.
 
 Rules:
 
-- A codec never refuses a value that could be sent without it. It returns values of other types unchanged.
-- Only `Tagged` values become objects, so a str stays a str where a date is expected. Exceptions, because msgpack
-  always carried them plain: tuples, named tuples, and enums that are a str or a number.
+- A codec never rejects a value that could be sent without it. It returns values of other types unchanged.
+- Only `Tagged` values become objects, so a str stays a str where a date is expected. The exceptions are tuples, named
+  tuples, and enums that are a str or a number, because these have always been sent untagged.
 - A tag that the annotation does not name raises `Mismatch`. No class is ever looked up by its tag.
 """
 
@@ -41,9 +41,9 @@ class Tagged:
     ) -> None:
         self.tag = tag
         self.value = value
-        self.unset = unset  # of a pydantic model: the fields that were not given
+        self.unset = unset  # for a pydantic model: the fields that were not set
         self.source = source  # the dataclass object or model that was converted; it is not sent
-        self.build = build  # builds the object in place of its codec: saved state has other rules than messages
+        self.build = build  # builds the object instead of its codec, because saved state has different rules
 
     @property
     def plain(self) -> Any:
@@ -67,16 +67,16 @@ class Codec:
         return value
 
     def unpack(self, value: Any) -> Any:
-        """Convert an arrived value back; raises `Mismatch`."""
+        """Convert a received value back. Raises `Mismatch`."""
         refuse_tags(value)
         return value
 
     def matches(self, value: Any) -> bool:  # noqa: ARG002 - subclasses use it
-        """Return whether an arrived value fits this annotation; a union chooses its member with it."""
+        """Return whether a received value fits this annotation. A union uses this to choose its member."""
         return True
 
     def matches_shallowly(self, value: Any) -> bool:
-        """Return the same, without checking the parts of the value."""
+        """Like `matches`, but without checking the parts of the value."""
         return self.matches(value)
 
 
@@ -101,11 +101,11 @@ def refuse_tags(value: Any) -> None:
     if kind is Tagged:
         raise Mismatch(f"got a value of type {shown(value.tag)}, which the annotation does not name")
     if kind is list and not SCALARS.issuperset(map(type, value)):
-        for index, each in enumerate(value):
-            convert_at(index, refuse_tags, each)
+        for index, item in enumerate(value):
+            convert_at(index, refuse_tags, item)
     elif kind is dict and not SCALARS.issuperset(map(type, value.values())):
-        for key, each in value.items():
-            convert_at(key, refuse_tags, each)
+        for key, item in value.items():
+            convert_at(key, refuse_tags, item)
 
 
 def is_sendable(value: Any) -> bool:
@@ -121,7 +121,7 @@ def is_sendable(value: Any) -> bool:
 
 
 def convert_at(place: Any, convert: Callable[[Any], T], value: Any) -> T:
-    """Convert the part at an index or key; a `Mismatch` gets that place into its path."""
+    """Convert the part at an index or key, and add that place to the path of any `Mismatch`."""
     try:
         return convert(value)
     except Mismatch as error:
@@ -129,7 +129,7 @@ def convert_at(place: Any, convert: Callable[[Any], T], value: Any) -> T:
         raise
 
 
-# -- what receivers without the annotation get
+# -- values for receivers without the annotation
 
 
 def map_parts(value: Any) -> tuple[list[Any], list[Any]]:
@@ -143,15 +143,15 @@ def map_parts(value: Any) -> tuple[list[Any], list[Any]]:
 def array_parts(value: Any) -> tuple[str, list[int], bytes]:
     """Return the data type, the shape and the data of an "array"; raises `Mismatch`."""
     match value:
-        case [str(dtype), list(shape), bytes(data)] if all(type(each) is int and each >= 0 for each in shape):
+        case [str(dtype), list(shape), bytes(data)] if all(type(length) is int and length >= 0 for length in shape):
             return dtype, shape, data
     raise Mismatch("invalid array: expected [dtype, shape, data]")
 
 
 def _plain_map(keys: list[Any], values: list[Any]) -> dict[str, Any]:
-    made = {key if type(key) is str else str(key): each for key, each in zip(keys, values, strict=True)}
+    made = {key if type(key) is str else str(key): item for key, item in zip(keys, values, strict=True)}
     if len(made) < len(keys):
-        raise Mismatch("several keys of a dict have the same text")
+        raise Mismatch("several keys of a dict have the same string form")
     return made
 
 

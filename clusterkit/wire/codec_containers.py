@@ -1,4 +1,4 @@
-"""Codecs for containers: lists, tuples, sets, dictionaries; and for unions."""
+"""Codecs for lists, tuples, sets, dictionaries and unions."""
 
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -23,18 +23,18 @@ class ListCodec(Codec):
         value = _listed(value)
         if not isinstance(value, _SEQUENCES) or SCALARS.issuperset(map(type, value)):
             return value
-        return [convert_at(index, self.codec_at(index).pack, each) for index, each in enumerate(value)]
+        return [convert_at(index, self.codec_at(index).pack, item) for index, item in enumerate(value)]
 
     def unpack(self, value: Any) -> Any:
         """Unpack each element."""
         if type(value) is not list:
             return super().unpack(value)
-        return [convert_at(index, self.codec_at(index).unpack, each) for index, each in enumerate(value)]
+        return [convert_at(index, self.codec_at(index).unpack, item) for index, item in enumerate(value)]
 
     def matches(self, value: Any) -> bool:
         """Return whether the value is a list whose elements match."""
         return self.matches_shallowly(value) and all(
-            self.codec_at(index).matches(each) for index, each in enumerate(value)
+            self.codec_at(index).matches(item) for index, item in enumerate(value)
         )
 
     def matches_shallowly(self, value: Any) -> bool:
@@ -77,7 +77,7 @@ class TupleCodec(ListCodec):
 
 
 class NamedTupleCodec(TupleCodec):
-    """Named tuples, which are sent as lists. Trailing fields with defaults may be missing: an older sender lacks them."""
+    """Named tuples, sent as lists. Trailing fields with defaults may be missing, for the sake of older senders."""
 
     def __init__(self, kind: Any, places: Sequence[Codec]) -> None:
         super().__init__(places, is_open=False)
@@ -99,7 +99,7 @@ class NamedTupleCodec(TupleCodec):
 
 
 def _hashable(value: Any) -> Any:
-    """Turn a list back into the tuple that it was: sets and keys hold no lists."""
+    """Turn a list back into a tuple, because set elements and keys cannot have been lists."""
     return tuple(map(_hashable, value)) if type(value) is list else value
 
 
@@ -117,13 +117,13 @@ class SetCodec(Codec):
         if not isinstance(value, AbstractSet):
             return value
         tag = "frozenset" if isinstance(value, frozenset) else "set"
-        return Tagged(tag, [convert_at(each, self.parts[0].pack, each) for each in value])
+        return Tagged(tag, [convert_at(item, self.parts[0].pack, item) for item in value])
 
     def unpack(self, value: Any) -> Any:
         """Turn a tagged list into a set. An untagged list stays a list."""
         if type(value) is not Tagged or value.tag not in _SETS or type(value.value) is not list:
             return super().unpack(value)
-        elements = [convert_at(index, self.parts[0].unpack, each) for index, each in enumerate(value.value)]
+        elements = [convert_at(index, self.parts[0].unpack, item) for index, item in enumerate(value.value)]
         try:
             return (self._kind or _SETS[value.tag])(map(_hashable, elements))
         except TypeError as error:
@@ -143,7 +143,7 @@ _SETS: dict[str, Callable[[Any], Any]] = {"set": set, "frozenset": frozenset}
 
 
 class DictCodec(Codec):
-    """Dictionaries. With str keys they are sent as a map, else as a tagged ``[keys, values]``."""
+    """Dictionaries. They are sent as a map if all keys are str, and otherwise as a tagged ``[keys, values]``."""
 
     def __init__(self, kind: Callable[[Any], Any], key: Codec, value: Codec) -> None:
         self._kind = kind
@@ -175,8 +175,8 @@ class DictCodec(Codec):
         key_codec, value_codec = self.parts
         try:
             made = {
-                _hashable(convert_at(key, key_codec.unpack, key)): convert_at(key, value_codec.unpack, each)
-                for key, each in zip(keys, values, strict=True)
+                _hashable(convert_at(key, key_codec.unpack, key)): convert_at(key, value_codec.unpack, item)
+                for key, item in zip(keys, values, strict=True)
             }
         except TypeError as error:
             raise Mismatch(f"invalid dict: {error}") from error
@@ -215,7 +215,7 @@ class TypedDictCodec(Codec):
 
     def matches(self, value: Any) -> bool:
         """Return whether the value is a dictionary of known keys whose values match."""
-        return self.matches_shallowly(value) and all(self.places[key].matches(each) for key, each in value.items())
+        return self.matches_shallowly(value) and all(self.places[key].matches(item) for key, item in value.items())
 
     def matches_shallowly(self, value: Any) -> bool:
         """Return whether the value is a dictionary of known keys."""
@@ -223,7 +223,7 @@ class TypedDictCodec(Codec):
 
     def _each(self, value: dict[Any, Any], way: str) -> dict[Any, Any]:
         return {
-            key: convert_at(key, getattr(self.places.get(key, self._rest), way), each) for key, each in value.items()
+            key: convert_at(key, getattr(self.places.get(key, self._rest), way), item) for key, item in value.items()
         }
 
 
@@ -238,7 +238,7 @@ class UnionCodec(Codec):
         self.parts = tuple(parts)
 
     def pack(self, value: Any) -> Any:
-        """Pack with the first codec whose result can be sent whole, else with the first that changes the value."""
+        """Pack with the first codec whose result is fully sendable, or else the first that changes the value."""
         changed = [packed for part in self.parts if (packed := part.pack(value)) is not value]
         return next(filter(is_sendable, changed), changed[0]) if len(changed) > 1 else changed[0] if changed else value
 
@@ -265,7 +265,7 @@ class UnionCodec(Codec):
 
 
 class RecursiveCodec(Codec):
-    """Stands for a codec inside itself, as in a class with a field of its own type. ``parts`` is set when that codec is made."""
+    """A reference to an enclosing codec, for a recursive type. ``parts`` is set once that codec has been built."""
 
     def pack(self, value: Any) -> Any:
         """Pack with the codec that this one stands for."""
@@ -276,5 +276,5 @@ class RecursiveCodec(Codec):
         return self.parts[0].unpack(value)
 
     def matches(self, value: Any) -> bool:
-        """Return whether the value matches. Its parts are not checked, else each level would be checked many times."""
+        """Return whether the value matches, without its parts, which would otherwise be checked at every level."""
         return self.parts[0].matches_shallowly(value)

@@ -29,7 +29,7 @@ class ObjectCodec(Codec, ABC):
 
     @cached_property
     def codecs(self) -> dict[str, Codec]:
-        """The codecs of the fields, made at first use: fields may name classes that are defined later."""
+        """The codecs of the fields. They are built on first use, because fields may name classes defined later."""
         return self._field_codecs()
 
     def pack(self, value: Any) -> Any:
@@ -69,7 +69,7 @@ class ObjectCodec(Codec, ABC):
         return None
 
     def _sift(self, values: dict[str, Any]) -> None:
-        """Remove or refuse arrived fields that the class lacks. A model does that itself."""
+        """Remove or reject received fields that the class lacks. A pydantic model does this itself."""
 
     @abstractmethod
     def build(self, values: dict[str, Any], unset: list[str] | None = None) -> Any:
@@ -95,7 +95,7 @@ class DataclassCodec(ObjectCodec):
 
 
 class ModelCodec(ObjectCodec):
-    """Pydantic models. Arrived fields are validated, by field name and not by alias."""
+    """Pydantic models. Received fields are validated by field name, not by alias."""
 
     def _read(self, value: Any) -> dict[str, Any]:
         codecs = self.codecs  # ``vars`` also has the results of cached properties
@@ -127,12 +127,12 @@ def register_type(
 ) -> None:
     """Let handlers and `@message` classes send and receive objects of a class that their annotations name.
 
-    ``pack`` turns an object into a plain value (None, bool, int, float, str, bytes, aware datetime, list, dict with
-    str keys), and ``unpack`` turns it back. If either raises, the value is refused. Call this on all nodes, where
-    the class is defined, before the first message that needs it. ``name`` identifies the type between nodes; the
+    ``pack`` turns an object into a plain value (None, bool, int, float, str, bytes, aware datetime, list, or dict with
+    str keys), and ``unpack`` turns it back. If either raises, the value is rejected. Call this on all nodes before the
+    first message that needs it, ideally where the class is defined. ``name`` identifies the type on the wire; the
     default is the module and qualified name of the class.
 
-    >>> register_type(range, pack=lambda each: [each.start, each.stop, each.step], unpack=lambda sent: range(*sent))
+    >>> register_type(range, pack=lambda span: [span.start, span.stop, span.step], unpack=lambda sent: range(*sent))
     """
     if not isinstance(cls, type):
         raise TypeError(f"register_type takes a class, not {cls!r}")

@@ -119,7 +119,7 @@ class EnumCodec(Codec):
 
     def __init__(self, kind: type[Enum], plain: type) -> None:
         self._plain = plain
-        self._members = {_unadorned(each, plain): each for each in kind}
+        self._members = {_unadorned(member, plain): member for member in kind}
 
     def unpack(self, value: Any) -> Any:
         """Turn a value into its member. A value without a member stays as it is."""
@@ -210,7 +210,7 @@ def _pack_array(value: Any) -> list[Any]:
     numpy = sys.modules["numpy"]
     if isinstance(value, numpy.ma.MaskedArray) or value.dtype.kind not in _ARRAY_KINDS:
         raise Mismatch(
-            f"cannot send a {type(value).__name__} of {value.dtype}; only arrays of numbers, texts and dates can be sent"
+            f"cannot send a {type(value).__name__} of {value.dtype}; an array must hold numbers, strings or dates"
         )
     return [value.dtype.str, list(value.shape), value.tobytes()]
 
@@ -219,7 +219,7 @@ _ARRAY_KINDS = "biufcSUmM"  # neither objects, which would need pickle, nor reco
 
 
 def _unpack_array(value: Any) -> Any:
-    """Copy the data into an array. It takes no more memory than arrived, whatever the shape claims."""
+    """Copy the data into an array. It uses no more memory than was received, whatever the shape claims."""
     text, shape, data = array_parts(value)
     numpy = sys.modules["numpy"]
     dtype = numpy.dtype(text)
@@ -243,7 +243,7 @@ def _pack_time(value: time) -> str:
 
 
 def _pack_timedelta(value: timedelta) -> Any:
-    """Return seconds. Above 90,000 days a float is not exact: return days, seconds and microseconds."""
+    """Return seconds or, above 90,000 days where a float is inexact, days, seconds and microseconds."""
     if abs(value.days) > _EXACT_DAYS:
         return [value.days, value.seconds, value.microseconds]
     seconds = value.total_seconds()

@@ -1,7 +1,7 @@
-"""Normalizes cookies, so the same text gives the same key from a file, a variable and a program.
+"""Normalizes cookies, so that the same text gives the same key whether it comes from a file, a variable or a program.
 
-Editors, shells and secret stores add line ends, blanks and byte-order marks, and PowerShell writes UTF-16. `plain`
-removes all of that.
+Editors, shells and secret stores add line endings, spaces and byte-order marks, and PowerShell writes UTF-16. `plain`
+undoes all of that.
 
 Earlier releases used the bytes as given. A node therefore accepts that form too, and tries it when a peer refuses the
 plain one.
@@ -45,7 +45,7 @@ class Keys(tuple[bytes, ...]):  # noqa: SLOT001 - it has an attribute
     @classmethod
     def of(cls, cookies: Sequence[Sequence[bytes]]) -> Self:
         """Join the keys of several cookies; each cookie has a key for each of its forms."""
-        keys = cls(key for each in cookies for key in each)
+        keys = cls(key for cookie in cookies for key in cookie)
         keys.own = len(cookies[0])
         return keys
 

@@ -19,7 +19,7 @@ def is_buildable(cls: type[Any]) -> bool:
     new: object = cls.__new__
     if "__dataclass_fields__" not in vars(cls) or new is not object.__new__:
         return False
-    return not any(is_init_var(each) for each in vars(cls)["__dataclass_fields__"].values())
+    return not any(is_init_var(field) for field in vars(cls)["__dataclass_fields__"].values())
 
 
 def is_init_var(field: Any) -> bool:
@@ -28,7 +28,7 @@ def is_init_var(field: Any) -> bool:
 
 
 def summary(error: Exception) -> str:
-    """Describe an error of a user's code in one line; never raises."""
+    """Describe an error from user code in one line. Never raises."""
     try:
         return f"{type(error).__name__}: {error}"[:_MAX_REASON]
     except Exception:  # noqa: BLE001 - a user's __str__ may raise anything
@@ -45,21 +45,21 @@ class Fields:
         self._home = home
         self._all: tuple[Field[Any], ...] = fields(cls)
         self._post_init: Callable[[Any], object] | None = getattr(cls, "__post_init__", None)
-        self.names = tuple(each.name for each in self._all)
+        self.names = tuple(field.name for field in self._all)
 
     def read(self, value: Any) -> dict[str, Any]:
         """Return the unchecked fields of an object; raises `Mismatch` for a field that cannot be read."""
         values = {}
-        for each in self._all:
+        for field in self._all:
             try:
-                values[each.name] = getattr(value, each.name)
+                values[field.name] = getattr(value, field.name)
             except Exception as error:
-                raise Mismatch(f"cannot be read: {summary(error)}", f".{each.name}") from error
+                raise Mismatch(f"cannot be read: {summary(error)}", f".{field.name}") from error
         return values
 
     def sift(self, values: dict[str, Any]) -> None:
         """Remove unknown fields that are None; raises `Mismatch` for any other unknown field."""
-        for name in [each for each in values if each not in self.names]:
+        for name in [key for key in values if key not in self.names]:
             if values.pop(name) is not None:
                 raise Mismatch(f"{self._home} has no field {shown(name)} on this node")
 
@@ -81,12 +81,12 @@ class Fields:
 
     def _fill(self, values: dict[str, Any]) -> None:
         """Add the defaults of missing fields. ``__post_init__`` sets those with ``init=False`` and no default."""
-        for each in self._all:
-            if each.name in values:
+        for field in self._all:
+            if field.name in values:
                 continue
-            if each.default is not MISSING:
-                values[each.name] = each.default
-            elif each.default_factory is not MISSING:
-                values[each.name] = each.default_factory()
-            elif each.init:
-                raise Mismatch(f"{self._home} lacks its field {each.name!r}")
+            if field.default is not MISSING:
+                values[field.name] = field.default
+            elif field.default_factory is not MISSING:
+                values[field.name] = field.default_factory()
+            elif field.init:
+                raise Mismatch(f"{self._home} lacks its field {field.name!r}")

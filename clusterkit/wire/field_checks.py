@@ -1,15 +1,15 @@
 """Checks the fields of messages against their annotations.
 
-`compile_check` turns an annotation into a function. That function returns the value with the containers that the
+`compile_check` turns an annotation into a function. The function returns the value with the container types that the
 annotation names (a tuple arrives as a list and becomes a tuple again), or raises `Mismatch` with the path of the wrong
-part. Sender and receiver use the same function, so the sender refuses what the receiver would refuse.
+part. Sender and receiver use the same function, so the sender rejects whatever the receiver would.
 
 Rules:
 
 - A bool is not an int. An int is valid for float, and stays an int.
-- ``list[T]`` and ``tuple[T, ...]`` accept each other's values: both are sent as a list.
+- ``list[T]`` and ``tuple[T, ...]`` accept each other's values, because both are sent as a list.
 - A union uses its first member that accepts the value.
-- An enum that is a str or an int is sent as its value, which must be that of a member.
+- An enum that is a str or an int is sent as its value, which must belong to a member.
 - A check never runs code of the classes that it checks for.
 """
 
@@ -95,7 +95,7 @@ def compile_check(annotation: Any, is_message: Callable[[type], bool], depth_lef
 
 
 def _wrapped(annotation: Any) -> Any:
-    """Return the annotation inside Annotated, Final, a NewType or a named alias, else the annotation itself."""
+    """Unwrap Annotated, Final, a NewType or a named alias. Any other annotation is returned unchanged."""
     if get_origin(annotation) in {Annotated, Final}:
         return get_args(annotation)[0]
     if isinstance(annotation, NewType):
@@ -166,7 +166,7 @@ def _instance_check(kind: type, admitted: tuple[type, ...]) -> Check:
 def _enum_check(kind: type[Enum]) -> Check:
     """Return the check for an enum that is a str or an int, and is sent as such."""
     plain = int if issubclass(kind, int) else str
-    members = {_unadorned(each, plain): each for each in kind}
+    members = {_unadorned(member, plain): member for member in kind}
     expected = f"a value of {kind.__qualname__}"
 
     def check(value: Any) -> Any:
@@ -209,7 +209,7 @@ def _tuple_maker(args: tuple[Any, ...], inner: Compile) -> Check:
     if args[1:] == (...,):
         check_all = _elements_check(f"tuple[{_named(args[0])}, ...]", inner(args[0]))
         return lambda value: tuple(check_all(value))
-    checks = [inner(each) for each in args]
+    checks = [inner(argument) for argument in args]
     expected = f"tuple[{', '.join(map(_named, args)) or '()'}]"
 
     def check(value: Any) -> Any:
@@ -219,7 +219,7 @@ def _tuple_maker(args: tuple[Any, ...], inner: Compile) -> Check:
             raise Mismatch(f"expected {expected}, got {len(value)} elements")
         made: list[Any] = []
         try:
-            made.extend(check_one(each) for check_one, each in zip(checks, value, strict=True))
+            made.extend(check_one(item) for check_one, item in zip(checks, value, strict=True))
         except Mismatch as error:
             error.put_under(f"[{len(made)}]")
             raise
@@ -236,11 +236,11 @@ def _dict_maker(args: tuple[Any, ...], inner: Compile) -> Check:
         if not isinstance(value, dict):
             raise _unlike(expected, value)
         made: dict[Any, Any] = {}
-        for each in value:
+        for name in value:
             try:
-                made[check_key(each)] = check_one(value[each])
+                made[check_key(name)] = check_one(value[name])
             except Mismatch as error:
-                error.put_under(f"[{shown(str(each))}]")
+                error.put_under(f"[{shown(str(name))}]")
                 raise
         return made
 
@@ -261,16 +261,16 @@ def _set_maker(args: tuple[Any, ...], inner: Compile) -> Check:
 
 
 def _union_maker(args: tuple[Any, ...], inner: Compile) -> Check:
-    checks = [inner(each) for each in args]
+    checks = [inner(argument) for argument in args]
     expected, takes_none = " | ".join(map(_named, args)), type(None) in args
 
     def check(value: Any) -> Any:
         if value is None and takes_none:
             return None
         deepest = _unlike(expected, value)
-        for each in checks:
+        for check_member in checks:
             try:
-                return each(value)
+                return check_member(value)
             except Mismatch as error:
                 if len(error.path) > len(deepest.path):
                     deepest = error  # this member accepts all but one part
@@ -280,7 +280,7 @@ def _union_maker(args: tuple[Any, ...], inner: Compile) -> Check:
 
 
 def _literal_maker(args: tuple[Any, ...], inner: Compile) -> Check:  # noqa: ARG001 - all makers have this signature
-    admitted = {(type(each), each): each for each in args}
+    admitted = {(type(literal), literal): literal for literal in args}
     if any(kind not in _ADMITTED for kind, _ in admitted):
         raise TypeError(f"Literal{list(args)} cannot be checked on arrival; use None, bool, int, str and bytes")
     expected = f"Literal{list(args)}"

@@ -1,12 +1,14 @@
-"""The handshake: four messages by which both ends prove their name and the cookie.
+"""The handshake: four messages in which both ends prove their names and that they know the cookie.
 
-The messages are HELLO, CHAL, AUTH_I and AUTH_R; `clusterkit.wire.proof` has their bytes and keys. The initiator proves
-itself first, so a stranger gets 37 bytes without information. `Initiator` and `Responder` are two machines with one
-interface: ``step(event, now)`` returns effects, ``wants`` is the number of bytes to read next, ``next_deadline`` the
-time for a `HandshakeTick`. After `Failed` or `Rejected`, close the connection.
+The messages are HELLO, CHAL, AUTH_I and AUTH_R; `clusterkit.wire.proof` defines their bytes and keys. The initiator
+authenticates first, so an unauthenticated caller gets only 37 bytes that reveal nothing.
 
-Rules: before a MAC is checked, only fixed sizes and ``len`` are read; fields are parsed after it. Comparisons take
-constant time. Every accepted cookie is tried.
+`Initiator` and `Responder` are state machines with the same interface. ``step(event, now)`` returns effects, ``wants``
+is the number of bytes to read next, and ``next_deadline`` is the time for a `HandshakeTick`. After `Failed` or
+`Rejected`, close the connection.
+
+Until a MAC has been verified, only fixed-size fields and ``len`` are read. Comparisons take constant time, and every
+accepted cookie is tried.
 
 See docs/wire.md, "Handshake" and "State machines".
 """
@@ -69,7 +71,7 @@ class Admitted:
 
 @dataclass(frozen=True, slots=True)
 class Judged:
-    """The answer to `Judge`. ``boot`` goes into AUTH_R: our own, or with OLD_BOOT the known one."""
+    """The answer to `Judge`. ``boot`` goes into AUTH_R: our own incarnation or, with OLD_BOOT, the known one."""
 
     status: Status
     boot: int
@@ -92,19 +94,19 @@ class Challenged:
 
 @dataclass(frozen=True, slots=True)
 class Admit:
-    """A whole proof arrived. Step with `Admitted` to have it checked, as soon as its sender may cost that work."""
+    """A complete proof arrived. Step with `Admitted` to verify it, once the sender's rate limit allows."""
 
 
 @dataclass(frozen=True, slots=True)
 class Judge:
-    """The caller proved the cookie. Decide with `clusterkit.wire.admission`, and step with `Judged`."""
+    """The caller is authenticated. Decide with `clusterkit.wire.admission`, and step with `Judged`."""
 
     caller: Party
 
 
 @dataclass(frozen=True, slots=True)
 class Proven:
-    """Both ends are proven, and records may follow. ``cookie`` is the key of the cookie that was used."""
+    """Both ends are authenticated, and records may follow. ``cookie`` is the key of the cookie that was used."""
 
     peer: Party
     keys: RecordKeys
@@ -113,7 +115,7 @@ class Proven:
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
-    """A proven responder refused this node; ``status`` is never ACCEPT."""
+    """An authenticated responder refused this node. ``status`` is never ACCEPT."""
 
     status: Status
     responder: Party
@@ -193,10 +195,10 @@ class _Handshake:
 
 
 class Initiator(_Handshake):
-    """The side that dials: it sends HELLO and its proof, then checks the peer's proof.
+    """The side that dials. It sends HELLO and its proof, and then verifies the peer's proof.
 
-    ``expected`` is the dialled name, or None for a seed. ``known_boot`` returns the greatest known boot of a name, or 0.
-    ``nonce`` is 32 new random bytes, ``key`` one of `prepare_cookies`.
+    ``expected`` is the dialled name, or None for a seed. ``known_boot`` returns the greatest known incarnation of a
+    name, or 0. ``nonce`` is 32 fresh random bytes, and ``key`` is one of the keys from `prepare_cookies`.
     """
 
     def __init__(
@@ -238,7 +240,7 @@ class Initiator(_Handshake):
     def _check_responder(self, auth_r: bytes) -> list[Effect]:
         expected = hmac.digest(self._auth_key_r, self._auth_i + auth_r[:-32], "sha256")
         if not hmac.compare_digest(expected, auth_r[-32:]):
-            return self._fail(AuthFailed("the other node did not prove the cookie: it has another one"))
+            return self._fail(AuthFailed("the other node failed authentication: it has a different cookie"))
         responder, flag = parse_proof(auth_r, 4)
         if flag != Status.ACCEPT:
             if flag not in Status.__members__.values():
@@ -267,7 +269,7 @@ class Initiator(_Handshake):
 
     def _closed(self) -> ClusterError:
         if self._auth_i:
-            return AuthFailed("closed after our proof: another cookie?")
+            return AuthFailed("the other node closed the connection after our proof: does it use another cookie?")
         return super()._closed()
 
 

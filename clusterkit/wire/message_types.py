@@ -1,23 +1,23 @@
-"""Dataclasses that can be sent: those marked with `message`.
+"""The registry of dataclasses that are marked with `message`.
 
-An object is sent as the name of its class and a map of its fields. The receiver looks that name up among the marked
-classes; it imports nothing. It checks each field against its annotation (`clusterkit.wire.field_checks`), and refuses
-the object with the path of the wrong part.
+An object is sent as the name of its class and a map of its fields. The receiver looks up that name among the marked
+classes, and never imports anything. It checks each field against its annotation (`clusterkit.wire.field_checks`), and
+rejects an invalid object with the path of the wrong part.
 
 Rules:
 
-- All fields are sent, also those with ``init=False``. The receiver builds the object without ``__init__`` and
-  ``__setattr__``: it sets the fields, then runs ``__post_init__``. If that raises, the object is refused.
-- A missing field gets its default, if it has one. An unknown field is refused, unless it is None, which says nothing.
-  So you can add ``new: int | None = None`` while nodes still run the old code, and an old node refuses what it would
+- All fields are sent, including those with ``init=False``. The receiver builds the object without ``__init__`` and
+  ``__setattr__``: it sets the fields and then runs ``__post_init__``. If that raises, the object is rejected.
+- A missing field gets its default, if it has one. An unknown field is rejected unless it is None. So you can add
+  ``new: int | None = None`` while some nodes still run the old code, and an old node rejects a message that it would
   misunderstand.
-- A name belongs to one class, identified by module and qualified name. If that class is defined again (a reload, or a
-  script that is also imported), new objects are of the newest class, and objects of the older ones can still be sent.
-- Annotations are resolved when the class is marked, and again at first use, when names of later classes are known.
+- A name belongs to one class, identified by module and qualified name. If that class is defined again (by a reload, or
+  in a script that is also imported), received objects get the newest class, and older objects can still be sent.
+- Annotations are resolved when the class is marked, and again on first use, when classes defined later are known.
 
-Differences from protobuf: unknown fields are not ignored, since an old node would act on half of a message. Fields that
-equal their default are sent, since two versions may have different defaults. Messages have no type parameters
-(``Page[int]``), since nothing on the wire says what the parameter was.
+This differs from protobuf in two ways. Unknown fields are not ignored, because an old node would act on half of a
+message. Fields that equal their default are sent, because two versions may have different defaults. Messages have no
+type parameters (``Page[int]``), because nothing on the wire says what the parameter was.
 """
 
 from collections.abc import Callable
@@ -41,14 +41,14 @@ def message(cls: type[T], /) -> type[T]: ...
 @overload
 def message(*, name: str | None = None) -> Callable[[type[T]], type[T]]: ...
 def message(cls: type[Any] | None = None, /, *, name: str | None = None) -> Any:
-    """Let the objects of a dataclass be sent to other nodes. Put it above ``@dataclass``.
+    """Allow the objects of a dataclass to be sent to other nodes. Put it above ``@dataclass``.
 
-    ``name`` identifies the class on the wire and must be the same on all nodes; the default is its module and
-    qualified name. The module of a script is the stem of its file, or the name given to ``python -m``, so it is the
-    same class where it is imported. A class marked with two names is sent by the upper one and accepted by both.
+    ``name`` identifies the class on the wire and must be the same on all nodes. The default is its module and
+    qualified name. For a script, the module is the stem of its file or the name given to ``python -m``, so the name is
+    the same where the script is imported. A class marked twice is sent under the upper name and accepted under both.
 
-    Raises `TypeError` if the class is not a dataclass, has an `InitVar`, a ``__new__`` or an annotation that cannot be
-    checked, or if another class has the name.
+    Raises `TypeError` if the class is not a dataclass, if it has an `InitVar`, a ``__new__`` or an annotation that
+    cannot be checked, or if another class has the name.
 
     >>> from dataclasses import dataclass
     >>> @message
@@ -92,7 +92,7 @@ def type_of_class(cls: type) -> "MessageType | None":
 
 
 class MessageType:
-    """Takes the objects of one marked class apart, and builds them."""
+    """Converts the objects of one marked class to and from their fields."""
 
     __slots__ = ("_checks", "_fields", "cls", "home", "name", "typed")
 
@@ -116,7 +116,7 @@ class MessageType:
         self._compile(hints)
 
     def _compile(self, hints: dict[str, Any]) -> dict[str, Check]:
-        return {each: self._compile_field(each, hints[each]) for each in self._fields.names}
+        return {name: self._compile_field(name, hints[name]) for name in self._fields.names}
 
     def _compile_field(self, name: str, annotation: Any) -> Check:
         typed: list[type] = []
@@ -133,7 +133,7 @@ class MessageType:
         except TypeError as error:
             raise TypeError(f"{self.home}.{name}: {error}") from None
         codec = codec_of(annotation)
-        if typed or any(each.packs for each in all_parts(codec)):
+        if typed or any(part.packs for part in all_parts(codec)):
             self.typed[name] = codec
         return check
 
@@ -160,7 +160,7 @@ class MessageType:
         return self._convert(fields, "pack")
 
     def untagged(self, fields: dict[str, Any]) -> dict[str, Any]:
-        """Convert arrived fields back; raises `Mismatch`."""
+        """Convert received fields back. Raises `Mismatch`."""
         return self._convert(fields, "unpack")
 
     def _convert(self, fields: dict[str, Any], way: str) -> dict[str, Any]:
@@ -193,7 +193,7 @@ class MessageType:
         self._fields.sift(fields)
 
     def build(self, fields: dict[str, Any]) -> Any:
-        """Build an object from arrived fields, after `sift`; raises `Mismatch`."""
+        """Build an object from received fields, after `sift`. Raises `Mismatch`."""
         return self._fields.build(self.check(fields))
 
 
@@ -205,10 +205,10 @@ def _check_class(cls: Any) -> None:
         raise TypeError(f"{cls.__qualname__} cannot be a @message: it, or a built-in base class, defines __new__")
     if getattr(cls, "__abstractmethods__", None):
         raise TypeError(f"{cls.__qualname__} is abstract: mark its subclasses with @message")
-    for each in vars(cls)["__dataclass_fields__"].values():
-        if is_init_var(each):
+    for field in vars(cls)["__dataclass_fields__"].values():
+        if is_init_var(field):
             raise TypeError(
-                f"{cls.__qualname__}.{each.name} is an InitVar and cannot be sent: the object does not keep it"
+                f"{cls.__qualname__}.{field.name} is an InitVar and cannot be sent: the object does not keep it"
             )
 
 

@@ -17,7 +17,7 @@
     EXIT   [12, id, reason]                          the process that sent LINK id has ended
     LINKED [13, id, serial]                          the process that LINK id is linked to
     LARGE  [14, message]                             a message whose payloads came before it, in pieces
-    DISCARD [15]                                     pieces that still wait for their LARGE will get none
+    DISCARD [15]                                     drop the pieces that are still waiting for their LARGE
 
 - ``id``: a number that the sender chose; in REPLY, ERROR, DOWN and LINKED the one that the receiver chose
 - ``to``: a name (str) or the serial of a process (int)
@@ -207,7 +207,7 @@ def check(message: Any) -> None:
         fields = message[1:]
         for shape in _SHAPES.get(message[0], ()):
             if len(shape) == len(fields) and all(
-                type(each) in kinds for each, kinds in zip(fields, shape, strict=True)
+                type(field) in kinds for field, kinds in zip(fields, shape, strict=True)
             ):
                 return
     raise ProtocolError("unknown message", proven=True)

@@ -1,20 +1,19 @@
-"""Payloads: what users send, converted to msgpack and back, within the receiver's limits.
+"""Converts users' values to msgpack and back, within the receiver's limits.
 
-msgpack carries None, bool, int (64 bits), float, str, bytes, datetimes with a time zone, lists, tuples and dicts of
-them with str keys, and objects of classes marked with `message`; at most 64 levels deep and 65,536 elements wide. A
-tuple arrives as a list, a bytearray as bytes, a datetime in UTC; in a field of a message they arrive as annotated. With
-the annotations of a handler (`clusterkit.wire.signatures`) many more types can be sent, and arrive as annotated.
+Without annotations, a payload may contain None, bool, int (64 bits), float, str, bytes, datetimes with a time zone,
+lists, tuples, dicts with str keys, and objects of classes marked with `message`. It may be at most 64 levels deep and
+65,536 elements wide. A tuple arrives as a list, a bytearray as bytes, and a datetime in UTC, except that the fields of
+a message arrive as annotated. With a handler's annotations (`clusterkit.wire.signatures`), many more types can be sent.
 
-The *sender* checks everything: msgpack packs several things without an error that the receiver refuses, such as int
-keys and values nested too deeply. `UnsupportedPayload` has the path of the wrong part.
+The *sender* checks everything, because msgpack packs several things that the receiver would reject, such as int keys
+and values nested too deeply. `UnsupportedPayload` gives the path of the wrong part.
 
-A message is an extension of type 1, which holds another payload: ``[name, fields]``. The receiver unpacks extensions
-one level at a time, from the outside, so it knows their depth and path before it unpacks more.
+A message is an extension of type 1 that holds another payload, ``[name, fields]``. The receiver unpacks extensions one
+level at a time, from the outside in, so it knows their depth and path before it unpacks more. A value of another type
+(`clusterkit.wire.codec`) is an extension of type 2 that holds ``[tag, plain value]``.
 
-A value of another type (`clusterkit.wire.codec`) is an extension of type 2, which holds ``[tag, plain value]``.
-
-Pickle is not used: it would run code that the sender chooses. A value is packed at the call, not when its record is
-written: so an error is raised at the line that caused it, and a list that changes later is sent as it was.
+Pickle is not used, because it would run code chosen by the sender. A value is packed when it is sent, not when its
+record is written. So an error is raised at the line that caused it, and later changes to a list do not affect it.
 """
 
 from collections import deque
@@ -81,7 +80,7 @@ _idle: deque[msgpack.Packer] = deque(maxlen=16)
 
 
 def _pack(value: Any) -> bytes:
-    """Pack with a packer of its own: other threads, and code of the objects inside, may pack at the same time."""
+    """Pack with an unshared packer, because other threads or nested objects may be packing at the same time."""
     try:
         packer = _idle.pop()
     except IndexError:
@@ -93,7 +92,7 @@ def _pack(value: Any) -> bytes:
 
 
 def _flat_packer() -> Callable[[Any], bytes]:
-    """Return a packer of scalars, which all threads may share: it runs no Python code, unless msgpack is not compiled."""
+    """Return a packer for scalars that all threads may share. It runs no Python code if msgpack is compiled."""
     return _new_packer().pack if msgpack.Packer.__module__ == "msgpack._cmsgpack" else _pack
 
 
@@ -123,11 +122,11 @@ class PayloadError(ValueError):
         return f"{self.path}: {self.reason}" if self.path else self.reason
 
 
-def encode(value: Any, root: str = "args", codec: LazyCodec | None = None, most: int = _UNLIMITED) -> bytes:
+def encode(value: Any, root: str = "args", codec: LazyCodec | None = None, limit: int = _UNLIMITED) -> bytes:
     """Pack a value; raises `UnsupportedPayload`.
 
-    Paths in errors begin with ``root``. With the ``codec`` of a handler, the value may have the types that the handler's
-    annotations name. A payload of more than ``most`` bytes is returned as a `Detached`.
+    Paths in errors begin with ``root``. With the ``codec`` of a handler, the value may have the types that its
+    annotations name. A payload of more than ``limit`` bytes is returned as a `Detached`.
 
     >>> decode(encode([1, ("two", 3.0)]))
     [1, ['two', 3.0]]
@@ -135,36 +134,36 @@ def encode(value: Any, root: str = "args", codec: LazyCodec | None = None, most:
     global _pack_flat  # noqa: PLW0603 - see `_KEPT`
     kind = type(value)
     if (kind is tuple or kind is list) and len(value) <= MAX_WIDTH:
-        for each in value:
-            if len(each) > most if type(each) is bytes else type(each) not in SCALARS:
-                return _encode_any(value, root, codec, most)
-    elif len(value) > most if kind is bytes else kind not in SCALARS:
-        return _encode_any(value, root, codec, most)
-    try:  # short scalars alone: nearly all arguments and results
+        for item in value:
+            if len(item) > limit if type(item) is bytes else type(item) not in SCALARS:
+                return _encode_any(value, root, codec, limit)
+    elif len(value) > limit if kind is bytes else kind not in SCALARS:
+        return _encode_any(value, root, codec, limit)
+    try:  # only short scalars, as in nearly all arguments and results
         packed = _pack_flat(value)
     except (OverflowError, ValueError, TypeError):
         _pack_flat = _flat_packer()
-        return _encode_any(value, root, None, most)  # raises the error with its path
+        return _encode_any(value, root, None, limit)  # raises the error with its path
     size = len(packed)
     if size > _KEPT:
         _pack_flat = _flat_packer()
-    return packed if size <= most else Detached.of([packed])
+    return packed if size <= limit else Detached.of([packed])
 
 
-def _encode_any(value: Any, root: str, codec: LazyCodec | None, most: int) -> bytes:
+def _encode_any(value: Any, root: str, codec: LazyCodec | None, limit: int) -> bytes:
     if type(value) is Packed:
-        return bytes(value) if len(value) <= most else Detached.of([bytes(value)])
-    is_ready = (codec is None or not codec.packs) and is_plain(value, most)
+        return bytes(value) if len(value) <= limit else Detached.of([bytes(value)])
+    is_ready = (codec is None or not codec.packs) and is_plain(value, limit)
     if not is_ready:
         value = convert(value, root, codec)
     try:
-        if not is_ready and most != _UNLIMITED and holds_long(value, most):
-            return Detached.of(segments_of(value, most, _pack))
+        if not is_ready and limit != _UNLIMITED and holds_long(value, limit):
+            return Detached.of(segments_of(value, limit, _pack))
         packed = _pack(value)
     except (OverflowError, ValueError, TypeError, Mismatch) as error:  # UnicodeEncodeError is a ValueError
         blame(value, root)
         raise UnsupportedPayload(f"{root}: {error}", path=root) from None
-    return packed if len(packed) <= most else Detached.of([packed])
+    return packed if len(packed) <= limit else Detached.of([packed])
 
 
 def _is_flat(value: Any) -> bool:
@@ -172,7 +171,7 @@ def _is_flat(value: Any) -> bool:
 
 
 def convert(value: Any, root: str, codec: LazyCodec | None) -> Any:
-    """Convert and check a value by its annotations. Scalars alone are never converted, however long they are."""
+    """Convert and check a value by its annotations. Scalars and flat sequences of them are never converted."""
     if codec is None or type(value) is bytes or _is_flat(value):
         check_value(value, root, 1)
         return value
@@ -204,7 +203,7 @@ class _Packed:
 
 
 class _Content:
-    """What is inside of a tagged value that arrived in segments: unpacked, and not checked yet."""
+    """The content of a tagged value that arrived in segments: unpacked, but not checked yet."""
 
     def __init__(self, value: Any) -> None:
         self.value = value
@@ -250,8 +249,8 @@ def decode(data: bytes | Segments, root: str = "args", codec: LazyCodec | None =
     except Exception as error:  # noqa: BLE001 - StackError and others have no common base
         raise PayloadError(f"{type(error).__name__}: {error}", root) from None
     if type(value) is list:
-        for each in value:
-            if type(each) not in SCALARS:
+        for item in value:
+            if type(item) not in SCALARS:
                 return _converted(value, root, codec, is_flat=False)
     elif type(value) not in SCALARS:
         return _converted(value, root, codec, is_flat=False)
@@ -277,7 +276,7 @@ def _converted(value: Any, root: str, codec: LazyCodec | None, *, is_flat: bool)
 
 
 def _opener(codec: LazyCodec, tags: list[str]) -> Open:
-    """Return the function for tagged values: without an annotation they become plain, else ``tags`` lists them for the codec."""
+    """Return the handler for tagged values. It makes them plain if untyped, and otherwise lists them in ``tags``."""
     if codec.is_untyped:
         return _plain
 
@@ -302,7 +301,7 @@ def _leave_out(code: int, data: bytes) -> None:
 
 
 def decode_plain(data: bytes) -> Any:
-    """Unpack a payload for people, with a dict of its fields in place of each message. Raises `PayloadError`."""
+    """Unpack a payload for display, with a dict of fields in place of each message. Raises `PayloadError`."""
     try:
         return _unpack(data, timestamp=3, ext_hook=_plain_ext, max_array_len=MAX_WIDTH, max_map_len=MAX_WIDTH)
     except Exception as error:  # noqa: BLE001 - StackError and others have no common base
@@ -340,9 +339,9 @@ def _open(value: Any, depth_left: int, open_tagged: Open) -> Any:
 def _open_parts(value: Any, items: Iterable[tuple[Any, Any]], depth_left: int, open_tagged: Open) -> None:
     step: Any = 0
     try:
-        for step, each in items:
-            if type(each) in _NESTED:
-                value[step] = _open(each, depth_left, open_tagged)
+        for step, item in items:
+            if type(item) in _NESTED:
+                value[step] = _open(item, depth_left, open_tagged)
     except PayloadError as error:
         error.put_under(f"[{shown(step) if type(step) is str else step}]")
         raise
@@ -382,7 +381,7 @@ def _unpack_inside(packed: _Packed) -> Any:
         inner = _unpack_long(packed.data)
     except Exception as error:  # noqa: BLE001 - StackError and others have no common base
         raise PayloadError(f"{type(error).__name__}: {error}") from None
-    packed.data = b""  # free it: else nested messages keep a copy for each level
+    packed.data = b""  # otherwise nested messages would keep a copy for each level
     return inner
 
 

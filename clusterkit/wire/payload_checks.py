@@ -1,4 +1,4 @@
-"""The sender's checks of a payload: refuse what the receiver would refuse, with the path of the wrong part."""
+"""The sender's checks of a payload. They reject whatever the receiver would, with the path of the wrong part."""
 
 from datetime import UTC, datetime
 from typing import Any
@@ -19,10 +19,10 @@ SEQUENCES = (list, tuple)
 _LEAVES = (str, bytes, bytearray, memoryview, int, float)
 
 
-def is_plain(value: Any, most: int, depth: int = 1) -> bool:
-    """Return whether a value is valid lists, tuples and dicts of scalars: what `check_value` finds, without making paths.
+def is_plain(value: Any, limit: int, depth: int = 1) -> bool:
+    """Return whether a value is only valid lists, tuples and dicts of scalars. Like `check_value`, but builds no paths.
 
-    Also False if a narrow container holds `bytes` of more than ``most``.
+    Also returns False if a narrow container holds `bytes` longer than ``limit``.
     """
     kind = type(value)
     if kind is dict and STR_ONLY.issuperset(map(type, value)):
@@ -33,9 +33,9 @@ def is_plain(value: Any, most: int, depth: int = 1) -> bool:
         return False
     if len(value) > NARROW and SCALARS.issuperset(map(type, value)):
         return True
-    for each in value:
-        kind = type(each)
-        if len(each) > most if kind is bytes else kind not in SCALARS and not is_plain(each, most, depth + 1):
+    for item in value:
+        kind = type(item)
+        if len(item) > limit if kind is bytes else kind not in SCALARS and not is_plain(item, limit, depth + 1):
             return False
     return True
 
@@ -49,8 +49,8 @@ def check_value(value: Any, path: str, depth: int) -> None:
     elif isinstance(value, SEQUENCES) and not isinstance(value, msgpack.ExtType):
         _check_width(value, path, depth)
         if not SCALARS.issuperset(map(type, value)):
-            for index, each in enumerate(value):
-                check_value(each, f"{path}[{index}]", depth + 1)
+            for index, item in enumerate(value):
+                check_value(item, f"{path}[{index}]", depth + 1)
     elif isinstance(value, datetime):
         _check_datetime(value, path)
     elif type(value) is Tagged:
@@ -72,8 +72,8 @@ def _check_dict(value: dict[Any, Any], path: str, depth: int) -> None:
                     path,
                 )
     if not SCALARS.issuperset(map(type, value.values())):
-        for key, each in value.items():
-            check_value(each, f"{path}[{key!r}]", depth + 1)
+        for key, item in value.items():
+            check_value(item, f"{path}[{key!r}]", depth + 1)
 
 
 def _check_tagged(value: Tagged, path: str, depth: int) -> None:
@@ -81,13 +81,13 @@ def _check_tagged(value: Tagged, path: str, depth: int) -> None:
     if value.tag == "map":
         keys, values = value.value
         _check_width(keys, path, depth + 2)
-        for key, each in zip(keys, values, strict=True):
+        for key, item in zip(keys, values, strict=True):
             check_value(key, f"{path}: the key {key!r}", depth + 3)
-            check_value(each, f"{path}[{key!r}]", depth + 3)
+            check_value(item, f"{path}[{key!r}]", depth + 3)
     elif type(value.value) is dict:  # of an object: its fields
         _check_width(value.value, path, depth + 1)
-        for name, each in value.value.items():
-            check_value(each, f"{path}.{name}", depth + 2)
+        for name, item in value.value.items():
+            check_value(item, f"{path}.{name}", depth + 2)
     else:
         check_value(value.value, path, depth + 1)
 
@@ -95,8 +95,8 @@ def _check_tagged(value: Tagged, path: str, depth: int) -> None:
 def _check_message(value: Any, kind: MessageType, path: str, depth: int) -> None:
     _check_width((), path, depth)
     fields, unconverted = _read(value, kind, path)
-    for name, each in fields.items():
-        check_value(each, f"{path}.{name}", depth + 1)
+    for name, field in fields.items():
+        check_value(field, f"{path}.{name}", depth + 1)
     try:
         kind.check(unconverted)
     except Mismatch as error:
@@ -124,7 +124,7 @@ def _check_leaf(value: Any, path: str) -> None:
         name = f"{type(value).__module__}.{type(value).__qualname__}"
         raise unsupported(
             f"{path}: {name} cannot be sent here: convert it to plain values, mark the class with @message,"
-            " or, for a handler, annotate it with exactly this type, which register_type may have to add",
+            " or annotate the handler with exactly this type (and add it with register_type if necessary)",
             path,
         )
 
@@ -148,17 +148,17 @@ def _check_width(value: Any, path: str, depth: int) -> None:
 def blame(value: Any, path: str) -> None:
     """Raise `UnsupportedPayload` with the path of the scalar that msgpack cannot pack."""
     if isinstance(value, dict):
-        for key, each in value.items():
+        for key, item in value.items():
             blame(key, f"{path}[{key!r}]")
-            blame(each, f"{path}[{key!r}]")
+            blame(item, f"{path}[{key!r}]")
     elif isinstance(value, SEQUENCES):
-        for index, each in enumerate(value):
-            blame(each, f"{path}[{index}]")
+        for index, item in enumerate(value):
+            blame(item, f"{path}[{index}]")
     elif type(value) is Tagged:
         blame(value.value, path)
     elif (kind := type_of(value)) is not None:
-        for name, each in _read(value, kind, path)[0].items():
-            blame(each, f"{path}.{name}")
+        for name, item in _read(value, kind, path)[0].items():
+            blame(item, f"{path}.{name}")
     else:
         try:
             msgpack.packb(value, datetime=True)

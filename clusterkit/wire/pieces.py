@@ -1,10 +1,10 @@
-"""Large messages: their payloads travel in pieces, and the rest of the message follows as an envelope. No I/O.
+"""Large messages: their payloads are sent in pieces, and the rest of the message follows as an envelope. No I/O.
 
-The envelope is the message with an empty bin in place of each payload. It is small, so it is queued, ordered, withdrawn
-and reported like any other message, and no handler can run before it is written.
+The envelope is the message with an empty bin in place of each payload. Because it is small, it is queued, ordered,
+withdrawn and reported like any other message. No handler can run before it is written.
 
-Rules (docs/wire.md, "Large messages"): a receiver assembles one message of a peer at a time, and reserves memory for a
-segment when its first piece has arrived.
+A receiver assembles one message per peer at a time, and reserves memory for a segment when its first piece arrives
+(docs/wire.md, "Large messages").
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -42,13 +42,13 @@ class LargeMessage:
     """
 
     def __init__(self, fields: Sequence[Any]) -> None:
-        payloads = [each for each in fields if isinstance(each, bytes)]
-        self._payloads = [each.segments if isinstance(each, Detached) else [each] for each in payloads]
-        self.fields = [b"" if isinstance(each, bytes) else each for each in fields]
+        payloads = [field for field in fields if isinstance(field, bytes)]
+        self._payloads = [payload.segments if isinstance(payload, Detached) else [payload] for payload in payloads]
+        self.fields = [b"" if isinstance(field, bytes) else field for field in fields]
         sizes = [list(map(len, segments)) for segments in self._payloads]
-        self.sizes = [each if len(each) <= MAX_SEGMENTS else [sum(each)] for each in sizes]
+        self.sizes = [lengths if len(lengths) <= MAX_SEGMENTS else [sum(lengths)] for lengths in sizes]
         """For each payload, the bytes of its segments."""
-        self.size = len(pack(self.fields)) + sum(sum(each) + _longer_head(sum(each)) for each in sizes)
+        self.size = len(pack(self.fields)) + sum(sum(lengths) + _longer_head(sum(lengths)) for lengths in sizes)
         """The bytes of the message if it were packed whole."""
 
     def pieces(self, size: int) -> Iterator[memoryview]:
@@ -69,7 +69,7 @@ def _longer_head(size: int) -> int:
 
 
 class Assembly:
-    """The payloads of one large message while they arrive. ``reserve`` makes the buffer for a segment of some length.
+    """Collects the payloads of one large message. ``reserve`` allocates the buffer for a segment of a given length.
 
     >>> assembly = Assembly([[3]])
     >>> assembly.add(b"ab"), assembly.add(b"c"), assembly.fill([3, "log", b""])
@@ -81,7 +81,7 @@ class Assembly:
         self._counts = list(map(len, sizes))
         self._sizes = [size for payload in sizes for size in payload]
         self._segments: list[bytes] = []
-        self._growing = BytesIO()  # gives up its bytes without a copy, unlike a bytearray
+        self._growing = BytesIO()  # unlike a bytearray, this yields its bytes without a copy
 
     @property
     def is_complete(self) -> bool:
@@ -106,7 +106,7 @@ class Assembly:
             raise ProtocolError("the pieces do not fit their message", proven=True)
         rest = iter(self._segments)
         payloads = (next(rest) if count == 1 else Segments(list(islice(rest, count))) for count in self._counts)
-        return [next(payloads) if each == b"" else each for each in envelope]
+        return [next(payloads) if field == b"" else field for field in envelope]
 
 
 def check_envelope(envelope: list[Any]) -> None:

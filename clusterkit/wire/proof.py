@@ -1,4 +1,4 @@
-"""The parts of the handshake: parties, keys, and the bytes of its four messages.
+"""The building blocks of the handshake: parties, keys, and the bytes of its four messages.
 
 ::
 
@@ -7,9 +7,9 @@
     AUTH_I  I->R  u16 len | 03 | version | role   | boot u64 | lp(ring) | lp(name) | mac[32]
     AUTH_R  R->I  u16 len | 04 | version | status | boot u64 | lp(ring) | lp(name) | mac[32]
 
-Keys are derived from the cookie with HKDF (RFC 5869), and depend on both nonces and all earlier messages. See
-docs/wire.md, "Handshake". `clusterkit.wire.handshake` has the order of the messages, `clusterkit.wire.admission` the
-rules by which a listener accepts a caller.
+``boot`` is the sender's incarnation. Keys are derived from the cookie with HKDF (RFC 5869), and depend on both nonces
+and all earlier messages. See docs/wire.md, "Handshake". `clusterkit.wire.handshake` defines the order of the messages,
+and `clusterkit.wire.admission` the rules by which a listener accepts a caller.
 """
 
 import hashlib
@@ -41,7 +41,7 @@ class Role(IntEnum):
 
 
 class Status(IntEnum):
-    """The responder's verdict, in the order in which it judges."""
+    """The responder's verdict. The refusals are listed in the order in which they are checked."""
 
     ACCEPT = 0
     VERSION = 1
@@ -64,9 +64,9 @@ class Party:
     role: Role = Role.NODE
     version: int = VERSION
     database: str = ""
-    """The identity of the node's database, if it has one; for SQLite it ends with the machine's identity.
+    """The identity of the node's database, if it has one. For SQLite it ends with the machine's identity.
 
-    It travels as a suffix of the ring id, so a release that knows no databases sees another ring and does not join.
+    It is sent as a suffix of the ring id, so a release without database support sees a different ring and cannot join.
     """
 
 
@@ -85,10 +85,10 @@ class RecordKeys:
 
 
 def prepare_cookies(cookies: str | bytes | Sequence[str | bytes]) -> tuple[bytes, ...]:
-    """Check cookies and return their HKDF keys. A node dials with the first cookie and accepts all.
+    """Validate cookies and return their HKDF keys. A node dials with the first cookie and accepts all of them.
 
-    A byte-order mark, and blanks and line ends at the end, are ignored (`clusterkit.wire.cookies`), so one cookie may
-    have two keys. Raises `ConfigError` for no cookie, more than four, or one of less than 16 bytes. The message never
+    A byte-order mark and trailing whitespace are ignored (`clusterkit.wire.cookies`), so one cookie may have two keys.
+    Raises `ConfigError` if there is no cookie, more than four, or one shorter than 16 bytes. The error message never
     contains the cookie.
     """
     several = [cookies] if isinstance(cookies, str | bytes) else cookies

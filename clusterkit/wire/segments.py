@@ -1,8 +1,8 @@
-"""Pack and unpack a value around the long `bytes` in it, which are not copied: a copy would block the event loop.
+"""Packs and unpacks a value without copying the long `bytes` in it, because a copy would block the event loop.
 
-The segments, joined, are the value in msgpack. Each is a whole value, the head of a container or of a bin, or the content
-of that bin. Only narrow containers near the top are searched. That finds arguments, results and the data of arrays, and
-costs other messages little. A `bytearray` is copied, because it may change while it is sent.
+Joined together, the segments are the value in msgpack. Each segment is a whole value, the header of a container or a
+bin, or the content of that bin. Only narrow containers near the top are searched. That finds arguments, results and
+array data, and costs other messages little. A `bytearray` is copied, because it may change while it is being sent.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -18,33 +18,33 @@ _MAP, _ARRAY, _BIN_32, _EXT_32 = 0x80, 0x90, 0xC6, 0xC9
 _SEARCHED = frozenset({bytes, list, tuple, dict, Tagged})
 
 
-def holds_long(value: Any, most: int, depth: int = _DEEP) -> bool:
-    """Return whether `segments_of` finds `bytes` of more than ``most`` in a value."""
+def holds_long(value: Any, limit: int, depth: int = _DEEP) -> bool:
+    """Return whether `segments_of` finds `bytes` of more than ``limit`` in a value."""
     kind = type(value)
     if kind is bytes:
-        return len(value) > most
+        return len(value) > limit
     if kind not in _SEARCHED or not depth:
         return False
     if kind is Tagged:
-        return holds_long(value.value, most, depth - 1)
+        return holds_long(value.value, limit, depth - 1)
     if len(value) <= NARROW:
-        for each in value.values() if kind is dict else value:
-            if type(each) in _SEARCHED and holds_long(each, most, depth - 1):
+        for item in value.values() if kind is dict else value:
+            if type(item) in _SEARCHED and holds_long(item, limit, depth - 1):
                 return True
     return False
 
 
-def segments_of(value: Any, most: int, pack: Callable[[Any], bytes]) -> list[bytes]:
+def segments_of(value: Any, limit: int, pack: Callable[[Any], bytes]) -> list[bytes]:
     """Return a value as segments; ``pack`` packs the parts without long `bytes`."""
-    if not holds_long(value, most):
+    if not holds_long(value, limit):
         return [pack(value)]
     if type(value) is bytes:
         return [_head(_BIN_32, len(value)), value]
     if type(value) is Tagged:
-        content = segments_of([value.tag, value.value, *([] if value.unset is None else [value.unset])], most, pack)
+        content = segments_of([value.tag, value.value, *([] if value.unset is None else [value.unset])], limit, pack)
         return [_head(_EXT_32, sum(map(len, content))) + bytes((TYPED_EXT,)), *content]
     kind, parts = (_MAP, chain(*value.items())) if type(value) is dict else (_ARRAY, value)
-    return [bytes((kind | len(value),)), *(segment for each in parts for segment in segments_of(each, most, pack))]
+    return [bytes((kind | len(value),)), *(segment for part in parts for segment in segments_of(part, limit, pack))]
 
 
 def _head(kind: int, size: int) -> bytes:
@@ -69,9 +69,9 @@ class Segments:
         return b"".join(self._segments)
 
     def read(self, unpack: Callable[[bytes], Any], typed: Callable[[Any], Any]) -> Any:
-        """Return the value; ``unpack`` reads whole values, ``typed`` wraps the content of a typed one.
+        """Return the value. ``unpack`` reads whole values, and ``typed`` wraps the content of a typed value.
 
-        Raises `ValueError`, and what these raise.
+        Raises `ValueError`. Errors from the two functions propagate.
         """
         rest = iter(self._segments)
         value = _read(rest, unpack, typed)

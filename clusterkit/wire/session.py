@@ -1,16 +1,16 @@
-"""Sessions: numbered messages, acknowledgements and a bounded outbox, which survive a connection.
+"""Sessions: numbered messages, acknowledgements and a bounded outbox, all of which survive a lost connection.
 
 A session connects two incarnations. Each direction numbers its messages 1, 2, 3 ... when they are first written. Both
-ends count, so numbers are never sent. A message stays in the session until the peer has acknowledged it; after a new
-connection, RESUME says which messages to send again. A message is *queued* (never written: it can be withdrawn, and
-no handler can have run) or *written* (the peer may have it).
+ends count, so the numbers are never sent. A message stays in the session until the peer has acknowledged it, and on a
+new connection RESUME says which messages to resend. A message is either *queued* (never written, so it can be
+withdrawn and no handler can have run) or *written* (the peer may have it).
 
-Rules (docs/wire.md, "Sessions"): there is a queue per `Lane`, emptied in that order. A full outbox accepts nothing more
-and evicts nothing. Only elements of DATA are numbered.
+There is one queue per `Lane`, and they are emptied in that order. A full outbox accepts nothing more and evicts
+nothing. Only the elements of DATA are numbered. See docs/wire.md, "Sessions".
 
-Sessions have no maximum age, since they would lose messages at an unpredictable moment; the limits on messages, bytes
-and sessions bound the memory. Numbers are not sent for the receiver to drop duplicates: counting already rules these
-out, and such a check would hide a wrong count.
+Sessions have no maximum age, which would lose messages at an unpredictable moment. The limits on messages, bytes and
+sessions bound the memory instead. The receiver does not filter duplicates by number: counting already rules them out,
+and such a filter would hide a wrong count.
 """
 
 from collections import deque
@@ -22,7 +22,7 @@ from clusterkit.errors import ProtocolError
 
 _RESUME_SIZE = 28
 _MAX_ELEMENTS = 65_535
-_SHORT = 256  # messages of a queue that is taken at once
+_SHORT = 256  # up to this many queued messages are taken in one step
 
 
 class Lane(IntEnum):
@@ -45,7 +45,7 @@ class Fate(IntEnum):
     DONE = 5  # reported as lost, or abandoned and dropped
 
 
-# Every message needs these, and reading an enum's attribute takes 100 ns: plain ints.
+# Plain ints for the path of every message, because looking up an enum member costs 100 ns.
 _CONTROL, _REPLY = int(Lane.CONTROL), int(Lane.REPLY)
 _NEW, _QUEUED, _WRITTEN, _WITHDRAWN, _ABANDONED, _DONE = map(int, Fate)
 
@@ -64,7 +64,7 @@ class Outgoing:
 
 
 class Unanswered(Outgoing):
-    """A cast or an info. Its sender sets ``body`` and ``fate``: without an ``__init__`` it is made in half of the time."""
+    """A cast or an info. The sender sets ``body`` and ``fate``, which takes half the time of an ``__init__``."""
 
     __slots__ = ()
     __init__ = object.__init__
@@ -72,7 +72,7 @@ class Unanswered(Outgoing):
 
 
 class Notice(Outgoing):
-    """A message of the runtime itself. Its loss is not reported: the parties learn of the event in another way."""
+    """A message of the runtime itself. Its loss is not reported, because both sides learn of the event another way."""
 
     __slots__ = ()
     is_notice = True
@@ -85,7 +85,7 @@ class Resume:
     own: int
     peer: int
     received: int
-    most: int  # maximum size of a received record, in bytes
+    limit: int  # maximum size of a received record, in bytes
 
     def pack(self) -> bytes:
         """Return the 28 bytes of a RESUME.
@@ -94,17 +94,17 @@ class Resume:
         '00000000000000030000000000000000000000000000000000100000'
         """
         numbers = (self.own.to_bytes(8, "big"), self.peer.to_bytes(8, "big"), self.received.to_bytes(8, "big"))
-        return b"".join(numbers) + self.most.to_bytes(4, "big")
+        return b"".join(numbers) + self.limit.to_bytes(4, "big")
 
     @classmethod
     def unpack(cls, body: bytes) -> "Resume":
         """Return the RESUME in 28 bytes; raises `ProtocolError` for invalid numbers."""
         assert len(body) == _RESUME_SIZE
         own, peer, received = (int.from_bytes(body[at : at + 8], "big") for at in (0, 8, 16))
-        most = int.from_bytes(body[24:], "big")
-        if not own or not 1 << 16 <= most <= 1 << 26:
+        limit = int.from_bytes(body[24:], "big")
+        if not own or not 1 << 16 <= limit <= 1 << 26:
             raise ProtocolError("invalid numbers in a RESUME", proven=True)
-        return cls(own, peer, received, most)
+        return cls(own, peer, received, limit)
 
 
 class StaleSession(ProtocolError):
@@ -122,7 +122,7 @@ class Outbox:
 
 @dataclass(slots=True)
 class Written:
-    """The messages of one record, in order, with their number and size without control, and the size of control."""
+    """The messages of one record, in order. ``held`` and ``size`` exclude control messages."""
 
     messages: list[Outgoing]
     held: int
@@ -138,7 +138,7 @@ class Written:
 
 
 class Session:
-    """One side of a session. ``own`` is its number, never used before in this boot."""
+    """One side of a session. ``own`` is its number, which this incarnation has never used before."""
 
     def __init__(self, own: int, bounds: Outbox) -> None:
         self.own = own
@@ -147,10 +147,10 @@ class Session:
         self.acked = 0
         self.written = 0
         self.size = 0  # bytes held, without control
-        self.peer_most = 0  # the maximum size of the peer's received records; 0 before its RESUME
+        self.peer_limit = 0  # the maximum size of the peer's received records; 0 before its RESUME
         self._bounds = bounds
-        self._most = bounds.messages
-        self._most_size = bounds.size
+        self._max_messages = bounds.messages
+        self._max_size = bounds.size
         self._held = 0
         self._withdrawn = 0  # withdrawn messages that are still in the lanes
         self._control_size = 0
@@ -176,12 +176,12 @@ class Session:
         return self._held
 
     def put(self, message: Outgoing) -> bool:
-        """Queue a message; return False, without queuing it, if the outbox is full.
+        """Queue a message. Returns False, without queuing it, if the outbox is full.
 
-        Replies may fill it to twice the limit: their requests were limited already.
+        Replies may fill the outbox to twice its limit, because their requests were already limited.
         """
         size = self.size + len(message.body)
-        if self._held >= self._most or size > self._most_size or message.lane == _CONTROL:
+        if self._held >= self._max_messages or size > self._max_size or message.lane == _CONTROL:
             return self._put_beyond(message)
         self._held += 1
         self.size = size
@@ -190,7 +190,7 @@ class Session:
         return True
 
     def _put_beyond(self, message: Outgoing) -> bool:
-        """Queue a message for the ring, or a reply where there is no more room for requests."""
+        """Queue a ring message, or a reply when there is no room left for requests."""
         size = len(message.body)
         lane = message.lane
         if lane == _CONTROL:
@@ -199,7 +199,7 @@ class Session:
             self._control_size += size
         else:
             held = self.size + size
-            if lane != _REPLY or self._held >= self._most * 2 or held > self._most_size * 2:
+            if lane != _REPLY or self._held >= self._max_messages * 2 or held > self._max_size * 2:
                 return False
             self._held += 1
             self.size = held
@@ -208,14 +208,14 @@ class Session:
         return True
 
     def put_always(self, message: Outgoing) -> None:
-        """Queue a message even beyond the limit. For messages limited otherwise, as an answer is by its question."""
+        """Queue a message even beyond the limit. Only for messages that are limited another way, such as replies."""
         self._held += 1
         self.size += len(message.body)
         message.fate = _QUEUED
         self._lanes[message.lane].append(message)
 
     def withdraw(self, message: Outgoing) -> bool:
-        """Take back a message; return False if it was written already. Then it is not sent again on a later connection."""
+        """Take back a message. Returns False if it was already written, in which case it will not be resent."""
         if message.fate != _QUEUED:
             if message.fate == _WRITTEN:
                 message.fate = _ABANDONED
@@ -234,9 +234,11 @@ class Session:
             lane.clear()
             lane.extend(kept)
 
-    def withdraw_over(self, most: int) -> list[Outgoing]:
-        """Take back and return the queued messages of more than ``most`` bytes, which the peer would refuse."""
-        over = [each for lane in self._lanes for each in lane if each.fate == _QUEUED and len(each.body) > most]
+    def withdraw_over(self, limit: int) -> list[Outgoing]:
+        """Take back and return the queued messages of more than ``limit`` bytes, which the peer would refuse."""
+        over = [
+            message for lane in self._lanes for message in lane if message.fate == _QUEUED and len(message.body) > limit
+        ]
         for message in over:
             self.withdraw(message)
         return over
@@ -317,12 +319,12 @@ class Session:
 
     # -- connections
 
-    def resume(self, most: int) -> Resume:
+    def resume(self, limit: int) -> Resume:
         """Return our RESUME for a new connection."""
-        return Resume(self.own, self.peer, self.received, most)
+        return Resume(self.own, self.peer, self.received, limit)
 
     def resumed(self, theirs: Resume) -> list[Outgoing]:
-        """Apply the peer's RESUME; return our written messages that are lost or done.
+        """Apply the peer's RESUME. Return our written messages that may or may not have arrived in an ended session.
 
         Raises `StaleSession` (close the connection) or `ProtocolError` (also end the session).
         """
@@ -336,7 +338,7 @@ class Session:
                 lost = self._forget_written()
             self.peer = theirs.own
             self.received = 0
-        self.peer_most = theirs.most
+        self.peer_limit = theirs.limit
         return lost
 
     def _received_nothing(self) -> int:

@@ -1,7 +1,7 @@
-"""The codecs for the arguments and the result of a handler, made of its annotations.
+"""The codecs for a handler's arguments and result, built from its annotations.
 
-Both sides have the actor's class, so both make the same codecs: the caller packs arguments and unpacks the result, the
-actor does the reverse. Codecs are made once, at first use, when all names in annotations can be resolved.
+Both sides have the actor's class, so both build the same codecs. The caller packs the arguments and unpacks the result,
+and the actor does the reverse. Codecs are built on first use, when all names in annotations can be resolved.
 """
 
 import inspect
@@ -22,7 +22,7 @@ class LazyCodec:
         self._make = make
         self._inner: Codec | None = None
         self._packs = False
-        self.is_plain = False  # it is made, and plain values arrive as they are: each message reads this
+        self.is_plain = False  # the codec is built and leaves plain values unchanged; every message reads this
         self.is_result = is_result
 
     @property
@@ -31,8 +31,8 @@ class LazyCodec:
         if self._inner is None:
             self._inner = self._make()
             parts = list(all_parts(self._inner))
-            self._packs = any(each.packs for each in parts)
-            self.is_plain = not any(each.unpacks for each in parts)
+            self._packs = any(part.packs for part in parts)
+            self.is_plain = not any(part.unpacks for part in parts)
         return self._inner
 
     @property
@@ -125,8 +125,8 @@ def _codecs(function: Any, names: dict[str, Any], codec: Callable[[Any], Codec])
 
 
 def _names_of(function: Any) -> dict[str, Any]:
-    """Return the names from the functions around a function, and its own type variables."""
-    names = {each.__name__: each for each in getattr(function, "__type_params__", ())}
+    """Return the names in a function's closure, and its own type variables."""
+    names = {variable.__name__: variable for variable in getattr(function, "__type_params__", ())}
     function = inspect.unwrap(function)
     cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
     for name, cell in cells:

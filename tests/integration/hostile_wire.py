@@ -128,7 +128,7 @@ class End:
 
     def _prove(self, keys: RecordKeys) -> bytes:
         dials = isinstance(self._machine, Initiator)
-        self._channel = Channel(keys, initiator=dials, most=LIMIT, health=Health(), expects_reply=lambda: False)
+        self._channel = Channel(keys, initiator=dials, limit=LIMIT, health=Health(), expects_reply=lambda: False)
         if dials:
             self._channel.start(self.session)
         return self.records()

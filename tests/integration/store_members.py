@@ -157,7 +157,7 @@ class Members:
                     except RefusedError as error:
                         answer = error
                     await asyncio.sleep(0.2)
-        raise AssertionError(f"the last answer of {name} to {method} was {str(answer)[:1000]}")
+        raise AssertionError(f"cannot send the final reply of {name} to {method} was {str(answer)[:1000]}")
 
     async def replicated(self, *names):
         """Wait until some members, or all, see each other and say that every replica is in its place."""

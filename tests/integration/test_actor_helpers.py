@@ -72,7 +72,7 @@ async def test_a_generic_actor_is_named_with_its_parameter(start_node: NodeFacto
     found = node.whereis("cache", Cache[int])
     assert found is not None
     assert await found.call(Cache.get) == 7
-    with pytest.raises(ConfigError, match="takes a class of actors"):
+    with pytest.raises(ConfigError, match="takes GenServer or a subclass"):
         node.ref(int, "cache")  # type: ignore[type-var]
 
 

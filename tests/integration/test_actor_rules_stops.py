@@ -319,7 +319,7 @@ async def test_a_stop_of_who_swallows_its_cancellation_says_so(
     await ref.cast(Deaf.work)
     await actor.gate.reached()
     await node.stop("deaf", timeout=0.01)
-    assert any("deaf does not end" in record.message for record in caplog.records)
+    assert any("deaf does not stop" in record.message for record in caplog.records)
     assert node.whereis("deaf") is not None
     actor.gate.open()
     await eventually(lambda: node.whereis("deaf") is None)
@@ -357,5 +357,5 @@ async def test_a_program_that_handles_a_failed_start_goes_on_and_one_whose_linke
         assert not running.done()
         await ref.cast(Mortal.end, how)
         await eventually(lambda: node.whereis("mortal") is None)
-    with pytest.raises(ServerDown, match="mortal ended: ValueError: no such account"):
+    with pytest.raises(ServerDown, match="mortal exited: ValueError: no such account"):
         await asyncio.wait_for(running, 30)

@@ -78,7 +78,7 @@ async def test_a_crash_that_nobody_mends_is_one_line_an_event_and_a_count(
     assert (event.restarted, event.crashed, event.fault) == (False, True, event.reason)
     assert record.getMessage() == (
         "actor greeter (Greeter) of a crashed: ValueError: no such account; "
-        "nothing restarts it: put it under a Supervisor"
+        "it will not be restarted because it has no Supervisor"
     )
     assert record.levelno == logging.ERROR
     assert record.exc_info
@@ -112,17 +112,17 @@ async def test_what_a_supervisor_does_about_a_crash_is_told(
     await greeter.cast(Greeter.fail, "first")
     await eventually(lambda: len(stopped) == 1)
     assert (stopped[0].restarted, stopped[0].crashed, node.stats()["crashes"]) == (True, True, 0)
-    assert not any("nothing restarts it" in line for line in lines(caplog))
+    assert not any("no Supervisor" in line for line in lines(caplog))
     await greeter.cast(Greeter.fail, "second")
     await eventually(lambda: len(stopped) == 3)
-    why = "it gave up after more than 1 restart in 5 s; greeter crashed last: ValueError: second"
+    why = "it gave up after more than 1 restart in 5 s; the last crash was in greeter: ValueError: second"
     assert [(event.name, event.restarted, event.fault) for event in stopped[1:]] == [
         ("greeter", False, "ValueError: second"),
         ("app", False, why),
     ]
     assert node.stats()["crashes"] == 2
     assert "actor greeter (Greeter) of a is not restarted by its supervisor app: ValueError: second" in lines(caplog)
-    assert lines(caplog)[-1].endswith("nothing restarts it: put it under a Supervisor")
+    assert lines(caplog)[-1].endswith("it will not be restarted because it has no Supervisor")
 
 
 async def test_a_crash_takes_those_with_it_that_are_linked(start_node: NodeFactory) -> None:
@@ -250,7 +250,9 @@ async def test_an_actor_that_stops_with_one_that_was_stopped_says_so(
     await node.start(Friend("first"), name="friend")
     await first.cast(Greeter.end, "shutdown")
     await eventually(lambda: node.whereis("friend") is None)
-    assert lines(caplog) == ["actor friend stops: <Ref[Greeter] first on a>, linked to it, ended: shutdown"]
+    assert lines(caplog) == [
+        "actor friend is stopping because the linked actor <Ref[Greeter] first on a> exited: shutdown"
+    ]
 
 
 async def test_a_ref_of_an_actor_that_has_ended_says_so_on_both_nodes(start_node: NodeFactory) -> None:

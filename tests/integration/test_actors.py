@@ -263,7 +263,7 @@ async def test_wrong_arguments_are_the_callers_type_error(lab: LabFixture) -> No
     ref, _, _ = lab
     with pytest.raises(TypeError):
         await ref.call("echo", 1, 2, 3)  # type: ignore[call-overload]
-    with pytest.raises(TypeError, match="one value"):
+    with pytest.raises(TypeError, match="single positional argument"):
         await ref.call("ping", 1, 2)  # type: ignore[call-overload]
     with pytest.raises(UsageError, match="not a handler"):
         await ref.call(Lab.terminate, "x")
@@ -443,7 +443,7 @@ async def test_an_actor_has_one_life_at_a_time_and_may_be_started_again(start_no
     node = await start_node("a")
     server = Lab()
     first = await node.start(server, name="lab")
-    with pytest.raises(UsageError, match="runs already"):
+    with pytest.raises(UsageError, match="already running"):
         await node.start(server)
     with pytest.raises(NameInUse, match="'lab'"):
         await node.start(Lab(), name="lab")
@@ -483,7 +483,7 @@ def test_a_class_that_could_not_work_is_a_type_error() -> None:
             def get(self) -> int:
                 return 1
 
-    with pytest.raises(TypeError, match="GenServer's own"):
+    with pytest.raises(TypeError, match="reserved by GenServer"):
 
         class Shadow(GenServer):
             @call
@@ -498,7 +498,7 @@ def test_a_class_that_could_not_work_is_a_type_error() -> None:
 
     with pytest.raises(TypeError, match="name of an event"):
         on(3)  # type: ignore[arg-type]
-    with pytest.raises(TypeError, match="on a method"):
+    with pytest.raises(TypeError, match="decorate a method"):
         call(3)  # type: ignore[call-overload]
 
 

@@ -51,7 +51,7 @@ def answer(done: subprocess.CompletedProcess[str]) -> Any:
 
 def without_stalls(printed: str) -> str:
     """Leave out the warnings of the watchdog, which a busy machine causes."""
-    return re.sub(r"(?m)^warning: the (process|loop) of node \S+ (stood|stands) still for .*\n(  .*\n)*", "", printed)
+    return re.sub(r"(?m)^warning: (process|event loop) of node \S+ (paused|blocked) for .*\n(  .*\n)*", "", printed)
 
 
 def eventually(look: Callable[[], Any], what: str, timeout: float = PATIENCE) -> Any:

@@ -57,7 +57,7 @@ LINES = {
         "no answer from prices-3: no server 'prices' runs on prices-3",
     ],
     "look_inside.py": [
-        r"clusterkit\.dead_letter clerk\.unknown no handler takes it",
+        r"clusterkit\.dead_letter clerk\.unknown no handler accepts it",
         r"#\d+ +clusterkit\.command +CommandServer +0/1000  idle, .*",
         r"#\d+ +clerk +Clerk +0/2  ask for \d\.\d\d s, .*",
         "done",
@@ -70,12 +70,12 @@ LINES = {
 # What the log says to a program that has not set it up: warnings, on stderr.
 LOGS = {
     "restart_after_a_crash.py": r"supervisor app restarts w1 .*: boom",
-    "look_inside.py": r"stands still for \d\.\d\d s: hold_up of clerk runs\n",
+    "look_inside.py": r"blocked for \d\.\d\d s in clerk\.hold_up\n",
 }
 LAG = "clusterkit.loop.lag"  # comes when the loop has a turn, and of a busy machine too
 BUSY = re.compile(  # warnings in which the watchdog blames the machine, not the program
-    r"^the process of node .* the machine had no time for it\n"
-    r"|^the loop of node .*\n(?:  .*\n)*?  .* the machine is probably busy\n",
+    r"^process of node .* paused for .*\n"
+    r"|^event loop of node .*\n(?:  .*\n)*?  .* the machine is probably busy\n",
     re.MULTILINE,
 )
 ELSEWHERE = {

@@ -261,7 +261,7 @@ def test_keys_alone_do_not_show_themselves() -> None:
         Responder(Party("a", 1), [SECRET], rng.randbytes(32), now=0.0),
         RecordWriter(SECRET),
         RecordReader(SECRET, 1 << 20),
-        Channel(keys, initiator=True, most=1 << 20, health=Health(), expects_reply=lambda: False),
+        Channel(keys, initiator=True, limit=1 << 20, health=Health(), expects_reply=lambda: False),
         Node("a@127.0.0.1:0", cookie=COOKIE),
         Client("127.0.0.1", 1, cookie=COOKIE),
     ]

@@ -249,7 +249,7 @@ async def test_a_peer_that_does_not_know_our_cookie_is_reported(caplog: pytest.L
         warned = sorted(each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING)
         assert len(warned) == 2  # once each, however often it was tried
         for side, text in zip((both.a, both.b), warned, strict=True):
-            assert text.startswith(f"node {side.node.id} does not take this node's cookie")
+            assert text.startswith(f"node {side.node.id} does not accept this node's cookie")
         assert not any(secret in caplog.text for secret in (OLD, NEW))
         with pytest.raises(NodeDown) as caught:
             await both.to_b.call(Inbox.echo, 1)

@@ -396,7 +396,7 @@ async def test_a_handler_that_blocks_is_logged_at_once_and_told_with_its_stack(
     assert (meta["server"], meta["handler"], meta["cause"]) == ("lab", "block", "blocked")
     assert "time.sleep(seconds)" in meta["stack"]
     assert recorder.threads == {threading.get_ident()}
-    logged = [record for record in caplog.records if "block of lab runs" in record.message]
+    logged = [record for record in caplog.records if "in lab.block" in record.message]
     assert [record.levelno for record in logged] == [logging.WARNING]
     assert "time.sleep(seconds)" in logged[0].message
     assert logged[0].thread != threading.get_ident()
@@ -471,7 +471,7 @@ async def test_a_process_that_was_stopped_blames_no_handler() -> None:
         lag, logged = max(zip(reported("lag"), reported("logged"), strict=True), key=lambda told: told[0]["seconds"])
         assert 1.0 < lag["seconds"] < 60
         assert (lag["cause"], lag["server"], lag["handler"], lag["stack"]) == ("stopped", None, None, "")
-        assert "the process of node watched stood still" in logged
+        assert "process of node watched paused" in logged
 
 
 # -- what each actor does now -------------------------------------------------------------------

@@ -32,8 +32,11 @@ async def tree(node):
 @pytest.mark.parametrize(
     ("app", "why"),
     [
-        ("main", "vital ended: ValueError: no heart"),
-        ("tree", "tree ended: it gave up after more than 0 restarts in 5 s; vital crashed last: ValueError: no heart"),
+        ("main", "vital exited: ValueError: no heart"),
+        (
+            "tree",
+            "tree exited: it gave up after more than 0 restarts in 5 s; the last crash was in vital: ValueError: no heart",
+        ),
     ],
 )
 def test_the_end_of_a_linked_actor_ends_the_program_with_one_reason(tmp_path: Path, app: str, why: str) -> None:

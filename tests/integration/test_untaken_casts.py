@@ -48,8 +48,8 @@ MISTAKES: dict[str, tuple[Callable[[Untyped, Untyped], Awaitable[None]], str, st
         "bad_arguments",
         "takes 2 positional arguments",
     ),
-    "handler": (lambda till, _: till.cast("nota", 1), "till.nota", "no_method", "no handler takes it"),
-    "info": (lambda till, _: till.send("hello"), "till.info", "no_method", "no handler takes it"),
+    "handler": (lambda till, _: till.cast("nota", 1), "till.nota", "no_method", "no handler accepts it"),
+    "info": (lambda till, _: till.send("hello"), "till.info", "no_method", "no handler accepts it"),
     "server": (lambda _, none: none.cast("note", 1), "tull.note", "no_server", "no server 'tull'"),
 }
 

@@ -54,7 +54,7 @@ TURNS = 5
 UNNOTICED = 15.0  # seconds until a half-open connection is cut
 RECOVERY = 20.0  # seconds after a fault in which a peer may be out of reach
 EVICTED = ("too many sessions wait for their peers", "the peer ended the session")  # what each end says of it
-UNASKED = "the session that asked has ended, or its outbox is full"
+UNASKED = "the caller's session has ended, or the outbox to it is full"
 Message = tuple[str, int]
 """A stream, and a number in it."""
 

@@ -182,7 +182,7 @@ def numbers_of_sessions_are_not_checked(monkeypatch: pytest.MonkeyPatch) -> None
     """Fault: a RESUME of a new object of the peer goes on with the old one's count."""
 
     def resumed(self: Session, theirs: Resume) -> list[Outgoing]:
-        self.peer, self.peer_most = theirs.own, theirs.most
+        self.peer, self.peer_limit = theirs.own, theirs.limit
         self._resend_from(max(self.acked, min(theirs.received, self.written)))
         return []
 

@@ -484,9 +484,9 @@ def test_the_elements_of_messages() -> None:
 def test_the_numbers_of_chains_monitors_and_pushback() -> None:
     text = " ".join(PAGE.split())
     for said in (
-        f"of more than {turns._MOST_CHAIN} the newest {turns._MOST_CHAIN} are kept",
+        f"of more than {turns._MAX_CHAIN} the newest {turns._MAX_CHAIN} are kept",
         f"`reason` is of 1 to {signals._LONGEST:,} bytes",
-        f"holds {monitors._MOST:,} of this peer",
+        f"holds {monitors._MAX_MONITORS:,} of this peer",
         f"`{pushback.ROOM}`",
         f"`ttl` is {int(pushback._FOREVER * 1000):,}",
         f"Count {pushback.MESSAGE_COST} bytes for each message",

@@ -143,7 +143,7 @@ def run_channel(chunks: Iterable[bytes]) -> tuple[list[object], str, int, int]:
     """What a responder's channel makes of a stream."""
     session = Session(7, Outbox())
     assert session.put(Outgoing(b"\xc0", Lane.REQUEST))
-    channel = Channel(KEYS, initiator=False, most=MOST, health=Health(), expects_reply=lambda: False)
+    channel = Channel(KEYS, initiator=False, limit=MOST, health=Health(), expects_reply=lambda: False)
     effects: list[object] = []
     why = ""
     try:

@@ -100,7 +100,7 @@ def read_signed(data: bytes) -> object:
 def channel(data: bytes) -> object:
     """The same, seen by a channel."""
     writer, session = RecordWriter(KEYS.by_initiator), Session(7, Outbox())
-    receiver = Channel(KEYS, initiator=False, most=LIMIT, health=Health(), expects_reply=lambda: False)
+    receiver = Channel(KEYS, initiator=False, limit=LIMIT, health=Health(), expects_reply=lambda: False)
     for effect in receiver.receive(writer.seal([RESUME]) + writer.seal([data]), 0.0):
         if isinstance(effect, Resumed):
             receiver.open(session, effect.theirs)
@@ -239,6 +239,6 @@ def test_a_channel_delivers_nothing_of_records_that_another_key_signed() -> None
     rng = Random("forger")
     for _ in range(500):
         forger = RecordWriter(rng.randbytes(32))
-        receiver = Channel(KEYS, initiator=False, most=LIMIT, health=Health(), expects_reply=lambda: False)
+        receiver = Channel(KEYS, initiator=False, limit=LIMIT, health=Health(), expects_reply=lambda: False)
         with pytest.raises(InvalidChecksum):
             list(receiver.receive(forger.seal([RESUME]) + forger.seal([DATA]), 0.0))

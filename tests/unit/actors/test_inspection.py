@@ -109,4 +109,4 @@ def test_a_line_names_only_what_there_is_to_say() -> None:
         4, "lab", "Lab", depth=1, size=9, limit=10, handler="wait", since=0.5, beside=2, suspended=True, watchers=3
     )
     assert str(idle).split() == ["#3", "-", "Lab", "0/10", "idle,", "0", "handled"]
-    assert str(busy).endswith("suspended, wait for 0.50 s, 2 beside, 0 handled, 3 watch it")
+    assert str(busy).endswith("suspended, wait for 0.50 s, 2 concurrent, 0 handled, watched by 3")

@@ -77,7 +77,7 @@ def test_children_that_cannot_be_are_refused_and_named() -> None:
         ChildSpec("a", seldom)
     with pytest.raises(ConfigError, match="child 'a' is permanent"):
         ChildSpec("a", "permanent", significant=True)
-    with pytest.raises(ConfigError, match="child 'a' is significant, and auto_shutdown is 'never'"):
+    with pytest.raises(ConfigError, match="child 'a' is significant.*auto_shutdown"):
         Supervision(Policy(), [ChildSpec("a", "transient", significant=True)])
     with pytest.raises(ConfigError, match="two children have the name 'a'"):
         Supervision(Policy(), [ChildSpec("a"), ChildSpec("a")])

@@ -233,7 +233,7 @@ async def test_a_name_that_another_actor_took_meanwhile_is_a_failed_restart(capl
         with pytest.raises(NameInUse):
             await app.restart_child("w")
         assert states(app) == {"w": "stopped"}
-        assert "w could not be started: an actor named 'w' runs on alone" in caplog.text
+        assert "w could not be started: an actor named 'w' already runs on alone" in caplog.text
         await node.stop(ref)
 
 
@@ -270,7 +270,7 @@ async def test_a_child_that_swallows_its_cancellation_is_given_up(caplog: pytest
         await node.stop(ref, timeout=60)
         assert now() - begin == pytest.approx(1.0 + 4.0 + 4.0)
         assert log == ["+a", "-a shutdown", "xa", "xa", "xa"]  # the last one: nothing outlives a supervisor
-        assert "supervisor app: a does not end: it swallows its cancellation" in caplog.text
+        assert "supervisor app: a does not stop" in caplog.text
 
 
 async def test_a_child_that_was_given_up_and_ends_after_all_is_told(caplog: pytest.LogCaptureFixture) -> None:
@@ -285,7 +285,7 @@ async def test_a_child_that_was_given_up_and_ends_after_all_is_told(caplog: pyte
             assert log == ["+a", "-a shutdown", "xa", "xa"]
             process_of(app).kernel.find(child.ref.address.to).holder.kill()
             assert (await down).reason == "killed"
-        assert caplog.text.count("does not end") == 1
+        assert caplog.text.count("does not stop") == 1
 
 
 async def test_a_start_that_cannot_be_cancelled_is_given_up() -> None:
@@ -394,7 +394,7 @@ async def test_a_factory_that_fails_fails_the_start_with_its_error() -> None:
 async def test_a_factory_that_makes_no_actor_is_refused() -> None:
     wrong: Any = dict
     async with a_node() as node:
-        with pytest.raises(UsageError, match=r"the factory of child 'dict' made \{\}, which is not a GenServer"):
+        with pytest.raises(UsageError, match=r"the factory of child 'dict' returned \{\}"):
             await node.start(App(Child(wrong)))
 
 
@@ -405,7 +405,7 @@ async def test_a_factory_that_gives_the_same_object_again_is_given_a_free_one() 
         await node.start(app)
         await node.ref(Worker, "w").cast(Worker.crash)
         await until(lambda: process_of(app).kernel.counters["restarts"] == 1 and states(app) == {"w": "running"})
-        with pytest.raises(UsageError, match="runs already"):
+        with pytest.raises(UsageError, match="already running"):
             await app.start_child(Child(lambda: worker, name="v"))
 
 
@@ -439,7 +439,7 @@ async def test_what_cannot_be_a_child_is_said_where_it_is_written() -> None:
         with pytest.raises(ConfigError, match=text):
             make()
     async with a_node() as node:
-        with pytest.raises(ConfigError, match="children are given as Child"):
+        with pytest.raises(ConfigError, match="must be a Child"):
             await node.start(App(wrong))
         with pytest.raises(ConfigError, match="two children have the name 'w'"):
             await node.start(App(Child(Worker, name="w"), Child(Worker, name="w")))
@@ -470,7 +470,7 @@ async def test_children_that_are_no_list_are_told() -> None:
             return ()
 
     async with a_node() as node:
-        with pytest.raises(ConfigError, match="a list of Child, and not be async"):
+        with pytest.raises(ConfigError, match="a list of Child"):
             await node.start(Late())
 
 
@@ -729,7 +729,7 @@ async def test_a_handler_of_its_own_starts_children() -> None:
         app = App()
         ref = await node.start(app)
         assert await ref.call(App.add, "w") == str(await node.ref(Worker, "w").call(Worker.serial))
-        with pytest.raises(NameInUse, match="has a child 'w' already"):
+        with pytest.raises(NameInUse, match="already has a child 'w'"):
             await ref.call(App.add, "w")
         assert states(app) == {"w": "running"}
 
@@ -783,7 +783,7 @@ async def test_children_that_are_gone_are_forgotten() -> None:
         await app.delete_child("p")
         for _ in range(10):
             await app.stop_child(await app.start_child(Child(Worker, restart="temporary")))
-        assert app._clusterkit_active()._lives == {}
+        assert app._clusterkit_active()._runs == {}
 
 
 async def test_a_child_that_is_to_be_stopped_and_ends_as_soon_as_it_has_started(
@@ -803,7 +803,7 @@ async def test_a_child_that_is_to_be_stopped_and_ends_as_soon_as_it_has_started(
         await starting
         assert states(app) == {"b": "stopped"}
         await asyncio.sleep(60)
-        assert "does not end" not in caplog.text
+        assert "does not stop" not in caplog.text
 
 
 async def test_requests_for_children_by_their_ref() -> None:

@@ -4,7 +4,7 @@ from clusterkit.core.tally import Tally
 
 
 def test_the_same_thing_is_counted_and_the_latest_comes_first() -> None:
-    tally = Tally[str](most=10)
+    tally = Tally[str](limit=10)
     for now, (kind, size) in enumerate([("slow", 2.0), ("lost", 0.0), ("slow", 1.0)]):
         tally.add(kind, float(now), size)
     assert [(each.kind, each.count, each.at, each.size) for each in tally] == [
@@ -14,7 +14,7 @@ def test_the_same_thing_is_counted_and_the_latest_comes_first() -> None:
 
 
 def test_what_happened_longest_ago_is_forgotten_and_counted_anew() -> None:
-    tally = Tally[int](most=3)
+    tally = Tally[int](limit=3)
     for kind in (1, 2, 3, 1, 4):  # 1 happened again: 2 is the oldest
         tally.add(kind, 0.0)
     assert ([each.kind for each in tally], len(tally)) == ([4, 1, 3], 3)

@@ -165,7 +165,7 @@ async def test_a_name_above_whose_incarnation_there_is_none_cannot_be_used() -> 
         b = await floors.kernel("b")
         b.links.learn_boot("a", (1 << 64) - 1)
         a = await floors.node("a", ring=None)
-        with pytest.raises(NameConflict, match="no incarnation is greater"):
+        with pytest.raises(NameConflict, match="largest possible"):
             await a.ring.join("test", [floors.address("b")])
         assert a.ring.id == ""
         await a.ring.join("another")

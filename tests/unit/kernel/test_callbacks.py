@@ -145,5 +145,5 @@ async def test_an_async_callback_may_close_its_owner() -> None:
 
 @pytest.mark.parametrize("wrong", [None, "print", 7])
 def test_what_cannot_be_called_is_refused_at_once(wrong: Any) -> None:
-    with pytest.raises(UsageError, match="a callback is a function"):
+    with pytest.raises(UsageError, match="a callback must be"):
         Callback(CallbackTasks(), wrong, unexpected)

@@ -40,7 +40,7 @@ async def test_the_limit_of_either_node_counts(side: str, config: Config, most: 
 
 
 async def test_a_peer_that_knows_no_pieces_keeps_its_limit_and_its_link(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inbound, "_QUESTIONS", ())
+    monkeypatch.setattr(inbound, "_KERNEL_SERVICES", ())
     async with linked() as pair:
         await calls_and_casts_are_refused(pair, (1 << 20) - 128)
         inbox, _ = open_inbox(pair.b, "files")

@@ -38,9 +38,9 @@ class Held:
 class Box:
     """An inbox, with what it dropped."""
 
-    def __init__(self, limit: int = 3, *, most_bytes: int = 1_000, overflow: Overflow = "reject") -> None:
+    def __init__(self, limit: int = 3, *, max_bytes: int = 1_000, overflow: Overflow = "reject") -> None:
         self.dropped: list[str] = []
-        policy = Mailbox(limit, bytes=most_bytes, overflow=overflow)
+        policy = Mailbox(limit, bytes=max_bytes, overflow=overflow)
         self.inbox = Inbox(3, "srv", policy, lambda request, _: self.dropped.append(request.handler))
 
     def put(self, *names: str) -> list[bool]:
@@ -183,7 +183,7 @@ async def test_a_full_mailbox_rejects_and_says_how_many_wait() -> None:
 
 
 async def test_bytes_of_packed_payloads_are_bounded_too() -> None:
-    box = Box(100, most_bytes=100)
+    box = Box(100, max_bytes=100)
     assert box.inbox.put(packed("a", 60, b"y" * 39))
     assert box.inbox.size == 99
     assert box.inbox.put(packed("b", 500)), "the last one may be as large as a message can be"
@@ -203,7 +203,7 @@ async def test_what_drop_oldest_drops_is_told_and_the_newest_is_taken() -> None:
 
 
 async def test_drop_oldest_drops_as_many_as_the_bytes_need() -> None:
-    box = Box(100, most_bytes=100, overflow="drop_oldest")
+    box = Box(100, max_bytes=100, overflow="drop_oldest")
     for name in "abcde":
         assert box.inbox.put(packed(name, 30))
     assert (box.dropped, box.inbox.size) == (["a"], 120)
@@ -234,7 +234,7 @@ async def test_a_request_is_removed_when_its_caller_gives_up() -> None:
 
 
 async def test_requests_of_another_node_are_found_by_their_numbers_on_its_link() -> None:
-    box = Box(5, most_bytes=100_000)
+    box = Box(5, max_bytes=100_000)
     requests = [call_from_there(f"call {number}", number) for number in range(4)]
     for request in requests:
         assert box.inbox.put(request)
@@ -266,7 +266,7 @@ async def test_a_full_mailbox_makes_room_by_forgetting_requests_that_nobody_wait
 
 
 async def test_bytes_of_requests_that_nobody_waits_for_are_free_too() -> None:
-    box = Box(100, most_bytes=4)
+    box = Box(100, max_bytes=4)
     for number in range(4):
         assert box.inbox.put(call_from_there("expired", number, soon(-1)))
     assert box.inbox.put(packed("new", 1))
@@ -381,7 +381,7 @@ async def test_a_caller_that_is_cancelled_as_it_is_let_in_leaves_no_request() ->
 
 
 async def test_senders_wait_for_bytes_too() -> None:
-    box = Box(100, most_bytes=10, overflow="block")
+    box = Box(100, max_bytes=10, overflow="block")
     assert box.inbox.put(packed("a", 10))
     async with asyncio.TaskGroup() as group:
         group.create_task(box.inbox.put_when_room(cast_of("b"), soon(5)))

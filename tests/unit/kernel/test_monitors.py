@@ -43,9 +43,9 @@ def is_idle(pair: Pair) -> bool:
 @pytest.fixture
 def few() -> Iterator[None]:
     """Two monitors of one peer are the most."""
-    most, monitors._MOST = monitors._MOST, 2
+    most, monitors._MAX_MONITORS = monitors._MAX_MONITORS, 2
     yield
-    monitors._MOST = most
+    monitors._MAX_MONITORS = most
 
 
 # -- on one node
@@ -288,7 +288,7 @@ async def test_there_is_a_most_of_monitors_of_one_peer_on_both_sides() -> None:
     async with linked() as pair:
         open_inbox(pair.b, "srv")
         first, second = (watch(pair.a, pair.at_b("srv")) for _ in range(2))
-        with pytest.raises(UsageError, match="that is the maximum"):
+        with pytest.raises(UsageError, match="the maximum is"):
             watch(pair.a, pair.at_b("srv"))
         await asyncio.sleep(SOON)
         pair.a.monitors._peers[pair.link].ours.clear()  # as if a peer would not keep to it

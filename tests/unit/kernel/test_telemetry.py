@@ -48,7 +48,7 @@ def test_an_unknown_event_is_refused_and_the_known_ones_are_named() -> None:
 
 @pytest.mark.parametrize("wrong", ["print", None])
 def test_what_cannot_be_called_is_refused(wrong: Any) -> None:
-    with pytest.raises(UsageError, match="a callback is a function"):
+    with pytest.raises(UsageError, match="a callback must be"):
         Telemetry().attach(LINK_UP, wrong)
 
 

@@ -169,4 +169,4 @@ async def test_a_chain_names_the_last_64_turns() -> None:
 async def test_a_cycle_is_told_from_its_beginning_to_the_server_that_it_comes_back_to() -> None:
     inbox = Inbox(3, "srv", Mailbox(), lambda letter, why: None)
     text = cycle_text(inbox, ("a/3:7/srv", "b/1:1/back"))
-    assert text == "srv waits for this very call: a/3:7/srv -> b/1:1/back -> srv"
+    assert text == "deadlock: srv is waiting for this call: a/3:7/srv -> b/1:1/back -> srv"

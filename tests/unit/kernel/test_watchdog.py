@@ -118,8 +118,8 @@ async def test_the_handler_that_blocks_is_logged_at_once_with_its_stack(caplog: 
 
     with watched() as it:
         await it.blames(work)
-    assert re.search(r"node a stands still for \d\d?\.\d\d s", while_blocked[-1])
-    assert "withdraw of accounts runs" in while_blocked[-1]
+    assert re.search(r"node a blocked for \d\d?\.\d\d s", while_blocked[-1])
+    assert "in accounts.withdraw" in while_blocked[-1]
     assert "time.sleep(BLOCK)" in while_blocked[-1]
     assert "Handle._run" not in while_blocked[-1]
     assert "@call(thread=True)" in while_blocked[-1]
@@ -142,7 +142,7 @@ async def test_every_stall_has_its_own_report(caplog: pytest.LogCaptureFixture) 
             await it.blames(blocks)
         assert len(it.of(ACTOR)) == 2
         assert it.dog.stalls == len([meta for _, meta in it.lags if meta["cause"] != "stopped"]) >= 2
-    assert caplog.text.count("withdraw of accounts runs") == 2
+    assert caplog.text.count("in accounts.withdraw") == 2
 
 
 async def test_a_long_turn_within_the_limit_is_not_reported() -> None:
@@ -157,7 +157,7 @@ async def test_work_that_is_no_actors_is_named_by_its_task(caplog: pytest.LogCap
         await it.blames(blocks, name="my own")
         [(_, meta)] = it.of("my own")
         assert (meta["server"], meta["handler"]) == (None, None)
-    assert "task my own runs" in caplog.text
+    assert "in task my own" in caplog.text
 
 
 async def test_a_callback_is_known_by_its_stack() -> None:
@@ -232,7 +232,7 @@ async def test_a_tick_that_the_thread_never_missed_is_judged_by_the_processor_th
         [(seconds, meta)] = it.lags
     assert (round(seconds), meta["cause"], meta["handler"], meta["stack"]) == (1, cause, None, "")
     assert it.dog.stalls == (cause == "gil")  # a process that was stopped has no blocked loop
-    assert ("the process of node a stood still for 1.0" in caplog.text) is (cause == "stopped")
+    assert ("process of node a paused for 1.0" in caplog.text) is (cause == "stopped")
 
 
 async def test_a_tick_that_comes_while_the_thread_looks_is_told_without_names() -> None:
@@ -336,7 +336,7 @@ async def test_nodes_of_one_loop_share_a_thread_and_a_warning_and_each_is_told(
             await eventually(lambda: second.of(ACTOR))
             assert first.of(ACTOR)[0][1]["handler"] == second.of(ACTOR)[0][1]["handler"] == "withdraw"
             assert (first.dog.stalls, other.dog.stalls) == (second.dog.stalls, 0)
-            assert caplog.text.count("withdraw of accounts runs") == 1
+            assert caplog.text.count("in accounts.withdraw") == 1
             first.dog.close()  # the next one goes on
             await second.blames(blocks)
             assert len(second.of(ACTOR)) == 2
@@ -405,7 +405,7 @@ async def test_what_it_says_at_the_end_is_for_information(caplog: pytest.LogCapt
     with caplog.at_level(logging.INFO, "clusterkit.watchdog"), watched() as it:
         await it.blames(blocks)
     [(seconds, _)] = it.of(ACTOR)
-    assert {each.levelname for each in caplog.records if f"runs again after {seconds:.2f} s" in each.message} == {
+    assert {each.levelname for each in caplog.records if f"running again after {seconds:.2f} s" in each.message} == {
         "INFO"
     }
 

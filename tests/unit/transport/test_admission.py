@@ -37,7 +37,7 @@ async def test_whoever_listens_in_our_place_is_told_with_the_address() -> None:
 @pytest.mark.parametrize(
     ("number", "advice"),
     [
-        (errno.EADDRINUSE, "another program there"),
+        (errno.EADDRINUSE, "another program"),
         (errno.EADDRNOTAVAIL, "this machine does not have that address"),
         (errno.EACCES, "ports below 1024"),
     ],
@@ -157,7 +157,7 @@ async def test_who_waits_for_our_dial_is_spared_for_a_second() -> None:
         await asyncio.sleep(4.5 * LATENCY)
         assert link.challenged_at is not None
         stage.world.cut("m", "a")
-        with pytest.raises(JoinError, match="dials this node at the same time"):
+        with pytest.raises(JoinError, match="at the same time"):
             await stage.caller(a, "m")
         await asyncio.sleep(1)
         await opened(stage, a, "m")

@@ -383,5 +383,5 @@ async def test_a_fault_of_the_floor_above_ends_the_session(caplog: pytest.LogCap
         caller.send(part(Kind.DATA, b"\x91\xa1x"))
         await caller.listen()
         assert caller.ended
-        assert "an internal error ends the connection" in caplog.text
+        assert "internal error" in caplog.text
         assert list(a.links) == []

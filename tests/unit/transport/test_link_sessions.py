@@ -237,13 +237,13 @@ async def test_queued_messages_over_the_peers_limit_are_reported() -> None:
     async with Stage() as stage:
         a = await stage.floor("a")
         caller, theirs, link = await opened(stage, a)
-        assert link.most_body == MOST - OVERHEAD
+        assert link.max_body == MOST - OVERHEAD
         caller.stream.abort()
         await asyncio.sleep(SOON)
         put(link, bytes(100_000), "small")
         again = await stage.caller(a)
         await again.resumed(peer=theirs.own, most=1 << 16)
-        assert link.most_body == (1 << 16) - OVERHEAD
+        assert link.max_body == (1 << 16) - OVERHEAD
         assert a.of("too large") == [([100_005],)]
         assert len(again.parts) == 2
 
@@ -253,7 +253,7 @@ async def test_a_peer_that_accepts_more_gets_no_more_than_we_do() -> None:
         a = await stage.floor("a")
         caller = await stage.caller(a)
         await caller.resumed(most=1 << 26)
-        assert a.to("x").most_body == MOST - OVERHEAD
+        assert a.to("x").max_body == MOST - OVERHEAD
 
 
 async def test_who_waits_gets_in_when_opening_made_room() -> None:

@@ -62,9 +62,9 @@ def test_a_context_that_takes_too_much_is_refused(side: str, settings: dict[str,
 
 
 def test_contexts_that_are_swapped_are_refused() -> None:
-    with pytest.raises(ConfigError, match="server context is made for the other side: give ssl.PROTOCOL_TLS_SERVER"):
+    with pytest.raises(ConfigError, match="server context is made for the other side: use ssl.PROTOCOL_TLS_SERVER"):
         TLS(context("client"), context("client"))
-    with pytest.raises(ConfigError, match="client context is made for the other side: give ssl.PROTOCOL_TLS_CLIENT"):
+    with pytest.raises(ConfigError, match="client context is made for the other side: use ssl.PROTOCOL_TLS_CLIENT"):
         TLS(context("server"), context("server"))
 
 
@@ -110,7 +110,7 @@ def test_a_key_that_others_may_touch_is_refused(files: Files, mode: int) -> None
 def test_a_key_of_another_certificate_is_refused(files: Files, tmp_path: Path) -> None:
     (tmp_path / "other").mkdir()
     other = OURS.files(tmp_path / "other", "bar")
-    with pytest.raises(ConfigError, match=f"{other.key} is not that of the certificate {files.certificate}"):
+    with pytest.raises(ConfigError, match=f"{other.key} does not match the certificate {files.certificate}"):
         TLS.from_files(files.certificate, other.key, files.authority)
 
 

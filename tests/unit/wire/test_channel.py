@@ -52,7 +52,7 @@ class End:
 
 def end(number: int, *, initiator: bool, most: int = MOST, outbox: Outbox | None = None) -> End:
     waits = [False]
-    channel = Channel(KEYS, initiator=initiator, most=most, health=Health(), expects_reply=lambda: waits[0])
+    channel = Channel(KEYS, initiator=initiator, limit=most, health=Health(), expects_reply=lambda: waits[0])
     return End(channel, Session(number, outbox or Outbox()), waits)
 
 
@@ -146,7 +146,7 @@ def test_opening_returns_what_an_earlier_session_left_in_doubt() -> None:
     one, other = pair()
     one.put("doubt")
     one.write()
-    again = Channel(KEYS, initiator=True, most=MOST, health=Health(), expects_reply=lambda: False)
+    again = Channel(KEYS, initiator=True, limit=MOST, health=Health(), expects_reply=lambda: False)
     again.start(one.session)
     [lost] = again.open(one.session, Resume(8, 0, 0, MOST))
     assert lost.body == msgpack.packb("doubt")

@@ -31,7 +31,7 @@ VALUES: dict[str, Any] = {
 @pytest.mark.parametrize("named", [b"\x80", encode({"note": "x" * 300})], ids=["short", "longer"])
 def test_a_message_arrives_as_it_would_whole(name: str, named: bytes) -> None:
     whole = encode(VALUES[name])
-    message = LargeMessage((2, "srv", "put", encode(VALUES[name], most=MOST), named))
+    message = LargeMessage((2, "srv", "put", encode(VALUES[name], limit=MOST), named))
     assert message.size == len(msgpack.packb((2, "srv", "put", whole, named)))
     assembly = Assembly(message.sizes)
     assert all(len(piece) <= 9_999 and assembly.add(bytes(piece)) for piece in message.pieces(9_999))
@@ -43,14 +43,14 @@ def test_a_message_arrives_as_it_would_whole(name: str, named: bytes) -> None:
 
 
 def test_long_bytes_are_not_copied() -> None:
-    packed = encode(({"picture": LONG},), most=MOST)
+    packed = encode(({"picture": LONG},), limit=MOST)
     assert isinstance(packed, Detached)
     assert decode(Segments(packed.segments))[0]["picture"] is LONG
 
 
 def test_the_rest_of_a_large_value_is_checked() -> None:
     with pytest.raises(UnsupportedPayload, match=r"args\[1\]: the int has 71 bits"):
-        encode((LONG, 1 << 70), most=MOST)
+        encode((LONG, 1 << 70), limit=MOST)
 
 
 def test_no_packer_keeps_the_memory_of_a_large_value() -> None:

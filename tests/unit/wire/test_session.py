@@ -303,7 +303,7 @@ def test_the_first_meeting_takes_the_peers_number_and_ignores_what_it_received()
     one = session()
     put(one, b"1")
     assert one.resumed(Resume(7, 2, 99, MOST)) == []
-    assert (one.peer, one.received, one.peer_most) == (7, 0, MOST)
+    assert (one.peer, one.received, one.peer_limit) == (7, 0, MOST)
     assert take(one) == [b"1"]
 
 

@@ -106,7 +106,7 @@ class Meeting:
     def channels(self) -> tuple[Channel, Channel]:
         """The record phase at both ends."""
         one, other = (
-            Channel(self.keys, initiator=dialled, most=MIB, health=Health(), expects_reply=lambda: False)
+            Channel(self.keys, initiator=dialled, limit=MIB, health=Health(), expects_reply=lambda: False)
             for dialled in (True, False)
         )
         return one, other
