@@ -23,6 +23,7 @@ know them may be there or not.
 from collections.abc import Callable
 from random import Random
 
+from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.frames import (
     Change,
@@ -93,13 +94,26 @@ class World:
         process.island = self.chance.randrange(self.islands)
         after = max((each.boot for each in process.files), default=0) if self.chance.random() < 0.5 else 0
         actor = self.draw(process, max(after, file.boot if file else 0))
-        process.state, process.had = RingState(actor, safeguards=self.safeguards), 0
+        self.new_state(process, actor, HybridClock())
+        process.had = 0
         process.heard = {}
         if file is not None:
             process.state.merge(file.state, self.wall(process))
             process.had = file.had
             process.brought = file.had & self.brought
         self.join(process, file)
+
+    def new_state(self, process: Process, actor: Actor, clock: HybridClock) -> None:
+        """Give a process an empty state, and record each change that this state incorporates."""
+        process.state = RingState(actor, clock=clock, safeguards=self.safeguards)
+        replica = process.state._replica
+        incorporate = replica._incorporate
+
+        def recorded(change: Change, wall: float) -> list[Change]:
+            process.incorporated.append(change)
+            return incorporate(change, wall)
+
+        process.incorporated, replica._incorporate = [], recorded
 
     def others(self, process: Process) -> list[Process]:
         """Whom it can reach: running members, as far as they know."""
@@ -132,7 +146,11 @@ class World:
         if not stale and not refused:
             return
         kept = process.state.full()
-        process.state.reset(self.draw(process, max(known.boot, process.actor.boot)) if refused else process.actor)
+        self.new_state(
+            process,
+            self.draw(process, max(known.boot, process.actor.boot)) if refused else process.actor,
+            process.state._hlc,
+        )
         process.heard = {}
         if stale or process.out:
             process.had = 0
@@ -156,7 +174,7 @@ class World:
 
     def come_back(self, process: Process) -> None:
         """A process that is out joins again: empty, under a new boot."""
-        process.state.reset(self.draw(process, process.state.known(process.name)))
+        self.new_state(process, self.draw(process, process.state.known(process.name)), process.state._hlc)
         process.had, process.out, process.heard = 0, False, {}
         self.join(process)
 
@@ -216,8 +234,9 @@ class World:
         return process.state.closed(*sender)
 
     def taken(self, process: Process) -> None:
-        for change in process.state.take_delivered():
+        for change in process.incorporated:
             process.had |= self.record.by_dot[change.dot].bit
+        process.incorporated.clear()
         for name in process.state.names:
             self.heed(process, name, process.state.claim(name))
         self.check(process)

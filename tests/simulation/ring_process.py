@@ -35,6 +35,7 @@ class Process:
     files: list[File] = field(default_factory=list)
     heard: dict[str, Claim] = field(default_factory=dict)
     checked: tuple[object, ...] = ()
+    incorporated: list[Change] = field(default_factory=list)  # changes that are not in `had` yet
 
     @property
     def actor(self) -> Actor:

@@ -84,10 +84,6 @@ class RingMap:
 
     # -- writing
 
-    def mark_changed(self, names: Iterable[str]) -> None:
-        """Count names as changed."""
-        self._changed.update(dict.fromkeys(names))
-
     def set_siblings(self, name: str, siblings: Mapping[Dot, Entry]) -> None:
         """Replace the entries of a name; entries of removed boots are dropped."""
         fence = self.fences.get(name, 0) if self._fenced else 0

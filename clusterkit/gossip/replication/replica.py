@@ -98,7 +98,6 @@ class Replica:
         self.history = ReplicaHistory()
         self.map = RingMap(fenced=safeguards.fences)
         self.parking = Parking()
-        self._delivered: list[Change] = []
         self.skew = 0.0
         self._hlc = hlc
         self._safe = safeguards
@@ -115,11 +114,6 @@ class Replica:
     def closed(self, name: str, boot: int) -> bool:
         """Return whether that boot was removed or superseded."""
         return boot <= self.map.fences.get(name, 0) or boot < self.known(name)
-
-    def take_delivered(self) -> list[Change]:
-        """Return and reset the changes that `deliver` has incorporated since the last call, in order."""
-        delivered, self._delivered = self._delivered, []
-        return delivered
 
     # -- one change
 
@@ -173,7 +167,6 @@ class Replica:
         self.map.set_siblings(name, siblings)
         if change.claim is not None:
             self.map.merge_claim(name, change.claim)
-        self._delivered.append(change)
         return self.parking.take_all() if risen else self.parking.take(change.dot.actor)
 
     # -- deltas and full states

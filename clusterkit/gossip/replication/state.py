@@ -46,9 +46,6 @@ class RingState:
     def __init__(self, me: Actor, *, clock: HybridClock | None = None, safeguards: Safeguards = _SAFE) -> None:
         self._hlc = HybridClock() if clock is None else clock
         self._safe = safeguards
-        self._begin(me)
-
-    def _begin(self, me: Actor) -> None:
         self.me = me
         self._replica = Replica(self._hlc, self._safe)
         self._map = self._replica.map
@@ -56,12 +53,6 @@ class RingState:
         self._reported: set[str] = set()
         self._reported_view = 0
         self._own_change: Change | None = None  # the newest change by this process about itself
-
-    def reset(self, me: Actor) -> None:
-        """Start again as another actor with an empty state: after a removal, a leave, or a superseded boot."""
-        gone = self.names
-        self._begin(me)
-        self._map.mark_changed(gone)
 
     # -- reading
 
@@ -136,10 +127,6 @@ class RingState:
     def take_changed(self) -> list[str]:
         """Return and reset the names whose entry, fence or claim changed since the last call, in order, each once."""
         return self._map.take_changed()
-
-    def take_delivered(self) -> list[Change]:
-        """Return and reset the changes of other members that `deliver` has incorporated, in order."""
-        return self._replica.take_delivered()
 
     # -- writing
 

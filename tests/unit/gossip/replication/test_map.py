@@ -87,8 +87,7 @@ def test_changes_are_listed_in_order_and_once() -> None:
     assert its.take_changed() == []
     its.merge_claim("a", ALIVE)
     its.raise_fence("c", 1)
-    its.mark_changed(["d", "a"])
-    assert its.take_changed() == ["a", "c", "d"]
+    assert its.take_changed() == ["a", "c"]
 
 
 def test_equal_maps_have_equal_digests_whatever_their_history() -> None:

@@ -1,5 +1,6 @@
 """Replicas become equal by changes in any order, by deltas, and by full states; early changes are parked."""
 
+import sys
 from dataclasses import replace
 
 import pytest
@@ -15,8 +16,18 @@ A, A2, B = Actor("a", 7), Actor("a", 9), Actor("b", 8)
 ALIVE = Claim(7, 0, Rank.ALIVE, ready=True)
 
 
-def replica(safeguards: Safeguards = SAFE) -> Replica:
-    return Replica(HybridClock(), safeguards)
+class RecordingReplica(Replica):
+    """Lists the changes that it has incorporated, in order."""
+
+    incorporated: tuple[Change, ...] = ()
+
+    def _incorporate(self, change: Change, wall: float) -> list[Change]:
+        self.incorporated += (change,)
+        return super()._incorporate(change, wall)
+
+
+def replica(safeguards: Safeguards = SAFE) -> RecordingReplica:
+    return RecordingReplica(HybridClock(), safeguards)
 
 
 def entry(boot: int = 7, time: int = 5, weight: int = 1, weighed: int = 5) -> Entry:
@@ -53,8 +64,7 @@ def test_a_change_is_taken_once() -> None:
     its = replica()
     assert its.deliver(A1, NOW) is ChangeOutcome.NEW
     assert its.deliver(A1, NOW) is ChangeOutcome.KNOWN
-    assert its.take_delivered() == [A1]
-    assert its.take_delivered() == []
+    assert list(its.incorporated) == [A1]
 
 
 def test_changes_wait_for_what_they_depend_on() -> None:
@@ -66,7 +76,7 @@ def test_changes_wait_for_what_they_depend_on() -> None:
     ]
     assert len(its.parking) == 2
     assert its.deliver(A1, NOW) is ChangeOutcome.NEW
-    assert its.take_delivered() == [B1, A1, A_2, GONE]
+    assert list(its.incorporated) == [B1, A1, A_2, GONE]
     assert len(its.parking) == 0
     assert list(its.map.names()) == ["a", "b"]
 
@@ -76,7 +86,7 @@ def test_a_long_row_of_parked_changes_is_taken_at_once() -> None:
     its, row = replica(), [change(A, n, "a", after={}) for n in range(1, PARKED + 1)]
     for each in reversed(row):
         its.deliver(each, NOW)
-    assert its.take_delivered() == row
+    assert list(its.incorporated) == row
 
 
 def test_without_the_wait_it_comes_at_once() -> None:
@@ -142,7 +152,7 @@ def test_a_floor_is_taken_from_the_retirement_alone() -> None:
     its.deliver(A_2, NOW)
     assert len(its.parking) == 1
     its.deliver(retirement({A: 2}), NOW)
-    assert its.take_delivered()[-1] == later
+    assert its.incorporated[-1] == later
 
 
 def test_a_floor_makes_ready_what_waited_for_a_retired_boot() -> None:
@@ -231,7 +241,7 @@ def test_a_merge_keeps_what_the_other_does_not_know_and_drops_what_it_replaced()
 def test_a_merge_makes_parked_changes_ready() -> None:
     its = delivered(GONE)
     its.merge(delivered(A1, A_2, B1).full(), NOW)
-    assert its.take_delivered() == [GONE]
+    assert list(its.incorporated) == [GONE]
 
 
 # -- the hybrid clock
@@ -292,3 +302,11 @@ def test_large_ones_take_the_place_of_many() -> None:
     parking.park(empty_change(A, 2), A)
     assert parking.take_all() == [empty_change(A, 2)]
     assert len(parking) == 0
+
+
+def test_a_replaced_change_is_not_kept_in_memory() -> None:
+    its, first = Replica(HybridClock(), SAFE), change(A, 1, "a")
+    references = sys.getrefcount(first)
+    its.deliver(first, NOW)
+    its.deliver(change(A, 2, "a"), NOW)
+    assert sys.getrefcount(first) == references

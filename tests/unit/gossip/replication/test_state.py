@@ -67,7 +67,6 @@ def test_what_is_taken_and_told_comes_out_again() -> None:
     assert b.take_changed() == ["b", "a"]
     last = a.insert("c", "10.0.0.3", 7022, NOW, weight=3, meta=b"\x80")
     assert b.deliver(last, NOW) is ChangeOutcome.NEW
-    assert b.take_delivered() == [last]
     entry = b.entry("c")
     assert entry is not None
     assert (entry.boot, entry.weight, entry.meta) == (1, 3, b"\x80")
@@ -204,15 +203,6 @@ def test_two_members_that_remove_each_other_both_stop() -> None:
     assert two.deliver(first, NOW) is ChangeOutcome.CLOSED
     two.merge(one.full(), NOW)
     assert one.verdict() is two.verdict() is Verdict.REMOVED
-
-
-def test_a_reset_begins_anew_and_tells_who_is_gone() -> None:
-    state = announced("a", 7)
-    state.insert("c", "10.0.0.3", 7022, NOW)
-    state.take_changed()
-    state.reset(Actor("a", 9))
-    assert (state.me, state.names, state.ring_digest) == (Actor("a", 9), [], 0)
-    assert state.take_changed() == ["a", "c"]
 
 
 def test_the_own_announcement_is_told_again_as_it_was() -> None:
