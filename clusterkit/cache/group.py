@@ -27,7 +27,8 @@ from clusterkit.cache.propagation import Messenger, Propagation
 from clusterkit.cache.requests import Requests
 from clusterkit.cache.results import CacheStats, Fetched, Found, Invalidated
 from clusterkit.cache.server import CacheServer, Parts
-from clusterkit.cache.store import CacheEntry, CacheStore, Limits, checked_key, checked_seconds
+from clusterkit.cache.store import CacheEntry, CacheStore, Limits, checked_key
+from clusterkit.core.checks import check_seconds
 from clusterkit.core.identity import NodeId, check_name
 from clusterkit.errors import (
     ConfigError,
@@ -105,7 +106,7 @@ class CacheGroup:
             raise UsageError(f"node {me.name} is closing or closed, and cannot join a cache")
         self._time = self._kernel.loop.time
         self._server = f"clusterkit.cache.{name}"
-        checked_seconds("owner_timeout", owner_timeout)
+        check_seconds("owner_timeout", owner_timeout)
         self._owns = owns
         self._addresses: dict[str, Address] = {}
         self._hits = self._hot_hits = 0
@@ -204,7 +205,7 @@ class CacheGroup:
         return self._miss(checked_key(key), self._deadline(timeout))
 
     def _deadline(self, timeout: float) -> float:
-        deadline = self._time() + checked_seconds("timeout", timeout)
+        deadline = self._time() + check_seconds("timeout", timeout)
         return deadline if AMBIENT.get() is None else inherited(deadline)[0]
 
     def _value(self, key: str, entry: CacheEntry) -> Any:

@@ -14,8 +14,9 @@ from typing import Any, NamedTuple
 from clusterkit.actors.dispatch import is_cancelled
 from clusterkit.cache.invalidations import Invalidation
 from clusterkit.cache.results import Source
-from clusterkit.cache.store import CacheEntry, CacheStore, checked_seconds, entry_of, missing
-from clusterkit.errors import ConfigError, LoadFailed, NoSuchServer, RemoteError, UnknownKey, UnsupportedPayload
+from clusterkit.cache.store import CacheEntry, CacheStore, entry_of, missing
+from clusterkit.core.checks import check_count, check_seconds
+from clusterkit.errors import LoadFailed, NoSuchServer, UnknownKey, UnsupportedPayload
 from clusterkit.runtime import Tasks, Threads, now
 
 Loader = Callable[[str], Awaitable[Any] | Any]
@@ -98,12 +99,10 @@ class Loads:
             getattr(type(loader), "__call__", None)  # noqa: B004 - a loader may be an object with __call__
         )
         self._ask_former = ask_former
-        self._timeout = checked_seconds("load_timeout", timeout)
+        self._timeout = check_seconds("load_timeout", timeout)
         self._max_value = max_value
         self._slow_after = slow_after
-        if type(limit) is not int or limit < 1:
-            raise ConfigError(f"load_limit is {limit!r}: it must be a positive whole number")
-        self._free = asyncio.Semaphore(limit)
+        self._free = asyncio.Semaphore(check_count("load_limit", limit))
         self._running: dict[str, Load] = {}
         self._threads = Threads(limit, f"cache/{group}", idle=_IDLE)
         self._tasks = Tasks(f"cache/{group}")
@@ -173,13 +172,10 @@ class Loads:
             except (KeyError, UnknownKey):
                 self.counts.unknown += 1
                 entry = missing()
-            except Exception as error:  # noqa: BLE001 - the loader is the user's code
-                return self._failed(key, error)
-            except BaseException as error:
-                if is_cancelled() or isinstance(error, KeyboardInterrupt):
+            except BaseException as error:  # even a loader's `SystemExit` must not stop the node
+                if not isinstance(error, Exception) and (is_cancelled() or isinstance(error, KeyboardInterrupt)):
                     raise
-                # A loader's `SystemExit` must not stop the node.
-                return self._failed(key, RemoteError(type(error).__name__, str(error)))
+                return self._failed(key, error)
         self._store.keep(key, entry, began, now(), max_age=max_age)
         return Loaded(entry, "load")
 
@@ -208,7 +204,7 @@ class Loads:
             raise UnsupportedPayload(f"the value has {len(entry.body)} bytes; the maximum is {self._max_value}")
         return entry
 
-    def _failed(self, key: str, error: Exception) -> Outcome:
+    def _failed(self, key: str, error: BaseException) -> Outcome:
         self.counts.errors += 1
         if (stale := self._store.find_stale(key, now())) is not None:
             self.counts.stale += 1
@@ -216,7 +212,7 @@ class Loads:
         return LoadFailure(f"{key!r} of cache {self._group!r} could not be loaded: {_text_of(error)}", error)
 
 
-def _text_of(error: Exception) -> str:
+def _text_of(error: BaseException) -> str:
     """Describe an error in text that can be sent, even if its class has a broken ``__str__``."""
     name = type(error).__name__
     try:

@@ -16,6 +16,7 @@ from typing import Any
 
 from clusterkit.cache.invalidations import ALL, KEY, Invalidation, InvalidationLog
 from clusterkit.cache.lru import Lru
+from clusterkit.core.checks import check_count, check_seconds
 from clusterkit.errors import ConfigError
 from clusterkit.wire.payload import decode, encode
 
@@ -49,12 +50,11 @@ class Limits:
     hot_rate: float = 10.0
 
     def __post_init__(self) -> None:
-        if type(self.max_bytes) is not int or self.max_bytes < 1:
-            raise ConfigError(f"max_bytes is {self.max_bytes!r}: it must be a positive whole number")
+        check_count("max_bytes", self.max_bytes)
         if self.ttl is not None:
-            checked_seconds("ttl", self.ttl)
+            check_seconds("ttl", self.ttl)
         for name in ("negative_ttl", "stale_if_error", "hot_ttl"):
-            checked_seconds(name, getattr(self, name), or_none=True)
+            check_seconds(name, getattr(self, name), allow_zero=True)
         if not (_is_number(self.hot_fraction) and 0 <= self.hot_fraction < 1):
             raise ConfigError(f"hot_fraction is {self.hot_fraction!r}: it must be at least 0 and less than 1")
         if not (_is_number(self.hot_rate) and self.hot_rate > 0):
@@ -63,18 +63,6 @@ class Limits:
 
 def _is_number(value: object) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool)
-
-
-def checked_seconds(name: str, value: float, *, or_none: bool = False) -> float:
-    """Return a duration; raise `ConfigError` unless it is finite and positive, or 0 with ``or_none``.
-
-    >>> checked_seconds("ttl", 2.5)
-    2.5
-    """
-    if not _is_number(value) or not 0 <= value < _FOREVER or not (value or or_none):
-        sign = "not negative" if or_none else "positive"
-        raise ConfigError(f"{name} is {value!r}: it must be a number of seconds, {sign}")
-    return value
 
 
 def checked_key(key: object) -> str:

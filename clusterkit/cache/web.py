@@ -18,6 +18,7 @@ from typing import Any
 from urllib.parse import quote, unquote_to_bytes
 
 from clusterkit.cache.group import CacheGroup
+from clusterkit.core.checks import check_seconds
 from clusterkit.errors import (
     CallError,
     CallTimeout,
@@ -58,8 +59,7 @@ def cache_app(*groups: CacheGroup, timeout: float = 5.0) -> Starlette:
         raise ConfigError("cache_app needs at least one CacheGroup")
     if len(by_name) < len(groups):
         raise ConfigError(f"several groups have the same name: {', '.join(group.name for group in groups)}")
-    if not 0 < timeout < inf:
-        raise ConfigError(f"timeout is {timeout!r}: it must be a positive number of seconds")
+    check_seconds("timeout", timeout)
     app = Starlette()
     app.router.redirect_slashes = False
     # Ordinary routes match the unescaped path, which would lose the escaped slashes of a key.

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
+from clusterkit.core.checks import check_seconds
 from clusterkit.core.identity import NodeId, check_name
 from clusterkit.errors import AlreadyInRing, ConfigError, JoinTimeout, NameConflict, UsageError
 from clusterkit.gossip.discovery import NodeLike, Seeds, check_seeds, parse_seed, read_environment
@@ -155,8 +156,7 @@ class JoinedRing:
                 f"ring id {ring_id!r} is too long: with a database, it may have at most {MAX_RING_WITH_DATABASE} characters"
             )
         seeds = check_seeds(seeds)
-        if not timeout > 0:
-            raise ConfigError(f"timeout is {timeout!r}: it must be a positive number of seconds")
+        check_seconds("timeout", timeout, allow_infinite=True)
         if self.id and (self.id != ring_id or self.dialer.accepted.is_set() or not self.dialer.searching):
             raise AlreadyInRing(
                 f"node {self._kernel.id.name} is in ring {self.id!r}: call `await node.ring.leave()` first"

@@ -8,9 +8,10 @@ import logging
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from clusterkit.core.checks import check_seconds
 from clusterkit.core.event_queue import LatestEvents
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import ConfigError, NameConflict, UnknownNode, UsageError
+from clusterkit.errors import NameConflict, UnknownNode, UsageError
 from clusterkit.gossip.discovery import NodeLike, Seeds, name_of, parse_node
 from clusterkit.gossip.events import Insert, Remove, SetMetadata, SetReady, SetWeight
 from clusterkit.gossip.join import LEAVE_TIMEOUT, JoinedRing
@@ -375,6 +376,5 @@ class GossipRing:
 
         If it raises, or takes longer than ``interval``, the node is not ready.
         """
-        if not interval > 0:
-            raise ConfigError(f"interval is {interval!r}: it must be a positive number of seconds")
+        check_seconds("interval", interval, allow_infinite=True)
         self._tasks.spawn(watch_health(check, interval, self.set_ready), "health")

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
+from clusterkit.core.checks import check_seconds
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.gossip.metadata import Check, Presence, watch_health
 from clusterkit.kernel.events import ActorStopped
@@ -111,8 +112,7 @@ class OwnServices:
             raise ConfigError(
                 f"health is {health!r}: it must be a function that returns whether the service is healthy"
             )
-        if not interval > 0:
-            raise ConfigError(f"interval is {interval!r}: it must be a positive number of seconds")
+        check_seconds("interval", interval, allow_infinite=True)
         own = OwnService(offer)
         try:
             if health is not None:

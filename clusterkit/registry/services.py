@@ -12,6 +12,7 @@ from itertools import count
 from typing import Any, Literal, TypeVar, get_args
 
 from clusterkit.actors.host import Host
+from clusterkit.core.checks import check_seconds
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError, NoOffer, OfferTimeout, UnknownNode
 from clusterkit.gossip.discovery import name_of
@@ -214,8 +215,7 @@ class Services:
         """
         for resource in resources:
             check_text(resource, "resource")
-        if not timeout > 0:
-            raise ConfigError(f"timeout is {timeout!r}: it must be a positive number of seconds")
+        check_seconds("timeout", timeout, allow_infinite=True)
         deadline = now() + timeout
         while True:
             self._own.check_open()

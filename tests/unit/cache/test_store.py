@@ -16,7 +16,6 @@ from clusterkit.cache.store import (
     Limits,
     ValueKind,
     checked_key,
-    checked_seconds,
     entry_of,
     missing,
 )
@@ -55,13 +54,13 @@ def held(entry: CacheEntry | None) -> Any:
 
 
 NO_NUMBERS: list[object] = [NAN, True, None, "1"]
-POSITIVE, NOT_NEGATIVE = "a number of seconds, positive", "a number of seconds, not negative"
+POSITIVE, NOT_NEGATIVE = "a positive number", "0 or a positive number"
 
 
 @pytest.mark.parametrize(
     ("name", "values", "text"),
     [
-        ("max_bytes", [0, -1, 1.5, *NO_NUMBERS], "a positive whole number"),
+        ("max_bytes", [0, -1, 1.5, *NO_NUMBERS], "a positive int"),
         ("ttl", [0, 0.0, -1, INF, NAN, True, "1"], POSITIVE),
         ("negative_ttl", [-0.1, INF, *NO_NUMBERS], NOT_NEGATIVE),
         ("stale_if_error", [-0.1, INF, *NO_NUMBERS], NOT_NEGATIVE),
@@ -79,15 +78,6 @@ def test_limits_that_cannot_be(name: str, values: list[Any], text: str) -> None:
 def test_limits_that_can_be() -> None:
     Limits(max_bytes=1, ttl=0.001, negative_ttl=0, stale_if_error=0, hot_ttl=0, hot_fraction=0, hot_rate=INF)
     Limits(ttl=None, hot_fraction=0.999, hot_rate=1)
-
-
-def test_seconds_are_positive_unless_nothing_may_stand_for_none() -> None:
-    assert checked_seconds("ttl", 1) == 1
-    assert checked_seconds("ttl", 0, or_none=True) == 0
-    with pytest.raises(ConfigError, match="ttl is 0: it must be a number of seconds, positive"):
-        checked_seconds("ttl", 0)
-    with pytest.raises(ConfigError, match="ttl is -1: it must be a number of seconds, not negative"):
-        checked_seconds("ttl", -1, or_none=True)
 
 
 def test_copies_have_a_room_of_their_own_within_the_bound() -> None:
