@@ -27,8 +27,8 @@ Batch = dict[str, Waiting]
 class Batches:
     """The requests of one node to one owner.
 
-    ``send`` asks for the keys of a batch. It returns their values in order, with None for keys to ask for alone, or None
-    if the owner gave no answer. ``done`` gets each batch with that result, and resolves its futures.
+    ``send`` asks for the keys of a batch. It returns their values in order, with None for keys to ask for alone, or
+    None if the owner gave no answer. ``done`` gets each batch with that result, and resolves its futures.
     """
 
     def __init__(

@@ -176,8 +176,8 @@ class CacheGroup:
     async def get(self, key: str, *, timeout: float = 5.0) -> Any:
         """Return the value of a key, from this node, its owner, or the source. Each caller gets its own copy.
 
-        Raises `UnknownKey` for a missing key, `LoadFailed`, `CallTimeout` after ``timeout`` seconds (the load continues), and
-        `ConfigError` unless the key is a str of 1 to 1,024 bytes.
+        Raises `UnknownKey` for a missing key, `LoadFailed`, `CallTimeout` after ``timeout`` seconds (the load
+        continues), and `ConfigError` unless the key is a str of 1 to 1,024 bytes.
         """
         entry = self._find(key) or (await self._fetch_missing(key, timeout)).entry
         return entry.body if entry.is_bytes else self._value(key, entry)

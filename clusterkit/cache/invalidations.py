@@ -3,8 +3,8 @@
 Two rules keep old values out:
 
 - A node never stores a value if its key was invalidated after the node began to fetch it (`is_stale`).
-- A node that asks another for a value sends the invalidations of the key that it knows (`about`). The other node applies
-  them before it answers.
+- A node that asks another for a value sends the invalidations of the key that it knows (`about`). The other node
+  applies them before it answers.
 
 So a node that knows an invalidation holds no older value, whichever way a value travels.
 
@@ -68,9 +68,9 @@ _NOBODY: _Makers = {}
 class InvalidationLog:
     """The invalidations that one node knows, numbered by ``seq`` in the order in which they arrived.
 
-    A fetch notes ``seq`` when it begins. ``name`` and ``boot`` identify this node, and ``new_number`` returns a new number
-    at each call. The log keeps invalidations for ``keep`` seconds and at most ``max_count`` of them. ``max_message`` is the
-    maximum size of one message, in bytes.
+    A fetch notes ``seq`` when it begins. ``name`` and ``boot`` identify this node, and ``new_number`` returns a new
+    number at each call. The log keeps invalidations for ``keep`` seconds and at most ``max_count`` of them.
+    ``max_message`` is the maximum size of one message, in bytes.
 
     >>> log = InvalidationLog("b", 8, iter(range(1, 99)).__next__)
     >>> began = log.seq

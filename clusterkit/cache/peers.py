@@ -1,10 +1,12 @@
 """The nodes of a cache group: which node owns a key, and which nodes owned it before.
 
 Each node announces its groups in its ring entry. The owner of a key is the first node in the key's preference order
-that serves the group and is up and ready. So every node computes the owners itself, and updates them when the ring changes.
+that serves the group and is up and ready. So every node computes the owners itself, and updates them when the ring
+changes.
 
-After a change, the former owner of a key may still hold its value. Former owners are computed from the rings of the last
-ten minutes. While this node is new in the group, they are the next nodes in the key's order, which owned it before.
+After a change, the former owner of a key may still hold its value. Former owners are computed from the rings of the
+last ten minutes. While this node is new in the group, they are the next nodes in the key's order, which owned it
+before.
 """
 
 from collections import deque

@@ -1,8 +1,8 @@
 """The replies between the nodes of a cache group (`clusterkit.cache.server`), and how the requester reads them.
 
-A reply is ``[code, kind, body, left, hot]``. ``code`` is one of the constants below. ``kind`` and ``body`` are the value
-(`clusterkit.cache.store.ValueKind`), ``left`` is its time to live in seconds, None for no limit, and ``hot`` is True if
-the requester should keep a copy. With FAILED, ``body`` is the error's text.
+A reply is ``[code, kind, body, left, hot]``. ``code`` is one of the constants below. ``kind`` and ``body`` are the
+value (`clusterkit.cache.store.ValueKind`), ``left`` is its time to live in seconds, None for no limit, and ``hot`` is
+True if the requester should keep a copy. With FAILED, ``body`` is the error's text.
 """
 
 from collections.abc import Callable

@@ -110,7 +110,7 @@ class Requests:
     # -- one key
 
     async def _lead(self, key: str, owner: NodeId, deadline: float) -> Outcome | None:
-        """Ask the owner, for all callers that want the key in the meantime. Return None if the owner does not answer."""
+        """Ask the owner on behalf of all callers that want the key. Return None if the owner does not answer."""
         followers: Waiting = []
         self._asking[key] = followers
         outcome: Outcome | None = None

@@ -7,7 +7,7 @@ key that its sender knows, and they are applied first.
 ::
 
     get    key, served, invalidations  ->  [code, kind, body, left, hot]      its value, loaded if necessary
-    many   key, key, ...               ->  [kind, body, left, hot, ...]       held values; kind -1: ask for this key alone
+    many   key, key, ...               ->  [kind, body, left, hot, ...]       held values; kind -1: ask for it alone
     peek   key, invalidations          ->  as for get, or ABSENT              the held value; nothing is loaded
     drop   invalidations               ->  true                               apply these
     relay  name, invalidations         ->  whether that node has them now     the sender cannot reach it

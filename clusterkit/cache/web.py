@@ -51,7 +51,8 @@ _JSON_SCALARS = (str, int, float, bool, type(None))
 def cache_app(*groups: CacheGroup, timeout: float = 5.0) -> Starlette:
     """Return an ASGI app that serves these groups; it can be mounted under any prefix.
 
-    A request waits ``timeout`` seconds for its value. The app does not close the groups; once they are closed, it answers
+    A request waits ``timeout`` seconds for its value. The app does not close the groups; once they are closed, it
+    answers
     503. Raises `ConfigError` without groups, or if two have the same name.
     """
     by_name = {group.name: group for group in groups}

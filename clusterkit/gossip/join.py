@@ -153,7 +153,7 @@ class JoinedRing:
         check_name(ring_id, "ring id")
         if self._kernel.links.me.database and len(ring_id) > MAX_RING_WITH_DATABASE:
             raise ConfigError(
-                f"ring id {ring_id!r} is too long: with a database, it may have at most {MAX_RING_WITH_DATABASE} characters"
+                f"ring id {ring_id!r} is too long: with a database, the maximum is {MAX_RING_WITH_DATABASE} characters"
             )
         seeds = check_seeds(seeds)
         check_seconds("timeout", timeout, allow_infinite=True)

@@ -1,7 +1,8 @@
 """The service registry, ``node.services``: which node of the ring offers which service.
 
 Each node announces its own services in its ring entry, and reads the services of all other nodes. There is no central
-registry, and a lookup sends no message. `clusterkit.registry.offers` has the logic; docs/registry.md has the guarantees.
+registry, and a lookup sends no message. `clusterkit.registry.offers` has the logic; docs/registry.md has the
+guarantees.
 """
 
 import asyncio
@@ -234,7 +235,8 @@ class Services:
         """Return a stream of events: ``async for event in node.services.watch("gate")``.
 
         It begins with a `ServiceOnline` for each service that is online now, and continues without a gap. If more than
-        ``limit`` events are unread, they are merged: the reader gets a `Lagged` with their number, then the differences.
+        ``limit`` events are unread, they are merged: the reader gets a `Lagged` with their number, then the
+        differences.
         """
         if resource is not None:
             check_text(resource, "resource")

@@ -1,12 +1,12 @@
 """A process that has imported clusterkit, and is forked to start Python programs.
 
-A new interpreter takes half a second of CPU time to import a node, but a fork takes a few milliseconds. `request` starts
-``python -m module``, ``python -c program`` or ``python file``. The program is a process like any other, with its own pid,
-session, streams, environment, directory and ``sys.path``.
+A new interpreter takes half a second of CPU time to import a node, but a fork takes a few milliseconds. `request`
+starts ``python -m module``, ``python -c program`` or ``python file``. The program is a process like any other, with its
+own pid, session, streams, environment, directory and ``sys.path``.
 
 It differs from a new interpreter in three ways: the modules that clusterkit needs are already loaded,
-``/proc/PID/environ`` and ``cmdline`` are the server's, and all programs share the seed of `hash`. Programs with different
-``PYTHON...`` variables get separate servers, because an interpreter reads these variables when it starts.
+``/proc/PID/environ`` and ``cmdline`` are the server's, and all programs share the seed of `hash`. Programs with
+different ``PYTHON...`` variables get separate servers, because an interpreter reads these variables when it starts.
 
 The server exits with the process that started it, and kills the programs that are still running.
 """

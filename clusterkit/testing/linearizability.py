@@ -1,14 +1,14 @@
 """Checks linearizability: whether a single copy, doing one operation at a time, could have given the same answers.
 
-Each operation takes effect at one moment between its call and its return. A history is linearizable if such moments exist
-that explain every answer. The search tries them in order of time, and remembers the sets of operations and states that
-led nowhere.
+Each operation takes effect at one moment between its call and its return. A history is linearizable if such moments
+exist that explain every answer. The search tries them in order of time, and remembers the sets of operations and states
+that led nowhere.
 
 Rules:
 
 - An operation with an unknown outcome may take effect at any time after its call, or never. A failed one has no effect.
-- Keys are independent: a history is linearizable if the history of each key is (Herlihy and Wing's locality). So a model
-  describes one key.
+- Keys are independent: a history is linearizable if the history of each key is (Herlihy and Wing's locality). So a
+  model describes one key.
 - The cost is exponential in the number of overlapping operations. Some hundred operations of ten clients per key take a
   second.
 

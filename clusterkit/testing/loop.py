@@ -237,8 +237,8 @@ def running_simulation() -> SimulationLoop:
 def simulate(main: Callable[..., Coroutine[Any, Any, T]], *args: Any, seed: int = 0, limit: float = HOUR) -> T:
     """Run ``main(*args)`` in a new simulation, and return its result.
 
-    An error gets a note with the seed. Raises `LeakError` if ``main`` leaves tasks, timers or streams behind, `Deadlock`,
-    `Livelock` and `OutOfTime`.
+    An error gets a note with the seed. Raises `LeakError` if ``main`` leaves tasks, timers or streams behind,
+    `Deadlock`, `Livelock` and `OutOfTime`.
 
     >>> async def main():
     ...     await asyncio.sleep(3599)

@@ -1,15 +1,16 @@
 """Linux network namespaces, connected by a switch, whose packets can be dropped in one direction or both.
 
-Use them for what neither a simulation nor a proxy can test: the kernel's own TCP when packets are lost. They need Linux,
-root, ``ip`` and ``iptables``::
+Use them for what neither a simulation nor a proxy can test: the kernel's own TCP when packets are lost. They need
+Linux, root, ``ip`` and ``iptables``::
 
     async with Namespaces("abc") as hosts, Processes() as processes:
         await processes.start("a", "myapp:main", hosts.address("a"), within=hosts.within("a"))
         await hosts.cut("a", "b")           # drop packets from a to b
         await hosts.heal()
 
-The switch is a namespace too, so no address, interface or rule of the machine itself changes, and nothing outside can be
-reached. Namespace names contain the pid of their owner, so the next run can remove the ones left by a killed process.
+The switch is a namespace too, so no address, interface or rule of the machine itself changes, and nothing outside can
+be reached. Namespace names contain the pid of their owner, so the next run can remove the ones left by a killed
+process.
 """
 
 import asyncio

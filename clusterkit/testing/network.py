@@ -12,8 +12,8 @@ A `World` is the whole network. Each node uses it through its own `HostNetwork`,
 Rules:
 
 - Each node has its own host, 10.0.x.y, and its name resolves to it. Loopback is one machine that all nodes share.
-- A connect is refused if nothing listens there. If no host has the address, or the path is cut, it hangs until the caller
-  gives up or the path is healed.
+- A connect is refused if nothing listens there. If no host has the address, or the path is cut, it hangs until the
+  caller gives up or the path is healed.
 - The seed decides latency, loss and fragmentation. Each path has its own random stream.
 """
 

@@ -1,7 +1,7 @@
 """The path from one node to another: how long bytes travel, and whether they arrive.
 
-TCP hides packet loss from its users as delay, because lost packets are sent again. So a lossy path is only slower, and a
-cut path delivers nothing until it is healed, then everything. Paths know nothing of connections.
+TCP hides packet loss from its users as delay, because lost packets are sent again. So a lossy path is only slower, and
+a cut path delivers nothing until it is healed, then everything. Paths know nothing of connections.
 """
 
 import random

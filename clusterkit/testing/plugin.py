@@ -4,8 +4,8 @@ Load it in the ``conftest.py`` at the root of your tests::
 
     pytest_plugins = ["clusterkit.testing.plugin"]
 
-Mark an ``async def`` test (or its class or module) with ``@pytest.mark.simulation(seed=7)``. It then runs, with its async
-fixtures, on a `SimulationLoop`. The plugin needs pytest-asyncio 1.5 or newer, in strict or auto mode.
+Mark an ``async def`` test (or its class or module) with ``@pytest.mark.simulation(seed=7)``. It then runs, with its
+async fixtures, on a `SimulationLoop`. The plugin needs pytest-asyncio 1.5 or newer, in strict or auto mode.
 
 ================  ============================================================
 ``seed=7``        the seed; the default is 0

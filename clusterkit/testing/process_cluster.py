@@ -7,8 +7,9 @@
             cluster["b"].kill()                         # kill -9
             await cluster.restart("b")
 
-``app`` names an ``async def app(node: Node)`` in an importable module. Each process awaits it before its node joins. The
-output of the processes is kept, and added to any exception raised from the block. See `clusterkit.testing.processes`.
+``app`` names an ``async def app(node: Node)`` in an importable module. Each process awaits it before its node joins.
+The output of the processes is kept, and added to any exception raised from the block. See
+`clusterkit.testing.processes`.
 
 The processes get a temporary ``CLUSTERKIT_LOCAL_DIR``, so their locks and groups belong to this cluster alone.
 """

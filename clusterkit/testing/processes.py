@@ -12,8 +12,9 @@ A child runs an async function of an importable module and reports facts, for ex
 Every wait has a timeout, and its error shows the output of the child. Each run of a child has its own log file, and the
 tails of all logs are added to any exception raised from the block. Leaving the block kills all running children.
 
-On Linux, children are forked from a process that has imported clusterkit (`clusterkit.testing.fork_server`), which takes
-a tenth of the processor time of a new interpreter. ``Processes(fork=False)`` starts a new interpreter for each child.
+On Linux, children are forked from a process that has imported clusterkit (`clusterkit.testing.fork_server`), which
+takes a tenth of the processor time of a new interpreter. ``Processes(fork=False)`` starts a new interpreter for each
+child.
 """
 
 import asyncio

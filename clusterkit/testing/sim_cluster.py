@@ -18,7 +18,8 @@ Rules:
   `SimCluster.run` runs a coroutine as the node's code.
 - A crashed node does nothing until the block exits. Then it is cleaned up, without the other nodes noticing.
 - A node also packs messages to its own actors, so payloads are the same wherever an actor runs.
-- Locks are kept in memory, whichever backend ``config`` names. Nodes on the larger side of a network split can use them.
+- Locks are kept in memory, whichever backend ``config`` names. Nodes on the larger side of a network split can use
+  them.
 """
 
 import asyncio
@@ -186,10 +187,10 @@ class SimCluster:
     # -- starting and stopping ---------------------------------------------------------
 
     async def start(self, name: str, *, seeds: Iterable[str] | None = None, skew: float = 0.0) -> Node:
-        """Start a node. If no seed answers in time, it keeps dialling. Raises `Crashed` if it crashes before it is ready.
+        """Start a node, which keeps dialling if no seed answers. Raises `Crashed` if it crashes before it is ready.
 
-        ``seeds`` are names of nodes, running or not; the default is all running ones. Its wall clock is ahead by ``skew``
-        seconds.
+        ``seeds`` are names of nodes, running or not; the default is all running ones. Its wall clock is ahead by
+        ``skew`` seconds.
         """
         if name in self._lives:
             raise UsageError(f"node {name} is running already")

@@ -1,7 +1,8 @@
 """Connections in memory, which behave as `clusterkit.transport.base` requires.
 
-A connection has two pipes, one for each direction. A pipe accepts bytes up to its window; the rest stays unsent with the
-sender. Accepted bytes arrive in order, whole or in parts, when the path allows it, and wait until the receiver reads them.
+A connection has two pipes, one for each direction. A pipe accepts bytes up to its window; the rest stays unsent with
+the sender. Accepted bytes arrive in order, whole or in parts, when the path allows it, and wait until the receiver
+reads them.
 
 Rules:
 

@@ -1,7 +1,8 @@
 """The trace of a simulation: its events in order, with their virtual times.
 
-Two runs are the same if their traces are the same, and the digest stands for the whole trace. So an event contains only what
-the seed decides: names, counts and times, but never an ``id()``, a ``hash()`` or the default ``repr`` of an object.
+Two runs are the same if their traces are the same, and the digest stands for the whole trace. So an event contains only
+what the seed decides: names, counts and times, but never an ``id()``, a ``hash()`` or the default ``repr`` of an
+object.
 """
 
 import hashlib

@@ -75,7 +75,7 @@ def _doubled(reads: Iterable[Operation]) -> list[str]:
 
 
 def check_counter(history: History) -> list[str]:
-    """Check that final reads are the sum of all acknowledged and some unknown additions, and other reads are possible."""
+    """Check that final reads sum all acknowledged and some unknown additions, and that other reads are possible."""
     adds = [operation for operation in history.named("add") if not operation.failed]
     final = [operation for operation in history.named("final_read") if operation.ok]
     sums = _possible_sums(adds)

@@ -28,8 +28,8 @@ def lifespan(
     """Return a lifespan that opens a `Node`: ``FastAPI(lifespan=clusterkit.web.lifespan("chat"))``.
 
     Takes the arguments of `Node`. The node is ``request.state.node`` and ``websocket.state.node`` in FastAPI and
-    Starlette, and ``app.state.node`` there and in Litestar. ``app_lifespan`` is a lifespan of your own, which runs while
-    the node is open.
+    Starlette, and ``app.state.node`` there and in Litestar. ``app_lifespan`` is a lifespan of your own, which runs
+    while the node is open.
     """
     signature_of(Node).bind(address, **settings)  # raises TypeError for an unknown setting here, not in the worker
 

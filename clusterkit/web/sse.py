@@ -1,9 +1,9 @@
 """Server-sent events: a topic as the ``text/event-stream`` that a browser's ``EventSource`` reads.
 
-An ``EventSource`` reconnects by itself, possibly to another worker, and sends the id of the last event that it received.
-Each id therefore describes everything that this browser has seen: the stamp of the last message from each incarnation
-of each publisher, as ``name:stamp/incarnation``. Missed messages come from the topic's history. Incarnations are
-tracked separately because a node may restart with a clock that was set back.
+An ``EventSource`` reconnects by itself, possibly to another worker, and sends the id of the last event that it
+received. Each id therefore describes everything that this browser has seen: the stamp of the last message from each
+incarnation of each publisher, as ``name:stamp/incarnation``. Missed messages come from the topic's history.
+Incarnations are tracked separately because a node may restart with a clock that was set back.
 
 Format: https://html.spec.whatwg.org/multipage/server-sent-events.html
 """
