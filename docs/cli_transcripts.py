@@ -1,8 +1,8 @@
-"""Runs command lines in a cluster of three nodes, and two prompts; replaces in what they print what differs from run to run.
+"""Run the commands of the command line page against a three-node cluster, and make their output repeatable.
 
-The nodes have an address 127.x.y.z of their own, which is printed as 127.0.0.1: so they can use the default port while other
-nodes run on this machine.
-"""  # noqa: INP001 - beside the pages
+The nodes use their own address 127.x.y.z, which is printed as 127.0.0.1. That lets them use the default port even while
+other nodes run on this machine.
+"""  # noqa: INP001 - a script next to the pages
 
 import asyncio
 import contextlib
@@ -20,7 +20,7 @@ from typing import Any, Self
 
 import click
 
-from clusterkit.cli.ask.question import NodeSession, Question, Target, ask
+from clusterkit.cli.ask.request import NodeSession, Request, Target, ask
 from clusterkit.cli.ask.tables import table
 from tests.integration.cli_runs import Run, run_in_turn
 
@@ -32,11 +32,11 @@ PORT = 7022
 REFUSED = (7025, 7999)
 """Ports of the page that no node listens on."""
 HOME = "/home/ada"
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 class Cluster:
-    """The nodes that a page starts, and what runs against them. ``programs`` are files by their names."""
+    """The nodes that a page starts. ``programs`` maps the names of the page's files to their source."""
 
     def __init__(self, folder: Path, programs: Mapping[str, str]) -> None:
         self._folder = folder
@@ -67,7 +67,7 @@ class Cluster:
         self._undo.close()
 
     def start(self, line: str) -> str:
-        """Start a node by the line that is typed for it; return what it prints until it has joined."""
+        """Start a node with a command line, and return what it prints until it has joined."""
         node = subprocess.Popen(  # noqa: S603 - the page says what is run
             [sys.executable, "-m", *self._words(line)],
             env=self.environ,
@@ -88,17 +88,17 @@ class Cluster:
         raise SystemExit(f"{line}: {''.join(said)}")
 
     def kill(self, name: str) -> None:
-        """End a node by SIGKILL."""
+        """Kill a node with SIGKILL."""
         _end(self._nodes[name])
 
     def run(self, lines: Sequence[str]) -> list[str]:
-        """Run lines on a terminal, in turn; return what each prints, and its exit code if that is not 0.
+        """Run commands in turn on a terminal. Return the output of each, with its exit code if that is not 0.
 
-        The first command of a pipeline runs into a pipe. While `monitor` runs, a weight changes again and again.
+        The first command of a pipeline writes to a pipe. While `monitor` runs, a weight is changed repeatedly.
         """
-        runs = [Run(*self._typed(line), cap=PATIENCE, beside=" monitor" in line) for line in lines]
+        runs = [Run(*self._typed(line), cap=TIMEOUT, beside=" monitor" in line) for line in lines]
         changes = [Run(["update", "bravo", str(weight)], self._asking) for weight in (2, 1) * 2]
-        all_runs = [each for run in runs for each in (run, *(changes if run.beside else ()))]
+        all_runs = [step for run in runs for step in (run, *(changes if run.beside else ()))]
         ran = dict(zip(map(id, all_runs), run_in_turn(all_runs), strict=True))
         return [self._shown(line, ran[id(run)]) for line, run in zip(lines, runs, strict=True)]
 
@@ -120,19 +120,19 @@ class Cluster:
         return self._without_here(text) + (f"(exit code {ran.code})\n" if ran.code else "")
 
     def _without_here(self, text: str) -> str:
-        """Leave out the names of this machine."""
+        """Replace this machine's addresses and paths with samples."""
         for here, shown in self._here.items():
             text = text.replace(here, shown)
         return text
 
-    def until(self, question: Question, holds: Callable[[Any], object]) -> None:
-        """Ask the first node again and again, until its answer is as it should be."""
+    def until(self, request: Request, holds: Callable[[Any], object]) -> None:
+        """Repeat a request to the first node until its result satisfies ``holds``."""
 
         async def repeated(asked: NodeSession) -> None:
-            while not holds(await question(asked)):  # noqa: ASYNC110 - a node does not tell when all agree
+            while not holds(await request(asked)):  # noqa: ASYNC110 - there is no event to wait for
                 await asyncio.sleep(0.05)
 
-        ask(Target(HOST, PORT, COOKIE.encode(), PATIENCE), repeated)
+        ask(Target(HOST, PORT, COOKIE.encode(), TIMEOUT), repeated)
 
 
 def _end(node: "subprocess.Popen[str]") -> None:
@@ -143,7 +143,7 @@ def _end(node: "subprocess.Popen[str]") -> None:
 @contextlib.contextmanager
 def _within(end: Callable[[], None]) -> Any:
     """Call ``end`` if the block takes too long."""
-    watchdog = threading.Timer(PATIENCE, end)
+    watchdog = threading.Timer(TIMEOUT, end)
     watchdog.start()
     try:
         yield
@@ -169,7 +169,7 @@ class Prompt:
         self._read_on()
 
     def type(self, line: str) -> None:
-        """Type a line, and read on until the prompt comes again."""
+        """Type a line, and read until the prompt appears again."""
         line = line.replace("127.0.0.1", HOST)
         os.write(self._terminal, f"{line}\r".encode())
         before = len(self._shown)
@@ -184,62 +184,61 @@ class Prompt:
                 self._shown += re.sub(r"\x1b\[[?0-9;]*[a-zA-Z]", "", text).replace("\r", "")
 
     def end(self) -> str:
-        """Leave it; return all that it showed before."""
+        """Exit the prompt, and return everything that it showed before."""
         os.write(self._terminal, b"exit\r")
         with contextlib.suppress(OSError):
             while os.read(self._terminal, 65536):
                 pass
         os.close(self._terminal)
-        self._process.wait(PATIENCE)
+        self._process.wait(TIMEOUT)
         return self._shown.replace(HOST, "127.0.0.1").rpartition("\n")[0] + "\n"
 
 
-# -- what differs from run to run
+# -- values that vary between runs
+
+_DURATION = r"(?:\d+(?:\.\d+)?m?s|\d+m\d\ds|\d+m)\b"
+_SAMPLES = (
+    (r'"(seconds|rtt)": [\d.e-]+', r'"\1": 0.0006'),
+    (r'"(since|uptime)": [\d.e-]+', r'"\1": 42.5'),
+    (r'"at": [\d.]+', '"at": 1893456000.0'),
+    (r"\bcli-[0-9a-f]{12}\b", "cli-3f9a2c71be04"),
+    (r"\b\d+(?:\.\d+)?( ?)ms\b", r"0.6\1ms"),
+    (r"\b(?:\d+(?:\.\d+)?s|\d+m\d\ds)\b", "42.5s"),
+    (rf"(alive +(?:[\d.]+% +)?(?:-|{_DURATION}) +){_DURATION}", r"\g<1>42.5s"),  # the column SINCE
+    (rf"down for {_DURATION}", "down for 3.1s"),
+    (rf"\b{_DURATION} ago", "4.2s ago"),
+    (rf"\bup {_DURATION}", "up 42s"),
+    (r"\b\d\d:\d\d:\d\d\b", "12:00:00"),
+    (r"(?m) +$", ""),
+)
 
 
 class Same:
-    """Replaces what differs by what does not, of the same kind."""
+    """Replaces values that vary between runs with plausible fixed ones."""
 
     def __init__(self) -> None:
         self._incarnations: dict[str, str] = {}
         self._digests: dict[str, str] = {}
-        self._ports: dict[str, str] = {}
-        self._runs: dict[str, str] = {}
 
     def __call__(self, text: str) -> str:
-        """One text; the same thing is replaced by the same thing throughout."""
-        text = re.sub(r'"cursor": \d+', '"cursor": 1', click.unstyle(text))
-        text = re.sub(r'"(seconds|rtt|since|uptime)": [\d.e-]+', r'"\1": 0.0006', text)
-        text = re.sub(r'"at": [\d.]+', '"at": 1893456000.0', text)
+        """Rewrite one output. An incarnation or digest gets the same sample wherever it appears."""
+        text = click.unstyle(text)
+        for pattern, sample in _SAMPLES:
+            text = re.sub(pattern, sample, text)
         text = re.sub(r"\b\d{17,20}\b", self._incarnation, text)
         text = re.sub(r"\b[0-9a-f]{16}\b", self._digest, text)
-        text = re.sub(r"(?:(?<=127\.0\.0\.1:)|(?<=on port ))[3-6]\d{4}\b", self._port, text)
-        text = re.sub(r"\bcli-[0-9a-f]{12}\b", "cli-0123456789ab", text)
-        text = re.sub(r"\b\d+(?:\.\d+)?( ?)ms\b", r"0.6\1ms", text)
-        text = re.sub(r"\b(?:\d+(?:\.\d+)?s|\d+m\d\ds)\b", "4.2s", text)
-        text = re.sub(r"\b\d+\.\d+ s\b", "4.2 s", text)
-        text = re.sub(r"\b(up|process|kill -9) \d[\d.]*\w*", r"\1 42", text)
-        text = re.sub(r"(?<=\brun )[0-9a-f]{6}\b", self._run, text)
-        text = re.sub(r"\b20\d\d-\d\d-\d\dT[\d:.]+", "2030-01-01T12:00:00.000", text)
-        text = re.sub(r"\b\d\d:\d\d:\d\d\b", "12:00:00", text)
-        text = re.sub(r" +$", "", text, flags=re.MULTILINE)
         return _laid_out(text)
 
     def _incarnation(self, found: "re.Match[str]") -> str:
-        return self._incarnations.setdefault(found[0], f"{900_000_000_000_000_001 + len(self._incarnations)}")
-
-    def _run(self, found: "re.Match[str]") -> str:
-        return self._runs.setdefault(found[0], f"a{len(self._runs):05}")
-
-    def _port(self, found: "re.Match[str]") -> str:
-        return self._ports.setdefault(found[0], str(40_001 + len(self._ports)))
+        sample = 917_208_443_150_726_519 + 1_830_571_947 * len(self._incarnations)
+        return self._incarnations.setdefault(found[0], str(sample))
 
     def _digest(self, found: "re.Match[str]") -> str:
-        return self._digests.setdefault(found[0], f"{0x5EED_0000_0000_0001 + len(self._digests):016x}")
+        return self._digests.setdefault(found[0], f"{0x7C41_E09B_52D8_A36F + len(self._digests):016x}")
 
 
 def _laid_out(text: str) -> str:
-    """Lay out each table anew: its columns are as wide as what stands in them now."""
+    """Realign each table, because the samples may differ in width from the values that they replaced."""
     blocks = re.split(r"\n(?=\n)|(?<=\n)\n", text)
     return "\n".join(_block(block) for block in blocks)
 

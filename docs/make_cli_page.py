@@ -1,11 +1,11 @@
-"""Refreshes docs/command-line.md: runs every command that it shows, and writes its table of all commands.
+"""Regenerate docs/command-line.md: rerun every command that it shows, and rewrite its table of commands.
 
     python -m docs.make_cli_page        # on Linux
 
-Texts are edited in the page itself. In a ``console`` block what follows a typed line is replaced by what it prints now. A
-block with the comment ``after a crash`` before it is run last. Incarnations, digests, times, ports and names of clients
-are replaced too, so that a page made again differs only where a command does.
-"""  # noqa: INP001 - a script beside the pages
+Edit the prose in the page itself. In a ``console`` block, the lines after each command are replaced with its current
+output. A block preceded by the comment ``after a crash`` is run last. Values that vary between runs are replaced with
+fixed samples, so the page changes only when a command's output does.
+"""  # noqa: INP001 - a script next to the pages
 
 import inspect
 import re
@@ -33,19 +33,19 @@ AFTER_A_CRASH = "<!-- after a crash -->\n```console\n"
 
 
 def commands() -> Iterator[tuple[str, str, click.Command]]:
-    """List all commands, those of groups too, each with its section and its name."""
+    """List all commands, including subcommands, each with its section and its name."""
     for name, line in TABLE.items():
         command = load(name)
         below = command.commands if isinstance(command, click.Group) else None
         yield from (
             [(line.section, name, command)]
             if below is None
-            else [(line.section, f"{name} {each}", below[each]) for each in below]
+            else [(line.section, f"{name} {sub}", below[sub]) for sub in below]
         )
 
 
 def reference() -> str:
-    """Write the table of commands: how each is typed, what it does, its options."""
+    """Build the table of commands, with the usage, description and options of each."""
     rows, under = ["", "| command | what it does | options |", "|---|---|---|"], ""
     for section, name, command in commands():
         rows += [f"| **{section}** | | |"] if section != under else []
@@ -57,11 +57,11 @@ def reference() -> str:
 def _row(name: str, command: click.Command) -> str:
     context = click.Context(command)
     typed = " ".join(
-        [name, *(each.make_metavar(context) for each in command.params if isinstance(each, click.Argument))]
+        [name, *(param.make_metavar(context) for param in command.params if isinstance(param, click.Argument))]
     )
     does = " ".join(inspect.cleandoc(command.help or "").split("\n\n")[0].split())
-    options = [each for each in command.params if isinstance(each, click.Option) and not each.hidden]
-    listed = ", ".join(f"`{_cell(_option(each, context))}`" for each in options)
+    options = [param for param in command.params if isinstance(param, click.Option) and not param.hidden]
+    listed = ", ".join(f"`{_cell(_option(param, context))}`" for param in options)
     return f"| `{_cell(typed)}` | {_cell(does)} | {listed} |".replace("|  |", "| |")
 
 
@@ -84,7 +84,7 @@ def programs(page: str) -> dict[str, str]:
 
 @dataclass(frozen=True)
 class Block:
-    """A console block, and the lines that are typed in it."""
+    """A console block and the commands in it."""
 
     place: slice
     lines: list[str]
@@ -92,7 +92,7 @@ class Block:
 
     @property
     def is_node(self) -> bool:
-        """Whether it shows a node that starts, and goes on."""
+        """Whether it starts a node that keeps running."""
         return re.match(r"clusterkit (start|cache serve) ", self.lines[0]) is not None
 
     @property
@@ -102,7 +102,7 @@ class Block:
 
 
 def blocks_of(page: str) -> list[Block]:
-    """Find the console blocks; typed is what stands after ``$``, or at the prompt of clusterkit."""
+    """Find the console blocks. A command is whatever follows ``$`` or clusterkit's own prompt."""
     return [
         Block(
             slice(*found.span()),
@@ -114,16 +114,16 @@ def blocks_of(page: str) -> list[Block]:
 
 
 def refreshed(page: str, folder: Path) -> str:
-    """Run what a page shows; return the page with today's output."""
+    """Run the commands of a page, and return the page with their current output."""
     blocks, same = blocks_of(page), Same()
     with Cluster(folder, programs(page)) as cluster:
-        texts = [(each, f"$ {each.lines[0]}\n{cluster.start(each.lines[0])}") for each in blocks if each.is_node]
-        cluster.until(ask_check, lambda told: told["agree"])
-        texts += _run(cluster, [each for each in blocks if not (each.is_node or each.is_prompt or each.is_late)])
+        texts = [(block, f"$ {block.lines[0]}\n{cluster.start(block.lines[0])}") for block in blocks if block.is_node]
+        cluster.until(ask_check, lambda reply: reply["agree"])
+        texts += _run(cluster, [block for block in blocks if not (block.is_node or block.is_prompt or block.is_late)])
         _crash(cluster)
-        texts += _run(cluster, [each for each in blocks if each.is_late])
-        texts += _prompts(cluster, [each for each in blocks if each.is_prompt])
-    for block, text in sorted(texts, key=lambda each: each[0].place.start, reverse=True):
+        texts += _run(cluster, [block for block in blocks if block.is_late])
+        texts += _prompts(cluster, [block for block in blocks if block.is_prompt])
+    for block, text in sorted(texts, key=lambda pair: pair[0].place.start, reverse=True):
         page = page[: block.place.start] + same(text).rstrip() + "\n" + page[block.place.stop :]
     return page
 
@@ -140,15 +140,15 @@ def _crash(cluster: Cluster) -> None:
     cluster.until(lambda asked: ask_status(asked, 60.0), _is_known)
 
 
-def _is_known(told: Mapping[str, Any]) -> bool:
-    problems = {each["what"] for row in told["rows"] for each in row["problems"]}
-    return any(each.startswith("greeter") for each in problems) and any(
-        each.startswith("down for") for each in problems
+def _is_known(reply: Mapping[str, Any]) -> bool:
+    problems = {problem["what"] for row in reply["rows"] for problem in row["problems"]}
+    return any(problem.startswith("greeter") for problem in problems) and any(
+        problem.startswith("down for") for problem in problems
     )
 
 
 def _prompts(cluster: Cluster, blocks: Sequence[Block]) -> list[tuple[Block, str]]:
-    """Type into one prompt after the other; all stay open until the last has ended."""
+    """Type into each prompt in turn. All of them stay open until the last one has finished."""
     prompts = [Prompt(cluster.environ) for _ in blocks]
     for block, prompt in zip(blocks, prompts, strict=True):
         for line in block.lines[1:]:
@@ -157,7 +157,7 @@ def _prompts(cluster: Cluster, blocks: Sequence[Block]) -> list[tuple[Block, str
 
 
 def made_again(page: str) -> str:
-    """Return the page with today's output and today's commands."""
+    """Return the page with up-to-date output and an up-to-date table of commands."""
     with tempfile.TemporaryDirectory() as folder:
         page = refreshed(page, Path(folder))
     return REFERENCE.sub(lambda _: reference(), page)

@@ -1,7 +1,4 @@
-"""The root command; `run` turns every outcome into an exit code.
-
-Rules: no traceback without ``--debug``; a command loads only the modules that it needs.
-"""
+"""The root command. `run` turns every outcome into an exit code, and prints a traceback only with ``--debug``."""
 
 import logging
 import os
@@ -24,14 +21,14 @@ __all__ = ["Settings", "cli", "run", "run_line"]
 
 
 def run(arguments: Sequence[str]) -> tuple[int, bool]:
-    """Run one command; return its exit code, and whether the process must end at once."""
+    """Run one command. Return its exit code, and whether the process must exit without waiting for its threads."""
     return _run(arguments, Settings())
 
 
 def run_line(argv: Sequence[str], settings: Settings) -> int:
-    """Run one line of the prompt, with the settings of the session as defaults; return the exit code.
+    """Run one line of the prompt with the session's settings as defaults, and return the exit code.
 
-    It prints as a command does, and may run in any thread. An empty line does nothing.
+    It prints what the command would print, and may run in any thread. An empty line does nothing.
     """
     given = replace(settings, origins=dict(settings.origins), in_session=True, speaks_json=False)
     return _run(argv, given)[0] if argv else ExitCode.OK
@@ -47,8 +44,8 @@ def _run(arguments: Sequence[str], settings: Settings) -> tuple[int, bool]:
     except click.exceptions.NoArgsIsHelpError as no_command:
         no_command.show()
         return ExitCode.USAGE, False
-    except click.ClickException as mistake:
-        _report(Failure(ExitCode.USAGE, "usage", mistake.format_message(), _help_of(mistake)), settings)
+    except click.ClickException as error:
+        _report(Failure(ExitCode.USAGE, "usage", error.format_message(), _help_of(error)), settings)
         return ExitCode.USAGE, False
     except (KeyboardInterrupt, click.Abort):
         return ExitCode.INTERRUPTED, False
@@ -84,12 +81,12 @@ def _report(failure: Failure, settings: Settings) -> None:
 
 
 def _drop_stdout() -> None:
-    """Discard further output: the reader of the pipe has ended, as `| head` does."""
+    """Discard further output because the reader of the pipe has exited, as `| head` does."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def _help_of(mistake: click.ClickException) -> str:
-    context = getattr(mistake, "ctx", None)
+def _help_of(error: click.ClickException) -> str:
+    context = getattr(error, "ctx", None)
     path = context.command_path if context else ""
     return f"`{f'{path} ' if path else ''}--help` shows the usage"
 
@@ -98,10 +95,10 @@ def _help_of(mistake: click.ClickException) -> str:
 
 
 def _version(context: click.Context, _: click.Parameter, requested: bool) -> None:
-    """Print the version, and end."""
+    """Print the version and exit."""
     if not requested or context.resilient_parsing:
         return
-    from importlib.metadata import PackageNotFoundError, version  # noqa: PLC0415 - so that a command costs only what it needs
+    from importlib.metadata import PackageNotFoundError, version
 
     try:
         click.echo(f"clusterkit {version('clusterkit')}")
@@ -131,7 +128,7 @@ _EXIT_CODES = (
     "host",
     envvar="CLUSTERKIT_HOST",
     metavar="HOST",
-    help="Host of the node to ask.  [default: 127.0.0.1]",
+    help="Host of the node to connect to.  [default: 127.0.0.1]",
 )
 @click.option(
     "-p",
@@ -140,13 +137,13 @@ _EXIT_CODES = (
     envvar="CLUSTERKIT_PORT",
     type=click.IntRange(1, 65535),
     metavar="PORT",
-    help="Port of the node to ask.  [default: 7022]",
+    help="Port of the node to connect to.  [default: 7022]",
 )
 @click.option(
     "--group",
     envvar="CLUSTERKIT_GROUP",
     metavar="NAME",
-    help="Ask any node of this group on this machine, in place of HOST and PORT.",
+    help="Connect to any node of this group on this machine, instead of HOST and PORT.",
 )
 @click.option(
     "-c",
@@ -155,12 +152,12 @@ _EXIT_CODES = (
     metavar="NAME",
     help="Use the cluster saved under this name by `context add`.",
 )
-@click.option("-d", "--node", metavar="NAME", help="Ask this member, through the node at HOST and PORT.")
+@click.option("-d", "--node", metavar="NAME", help="Forward the command to this member, via the connected node.")
 @click.option(
     "--cookie-file",
     multiple=True,
     metavar="FILE",
-    help="File with the cookie.  [default: CLUSTERKIT_COOKIE or _COOKIE_FILE]",
+    help="File with the cluster's shared secret.  [default: CLUSTERKIT_COOKIE or CLUSTERKIT_COOKIE_FILE]",
 )
 @click.option("--tls-cert", envvar="CLUSTERKIT_TLS_CERT", metavar="FILE", help="Use TLS with this certificate.")
 @click.option("--tls-key", envvar="CLUSTERKIT_TLS_KEY", metavar="FILE", help="Private key of the certificate.")
@@ -187,7 +184,7 @@ _EXIT_CODES = (
     type=click.Choice(["auto", "table", "json"], case_sensitive=False),
     default="auto",
     show_default=True,
-    help="Output format; auto: a table on a terminal, JSON in a pipe.",
+    help="Output format; auto prints a table on a terminal and JSON in a pipe.",
 )
 @click.option("--no-color", is_flag=True, help="Print without colours, as with NO_COLOR=1.")
 @click.option("--debug", is_flag=True, help="Print the log and tracebacks.")
@@ -196,9 +193,9 @@ _EXIT_CODES = (
 )
 @click.pass_context
 def cli(context: click.Context, /, **options: Any) -> int | None:
-    """Start the nodes of a cluster, query them, and change their ring.
+    """Run, inspect and manage the nodes of a cluster.
 
-    Without a command, on a terminal, it opens an interactive prompt.
+    New here? Try `clusterkit demo`. On a terminal, `clusterkit` without a command opens an interactive prompt.
     """
     settings: Settings = context.obj
     for name, value in options.items():
@@ -216,8 +213,8 @@ def cli(context: click.Context, /, **options: Any) -> int | None:
 
 
 def _origin(context: click.Context, name: str, settings: Settings) -> str:
-    """Return the option or variable that gave a value; empty for none. A session has read the environment already."""
-    option = next(each for each in context.command.params if each.name == name)
+    """Return the option or variable that set a value, or "". The prompt has already read the environment."""
+    option = next(param for param in context.command.params if param.name == name)
     source = context.get_parameter_source(name)
     if source is ParameterSource.COMMANDLINE:
         return max(option.opts, key=len)

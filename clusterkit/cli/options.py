@@ -1,6 +1,6 @@
-"""Accept the global options after a command, as in ``clusterkit members -o table``.
+"""Accept the global options after a command too, as in ``clusterkit members -o table``.
 
-A command keeps its own option where it has one of the same name: ``context add -p`` is the port of the context.
+If a command has its own option with the same name, that one wins: ``context add -p`` sets the port of the context.
 """
 
 import logging
@@ -16,12 +16,12 @@ from clusterkit.cli.ask.settings import Settings
 
 _SET_BY_KUBERNETES = re.compile("(tcp|udp|sctp)://")
 _RUN_NODES = frozenset({"start", "serve", "demo", "portal", "agent"})
-"""Commands that run something: they ask no node, and take no address of one."""
+"""Commands that run a process. They connect to no node, so the options that select one do not apply."""
 _TARGET_OPTIONS = frozenset({"instance", "host", "port", "group", "context", "node", "timeout"})
 
 
 class PortOption(click.Option):
-    """The port. Near a service named clusterkit, Kubernetes sets the same variable to ``tcp://10.0.0.1:7022``."""
+    """The port. If a service is named clusterkit, Kubernetes sets the same variable to ``tcp://10.0.0.1:7022``."""
 
     def resolve_envvar_value(self, ctx: click.Context) -> str | None:
         """Read the variable, unless Kubernetes set it."""
@@ -31,16 +31,16 @@ class PortOption(click.Option):
 
 def accept_global(command: click.Command, options: Sequence[click.Parameter]) -> None:
     """Add the global options, hidden from its help, to a command and its subcommands."""
-    if any(isinstance(each, _AfterCommand) for each in command.params):
+    if any(isinstance(param, _AfterCommand) for param in command.params):
         return
-    own = {name for each in command.params for name in each.opts}
+    own = {name for param in command.params for name in param.opts}
     useless = _TARGET_OPTIONS if command.name in _RUN_NODES else frozenset()
-    fitting = [each for each in options if isinstance(each, click.Option) and each.expose_value]
-    fitting = [each for each in fitting if each.name not in useless and _long(each) not in own]
-    command.params = [*command.params, *(_AfterCommand(each, own) for each in fitting)]
+    fitting = [option for option in options if isinstance(option, click.Option) and option.expose_value]
+    fitting = [option for option in fitting if option.name not in useless and _long(option) not in own]
+    command.params = [*command.params, *(_AfterCommand(option, own) for option in fitting)]
     if isinstance(command, click.Group):
-        for each in command.commands.values():
-            accept_global(each, options)
+        for subcommand in command.commands.values():
+            accept_global(subcommand, options)
 
 
 def apply_output_options(context: click.Context, settings: Settings) -> None:
@@ -48,7 +48,7 @@ def apply_output_options(context: click.Context, settings: Settings) -> None:
     settings.no_color = settings.no_color or bool(os.environ.get("NO_COLOR"))
     context.color = settings.color
     if settings.debug:
-        from clusterkit.logs import clean_record  # noqa: PLC0415 - so that a command costs only what it needs
+        from clusterkit.logs import clean_record
 
         handler = logging.StreamHandler()
         handler.addFilter(clean_record)  # also for the loggers of the user's app
@@ -60,7 +60,7 @@ def _long(option: click.Parameter) -> str:
 
 
 class _AfterCommand(click.Option):
-    """A global option after the command; ``taken`` are the names of the command's own options."""
+    """A global option given after the command. ``taken`` holds the names of the command's own options."""
 
     def __init__(self, option: click.Option, taken: set[str]) -> None:
         self.field = str(option.name)

@@ -26,18 +26,18 @@ _MEANINGS: dict[str, str] = {
     "about": "version",
 }
 _WORDS = {word: commands.split() for words, commands in _MEANINGS.items() for word in words.split()}
-_MOST = 2
+_MAX_SUGGESTIONS = 2
 
 
 class SuggestingGroup(click.Group):
-    """A group that suggests commands for an unknown name: by meaning, else by spelling."""
+    """A group that suggests commands for an unknown name, first by meaning and then by spelling."""
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find the command; raises `click.UsageError` with suggestions."""
         name = args[0]
-        meant = [each for each in _WORDS.get(name.lower(), ()) if each in self.commands][:_MOST]
+        meant = [command for command in _WORDS.get(name.lower(), ()) if command in self.commands][:_MAX_SUGGESTIONS]
         if name not in self.commands and meant and not ctx.resilient_parsing:
             ctx.fail(f"No such command {name!r}. Did you mean {' or '.join(map(repr, meant))}?")
         return super().resolve_command(ctx, args)

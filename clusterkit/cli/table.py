@@ -1,7 +1,7 @@
-"""The table of commands: name, section, module and line of help. A module is loaded when its command runs.
+"""The table of commands, with the section, module and help line of each.
 
-Rules: listing and completing commands, and rejecting an unknown one, load none of them; the error
-for a module that cannot be loaded names what is missing.
+A command's module is imported only when it runs, not to list or complete commands or to reject an unknown one. If the
+module cannot be imported, the error names the missing package.
 """
 
 from collections.abc import Mapping
@@ -19,63 +19,62 @@ _CLI, _WEB = ("click", "rich", "prompt-toolkit"), ("starlette", "uvicorn")  # pa
 
 
 class Line(NamedTuple):
-    """One command: its section of the help, ``module:object`` in this package, its line of help."""
+    """One command: its section in the help, its ``module:object`` in this package, and its help line."""
 
     section: str
     where: str
     help: str
 
 
-ASK, CHANGE, ACTORS, WATCH, RUN, SET_UP = (
-    "Query the ring",
-    "Change the ring",
-    "Actors, services, caches and stores",
-    "Watch",
+RUN, WATCH, ACTORS, SET_UP, RING = (
     "Run nodes",
+    "Inspect a cluster",
+    "Work with actors and data",
     "Set up",
+    "Low-level ring commands",
 )
 
 TABLE: Mapping[str, Line] = {
-    "status": Line(ASK, "commands.status:status", "Show the health of the cluster on one screen."),
-    "ping": Line(ASK, "commands.ring:ping", "Check that a node answers."),
-    "members": Line(ASK, "commands.ring:members", "List the members: address, state, round trip, key share."),
-    "nodes": Line(ASK, "commands.ring:nodes", "List the name and address of each member."),
-    "get": Line(ASK, "commands.ring:get", "Show the name and address of one member."),
-    "has": Line(ASK, "commands.ring:has", "Check whether a node is in the ring; exit code 1 if not."),
-    "weight": Line(ASK, "commands.ring:weight", "Show the weight of one member."),
-    "weights": Line(ASK, "commands.ring:weights", "List the weight of each member."),
-    "inspect": Line(ASK, "commands.ring:inspect", "Show the hash ring: digest, tokens, key shares."),
-    "check": Line(ASK, "commands.check:check", "Check that all members agree on the ring."),
-    "ring": Line(ASK, "commands.check:ring", "Find the owners of a key, and compare shares and views."),
-    "join": Line(CHANGE, "commands.change:join", "Make the node join a ring."),
-    "meet": Line(CHANGE, "commands.change:meet", "Merge the node's ring with the ring of another node."),
-    "leave": Line(CHANGE, "commands.change:leave", "Make the node leave its ring."),
-    "insert": Line(CHANGE, "commands.change:insert", "Add a node to the ring."),
-    "minsert": Line(CHANGE, "commands.change:minsert", "Add several nodes to the ring."),
-    "update": Line(CHANGE, "commands.change:update", "Change the weight of a member."),
-    "remove": Line(CHANGE, "commands.change:remove", "Remove a member from the ring."),
-    "mremove": Line(CHANGE, "commands.change:mremove", "Remove several members from the ring."),
-    "actors": Line(ACTORS, "commands.actors:actors", "List the actors of a node, and what each is doing."),
-    "call": Line(ACTORS, "commands.actors:call", "Call an actor, and print its reply."),
-    "cast": Line(ACTORS, "commands.actors:cast", "Send a message to an actor, without a reply."),
+    "demo": Line(RUN, "commands.start:demo", "Watch a small cluster keep its data through crashes."),
+    "start": Line(RUN, "commands.start:start", "Run a node until Ctrl-C."),
+    "portal": Line(RUN, "commands.portal:portal", "Serve keys and values to programs in any language."),
+    "agent": Line(RUN, "commands.agent:agent", "Run the workers that the scheduler assigns to this host."),
+    "shell": Line(RUN, "prompt.prompt:shell", "Open an interactive prompt for these commands."),
+    "status": Line(WATCH, "commands.status:status", "Show the health of the cluster on one screen."),
+    "ping": Line(WATCH, "commands.ring:ping", "Check that a node responds."),
+    "members": Line(WATCH, "commands.ring:members", "List the members with their addresses and states."),
+    "check": Line(WATCH, "commands.check:check", "Check that all members agree on the ring."),
+    "ring": Line(WATCH, "commands.check:ring", "Find the owners of a key, and compare shares and views."),
+    "monitor": Line(WATCH, "commands.monitor:monitor", "Print the cluster's events as they happen."),
+    "top": Line(WATCH, "top.view:top", "Show a live view of members, links, actors and events."),
+    "actors": Line(ACTORS, "commands.actors:actors", "List a node's actors and what each is doing."),
+    "call": Line(ACTORS, "commands.actors:call", "Call an actor and print its reply."),
+    "cast": Line(ACTORS, "commands.actors:cast", "Send a message to an actor without waiting for a reply."),
     "services": Line(ACTORS, "commands.actors:services", "List the services that each member offers and requires."),
     "topics": Line(ACTORS, "commands.topics:topics", "List the topics and their subscribers."),
     "cache": Line(ACTORS, "commands.cache:cache", "Serve, query and invalidate distributed caches."),
-    "store": Line(ACTORS, "commands.store:store", "Read, write and watch the stores of the ring."),
-    "locks": Line(ACTORS, "commands.locks:locks", "List the locks of the ring, and free one."),
-    "monitor": Line(WATCH, "commands.monitor:monitor", "Print the events of the ring as they happen."),
-    "top": Line(WATCH, "top.view:top", "Show members, links, actors and events live."),
-    "start": Line(RUN, "commands.start:start", "Run a node until Ctrl-C."),
-    "portal": Line(RUN, "commands.portal:portal", "Serve keys and values to programs in any language."),
-    "agent": Line(RUN, "commands.agent:agent", "Run the workers that are for this host."),
-    "demo": Line(RUN, "commands.start:demo", "Run a small cluster, kill a node, and watch it recover."),
-    "shell": Line(RUN, "prompt.prompt:shell", "Open an interactive prompt for these commands."),
-    "keygen": Line(SET_UP, "commands.local:keygen", "Generate a cookie."),
-    "config": Line(SET_UP, "commands.local:config", "Show each setting, and where its value comes from."),
-    "context": Line(SET_UP, "commands.local:context", "Save the addresses of clusters under names."),
+    "store": Line(ACTORS, "commands.store:store", "Read, write, watch and back up the stores."),
+    "locks": Line(ACTORS, "commands.locks:locks", "List the locks, or release one by force."),
+    "keygen": Line(SET_UP, "commands.local:keygen", "Generate a cookie, the shared secret of a cluster."),
+    "config": Line(SET_UP, "commands.local:config", "Show each setting and where its value comes from."),
+    "context": Line(SET_UP, "commands.local:context", "Save a cluster's connection settings under a name."),
     "doctor": Line(SET_UP, "commands.local:doctor", "Check the installation, the settings and the node."),
     "completion": Line(SET_UP, "commands.local:completion", "Print the completion script for a shell."),
     "version": Line(SET_UP, "commands.local:version", "Show the versions of clusterkit, its protocol and Python."),
+    "nodes": Line(RING, "commands.ring:nodes", "List the name and address of each member."),
+    "get": Line(RING, "commands.ring:get", "Show the name and address of one member."),
+    "has": Line(RING, "commands.ring:has", "Check whether a node is in the ring (exit code 1 if not)."),
+    "weight": Line(RING, "commands.ring:weight", "Show the weight of one member."),
+    "weights": Line(RING, "commands.ring:weights", "List the weight of each member."),
+    "inspect": Line(RING, "commands.ring:inspect", "Show the hash ring's digest, tokens and key shares."),
+    "join": Line(RING, "commands.change:join", "Make the node join a ring."),
+    "meet": Line(RING, "commands.change:meet", "Merge the node's ring with the ring of another node."),
+    "leave": Line(RING, "commands.change:leave", "Make the node leave its ring."),
+    "insert": Line(RING, "commands.change:insert", "Add a node to the ring."),
+    "minsert": Line(RING, "commands.change:minsert", "Add several nodes to the ring."),
+    "update": Line(RING, "commands.change:update", "Change the weight of a member."),
+    "remove": Line(RING, "commands.change:remove", "Remove a member from the ring."),
+    "mremove": Line(RING, "commands.change:mremove", "Remove several members from the ring."),
 }
 
 
@@ -110,7 +109,7 @@ class LazyGroup(SuggestingGroup):
         return list(TABLE)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Load a command; while a shell completes, one that cannot be loaded is treated as unknown."""
+        """Load a command. During shell completion, a command that cannot be loaded counts as unknown."""
         if cmd_name not in TABLE:
             return None
         try:
@@ -132,7 +131,7 @@ class LazyGroup(SuggestingGroup):
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[Any]:
         """Complete commands from the table, and options as click does."""
-        from click.shell_completion import CompletionItem  # noqa: PLC0415 - so that a command costs only what it needs
+        from click.shell_completion import CompletionItem
 
         found = [CompletionItem(name, help=line.help) for name, line in TABLE.items() if name.startswith(incomplete)]
         return [*found, *click.Command.shell_complete(self, ctx, incomplete)]

@@ -193,8 +193,11 @@ def test_mistakes_are_explained(tmp_path: Path) -> None:
         ("[nap]\ncommand = sleep", "is not TOML: Invalid value (at line 2, column 11)"),
         ('[nap]\ncomand = "sleep"', "task 'nap' has an unknown key 'comand': did you mean command?"),
         ('[nap]\ncommand = "sleep"\ndirectory = "gone"', "there is no directory"),
-        ('[nap]\ncommand = ["nosuchprogram", "5"]', "task 'nap': command: there is no program 'nosuchprogram'"),
-        ('[nap]\ncommand = "./tasks.toml"', "there is no program './tasks.toml' that can be run"),
+        (
+            '[nap]\ncommand = ["nosuchprogram", "5"]',
+            "task 'nap': command: there is no executable program 'nosuchprogram'",
+        ),
+        ('[nap]\ncommand = "./tasks.toml"', "there is no executable program './tasks.toml'"),
         (None, "cannot read the tasks in"),
     ):
         if text is None:

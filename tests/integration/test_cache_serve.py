@@ -70,7 +70,7 @@ class Serving:
         code = self.process.wait(PATIENCE)
         text = self.log.read_text()
         assert code == 0, text
-        assert re.search("^(left|ended) after ", text, re.MULTILINE), text
+        assert re.search("^(left|exiting) after ", text, re.MULTILINE), text
         assert took < AT_ONCE, text
         return text
 

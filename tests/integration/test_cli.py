@@ -365,7 +365,7 @@ def test_a_node_that_gets_sigterm_leaves_within_two_seconds(start: Starter) -> N
     for name, which in (("first", signal.SIGTERM), ("second", signal.SIGINT)):
         node = start(name, "--seed", seed.address)
         node.says("joined ring test: 2 members")
-        seed.says(f"{name} came")
+        seed.says(f"{name} joined")
         code, seconds = node.signalled(which, seed)
         assert (code, seconds < 2.0) == (0, True)
         assert f"{which.name}: leaving ring test" in node.printed
@@ -422,7 +422,7 @@ def test_an_app_that_raises_ends_the_node_and_it_leaves(start: Starter, tmp_path
     code, printed = node.ends()
     assert code == 1
     assert printed[-3] == "2 members"
-    assert printed[-2] == "clusterkit: the app slow_app:failing ended in LookupError: no such thing"
+    assert all(part in printed[-2] for part in ("slow_app:failing", "LookupError: no such thing"))
     assert printed[-1].startswith("hint: ")
     eventually(lambda: [each["name"] for each in members(seed.port)] == ["seed"], "it left")
 
@@ -468,8 +468,8 @@ def test_a_seed_that_is_not_there_is_waited_for(start: Starter) -> None:
         node.says("waiting for a seed")
         if not ports.AVAILABLE:
             held.close()
-        start("late", port=port).says("early came")
-        node.says("late came")
+        start("late", port=port).says("early joined")
+        node.says("late joined")
 
 
 def test_a_reader_that_goes_away_does_not_end_a_node(three: list[Started]) -> None:

@@ -23,7 +23,7 @@ from unittest.mock import patch
 import pytest
 
 from clusterkit.cli.ask.failure import Failure
-from clusterkit.cli.ask.question import NodeSession, Target, ask
+from clusterkit.cli.ask.request import NodeSession, Target, ask
 from clusterkit.cli.main import run
 from tests.integration.test_cli import COMMAND, COOKIE, PATIENCE, START_UP, Started, environment, eventually
 from tests.support import forked
@@ -180,12 +180,12 @@ def test_nodes_get_has(nodes: Nodes) -> None:
 def test_a_name_that_is_not_known_has_a_hint_with_those_that_are(nodes: Nodes) -> None:
     for command in (("get",), ("weight",), ("remove",), ("mremove",), ("update",), ("ring", "diff")):
         code, word, message, hint = asked(nodes[0], *command, "brava").error
-        assert (code, word, message) == (1, "not-found", "no member is named 'brava', as alpha sees it")
+        assert (code, word, message) == (1, "not-found", "no member is named 'brava', according to alpha")
         assert hint == "did you mean 'bravo'? 3 members are known: alpha, bravo, charlie"
     done = on_terminal(nodes[0], "get", "nosuch")
     assert done.code == 1
     assert done.lines == [
-        "clusterkit: no member is named 'nosuch', as alpha sees it",
+        "clusterkit: no member is named 'nosuch', according to alpha",
         "hint: 3 members are known: alpha, bravo, charlie",
     ]
 
@@ -232,7 +232,7 @@ def test_the_ring_group(nodes: Nodes) -> None:
     assert on_terminal(a, "ring", "balance").lines[-1] == f"the highest load is {balance['worst']:.2f}x the ideal"
     done = asked(a, "ring", "diff", "charlie")
     assert done.data == {"here": "alpha", "there": "charlie", "same": True, "differences": []}
-    assert on_terminal(a, "ring", "diff", "charlie").lines == ["alpha and charlie see the same"]
+    assert on_terminal(a, "ring", "diff", "charlie").lines == ["alpha and charlie have the same view"]
 
 
 def test_another_member_is_asked_through_the_one_that_is_addressed(nodes: Nodes) -> None:
@@ -242,9 +242,9 @@ def test_another_member_is_asked_through_the_one_that_is_addressed(nodes: Nodes)
     assert "as bravo sees it" in on_terminal(a, "-d", "bravo", "members").out
     assert asked(a, "-d", "bravo", "check").data["agree"] is True
     assert asked(a, "-d", "bravo", "call", "charlie", "clerk", "name").data == "charlie"
-    assert asked(a, "-d", "bravo", "get", "nosuch").error[2] == "no member is named 'nosuch', as bravo sees it"
+    assert asked(a, "-d", "bravo", "get", "nosuch").error[2] == "no member is named 'nosuch', according to bravo"
     code, word, message, hint = asked(a, "-d", "nosuch", "ping").error
-    assert (code, word, message) == (1, "not-found", "no member is named 'nosuch', as alpha sees it")
+    assert (code, word, message) == (1, "not-found", "no member is named 'nosuch', according to alpha")
     assert "alpha, bravo, charlie" in hint
     assert asked(a, "-d", "no/name", "ping").error[:2] == (2, "usage")
 
@@ -257,7 +257,7 @@ def test_actors(nodes: Nodes) -> None:
     assert (told["clerk"]["kind"], told["clerk"]["limit"]) == ("Clerk", 1000)
     assert told["clusterkit.command"]["handler"] == "actors"
     lines = on_terminal(nodes[0], "-d", "bravo", "actors").lines
-    assert lines[0].split() == ["#", "NAME", "CLASS", "WAITING", "DOES", "FOR", "HANDLED", "AGE"]
+    assert lines[0].split() == ["#", "NAME", "CLASS", "WAITING", "DOING", "FOR", "HANDLED", "AGE"]
     assert any(line.split()[1:3] == ["clerk", "Clerk"] for line in lines)
 
 
@@ -277,7 +277,7 @@ def test_call(nodes: Nodes) -> None:
         ("bravo clerk fail 1", 1, "refused", "clerk on bravo: LookupError: no 1"),
         ("bravo clerk nosuch", 1, "not-found", "NoSuchMethod"),
         ("bravo nosuch name", 1, "not-found", "NoSuchServer"),
-        ("nosuch clerk name", 1, "not-found", "no member is named 'nosuch', as alpha sees it"),
+        ("nosuch clerk name", 1, "not-found", "no member is named 'nosuch', according to alpha"),
         ("bravo clerk echo {", 2, "usage", "invalid JSON"),
         ("bravo clerk echo 123456789012345678901234567890", 2, "usage", "cannot send the arguments"),
         ('bravo clerk echo "\\ud800"', 2, "usage", "cannot send the arguments"),
@@ -437,7 +437,7 @@ def test_on_a_terminal_leave_asks(other: Started) -> None:
     question = f"Take the node at {other.address} out of its ring? [y/N]"
     done = on_terminal(other, "leave", reply=(question, "n\n"))
     assert done.code == 1
-    assert done.lines[-2:] == ["clusterkit: nothing was done", "hint: --yes skips the question"]
+    assert done.lines[-2:] == ["clusterkit: nothing was done", "hint: use --yes to skip the confirmation"]
     assert asked(other, "ping").data["ring"] == "test"
     done = on_terminal(other, "leave", reply=(question, "y\n"))
     assert (done.code, done.lines[-1]) == (0, "other has left its ring")

@@ -124,5 +124,5 @@ async def test_freeing_a_lock_says_what_it_was(folder: Path) -> None:
         )
         assert (done.code, done.out.splitlines()[0]) == (0, "forgot that nightly:1 is done")
         assert unknown.code == 1
-        assert "no such lock: nobody holds 'reprot'" in unknown.err
+        assert "no such lock: 'reprot'" in unknown.err
         assert [each["name"] for each in await node.locks.list()] == ["report"]

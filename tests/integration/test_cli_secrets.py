@@ -104,7 +104,7 @@ def test_cookies_change_while_nodes_run(start: Starter, tmp_path: Path) -> None:
     for written, accepted, refused, count in (((OLD, NEW), (old, new), (), 2), ((NEW, NEW), (new,), (old,), 1)):
         cookies.write(*written)
         node.process.send_signal(signal.SIGHUP)
-        node.says(f"SIGHUP: read {count} cookie")
+        node.says(f"SIGHUP: reloaded {count} cookie")
         for env in accepted:
             assert answer(cli("-p", node.port, "ping", env=env))["name"] == "node"
         for env in refused:
@@ -126,7 +126,7 @@ def test_a_fault_in_a_cookie_file_is_logged_and_the_old_cookies_stay(start: Star
     cookies.write(NEW, NEW)
     cookies.paths[0].chmod(0o644)
     node.process.send_signal(signal.SIGHUP)
-    node.says("other users may read or write the cookie file")
+    node.says("other users can read or write the cookie file")
     assert answer(cli("-p", node.port, "ping", env=environment(CLUSTERKIT_COOKIE=OLD)))["name"] == "node"
 
 

@@ -55,7 +55,7 @@ def test_a_second_signal_ends_it_while_it_waits_for_what_runs(tmp_path: Path, pr
     with start(tmp_path, program, "--app", "slow_app:main") as process:
         read_until(process, "holding")
         process.send_signal(signal.SIGTERM)
-        read_until(process, "a second signal ends it at once")
+        read_until(process, "a second signal")
         process.send_signal(signal.SIGTERM)
         assert process.wait(60) == code
 

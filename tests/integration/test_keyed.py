@@ -166,7 +166,7 @@ async def test_the_command_line_lists_the_keys_of_all_members(start_node: NodeFa
     [report] = json.loads(as_json.out)["data"]
     assert (report["member"], report["actors"], len(report["keys"])) == ("a", 2, 1)
     assert unknown.code == 1
-    assert "members hold Cart" in unknown.err
+    assert "host Cart" in unknown.err
 
 
 @pytest.mark.slow

@@ -27,7 +27,7 @@ from clusterkit import ConfigError, Conflict, GenServer, ListenError, Node, NoSu
 from clusterkit.admin import metrics as reading
 from clusterkit.admin.metrics_table import METRICS
 from clusterkit.cli.ask.failure import Failure
-from clusterkit.cli.run.metrics import read_metrics
+from clusterkit.cli.run.node import read_metrics
 from clusterkit.runtime import in_thread
 from clusterkit.testing import Processes
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually

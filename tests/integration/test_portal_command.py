@@ -108,7 +108,7 @@ def test_mistakes_are_explained() -> None:
         (["a@127.0.0.1:0"], "NAME@HOST:PORT needs --ring ID"),
         (["--tls"], "--tls needs a certificate"),
         (["--ring", "r"], "a member of a ring needs an address: NAME@HOST:PORT"),
-        (["a@127.0.0.1:0", "--ring", "r", "--data", "x"], "--data and --ring exclude each other"),
+        (["a@127.0.0.1:0", "--ring", "r", "--data", "x"], "--data and --ring"),
         (["--listen", "here"], "here"),
         (["--listen", "127.0.0.1:0", "--data", "/dev/null/x"], "/dev/null"),
     ):

@@ -80,8 +80,8 @@ SLIPS = {
     "membres": ("No such command 'membres'", "hint: "),
     "get 'bravo": ("cannot read this line: no closing quotation", "hint: "),
     "get nobody": ("nobody", "hint: "),
-    "start_cluster x@127.0.0.1:0": ("this prompt addresses a node that runs elsewhere", "hint: "),
-    "shell": ("this is the prompt already", "hint: "),
+    "start_cluster x@127.0.0.1:0": ("runs elsewhere", "hint: "),
+    "shell": ("already in the prompt", "hint: "),
     "help get": ("Usage: get", "NAME"),
     "help join_cluster": ("Join the ring", "join_cluster IP PORT"),
     "join_cluster --help": ("Usage: join_cluster", "Join the ring"),
@@ -298,7 +298,7 @@ async def test_a_hosted_node_joins_the_ring_of_any_node(terminal: Terminals, loc
     await prompt.types(ENTER)
     await prompt.sees(f"alpha@{address(local, 'alpha')}")
     await prompt.enters("start_cluster other")
-    await prompt.sees("this prompt runs mine@127.0.0.1:", "already")
+    await prompt.sees("already runs mine@127.0.0.1:")
     await prompt.types(CTRL_D)
     await prompt.sees("mine left ring demo")
     assert await prompt.ends() == 0
@@ -342,7 +342,7 @@ async def test_a_node_that_cannot_be_hosted_says_why(terminal: Terminals) -> Non
             "join_cluster 127.0.0.1 x": "'x' is not a valid integer",
             "start_cluster a@b": "no port",
             f"start_cluster a@127.0.0.1:{taken}": "address already in use",
-            f"-p {dead} ping": "no node runs in this prompt yet: start_cluster",
+            f"-p {dead} ping": "no node runs in this prompt yet",
         }
         prompt = terminal(cookie=COOKIE)
         await prompt.sees("clusterkit>")

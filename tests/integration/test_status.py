@@ -15,7 +15,7 @@ from clusterkit.admin import views as command_views
 from clusterkit.admin.server import CommandServer
 from clusterkit.admin.status import Problem
 from clusterkit.admin.status_rows import MAX_KINDS
-from clusterkit.cli.ask.question import NodeSession, Target
+from clusterkit.cli.ask.request import NodeSession, Target
 from clusterkit.cli.commands.status import show_status
 from clusterkit.cli.commands.status_reports import ask_status
 from clusterkit.runtime import now
@@ -68,7 +68,7 @@ async def test_a_cluster_that_is_well(start_node: NodeFactory) -> None:
             "are",
             "up",
             "and",
-            "answer",
+            "responding",
         ]
 
 
@@ -166,7 +166,7 @@ async def test_a_member_that_is_down_is_named_and_nothing_is_ok_then(start_node:
     [problem] = row(told, "members")["problems"]
     assert problem["node"] == "b"
     assert problem["what"].startswith("down for ")
-    assert (told["well"], row(told, "members")["text"]) == (False, "1 of 2 are up and answer")
+    assert (told["well"], row(told, "members")["text"]) == (False, "1 of 2 are up and responding")
 
 
 async def test_members_that_do_not_reach_each_other_are_named(

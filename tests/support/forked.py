@@ -15,7 +15,7 @@ from typing import Any
 from clusterkit.testing import fork_server
 
 _LATE = (
-    *("clusterkit.cli.main", "clusterkit.cli.ask.question", "clusterkit.cli.ask.words"),
+    *("clusterkit.cli.main", "clusterkit.cli.ask.request", "clusterkit.cli.ask.words"),
     *("difflib", "encodings.idna", "importlib.metadata"),
 )
 """Modules that many commands load when they run."""

@@ -1,1 +1,1 @@
-"""Query a node: settings, connections, output, errors."""
+"""The shared code for querying a node: settings, connections, output and errors."""

@@ -1,6 +1,6 @@
-"""Contexts: clusters saved under names, each with its address and the paths of its cookie and certificates.
+"""Contexts: named connection settings, each with a cluster's address and the paths of its cookie and certificates.
 
-They are saved in ``$XDG_CONFIG_HOME/clusterkit/contexts.toml`` (``~/.config`` without it)::
+They are saved in ``$XDG_CONFIG_HOME/clusterkit/contexts.toml``, or under ``~/.config`` if that is not set::
 
     current = "staging"
 
@@ -9,11 +9,11 @@ They are saved in ``$XDG_CONFIG_HOME/clusterkit/contexts.toml`` (``~/.config`` w
     port = 7022
     cookie_file = "/home/ada/.staging-cookie"
 
-Rules: the file holds paths of cookie files, never a cookie. A file that other users may write is
-refused, because it says which nodes to trust. Writing replaces the whole file, or nothing. The command
-line overrides the environment, then come the context and the default; a context selected with ``-c``
-overrides the environment too. A group and an address exclude each other: the one from the first of these
-sources counts.
+The file holds the paths of cookie files, never a cookie. It decides which nodes to trust, so it is rejected if other
+users can write to it. It is always replaced atomically.
+
+The order of precedence is the command line, the environment, the context, and then the default. A context selected with
+``-c`` overrides the environment too. If both a group and an address are given, the one with higher precedence is used.
 """
 
 import os
@@ -29,13 +29,13 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.toml_text import parse_toml
 
 _HEADER = "# Written by `clusterkit context`; comments are not kept.\n"
-_MOST = 1 << 20  # bytes of a file that is read
+_MAX_SIZE = 1 << 20  # maximum size of the file in bytes
 _OTHERS_WRITE = 0o022
 
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """The address of a node, and the credentials for it; None: not given."""
+    """The address of a node and the credentials for it. A field is None if it is not set."""
 
     host: str | None = None
     port: int | None = None
@@ -45,7 +45,7 @@ class Context:
     tls_key: str | None = None
     tls_ca: str | None = None
     group: str | None = None
-    """The group on this machine of which any node is asked; it has no host and port."""
+    """A group on this machine, any node of which may be used. It replaces the host and port."""
 
     @property
     def cookie_files(self) -> tuple[str, ...]:
@@ -53,7 +53,7 @@ class Context:
         return (self.cookie_file,) if self.cookie_file else ()
 
 
-NAMES = tuple(each.name for each in fields(Context))
+NAMES = tuple(item.name for item in fields(Context))
 PATHS = ("cookie_file", "tls_cert", "tls_key", "tls_ca")
 _DEFAULTS: Mapping[str, str | int] = {"host": "127.0.0.1", "port": 7022}
 
@@ -68,7 +68,7 @@ class Contexts:
     def get(self, name: str) -> Context:
         """Return a context; raises `Failure` for an unknown name."""
         if name not in self.by_name:
-            known = ", ".join(sorted(self.by_name)) or "none; `clusterkit context add NAME` saves one"
+            known = ", ".join(sorted(self.by_name)) or "none; use `clusterkit context add NAME` to save one"
             raise Failure(ExitCode.USAGE, "context", f"unknown context {name!r}", f"known contexts: {known}")
         return self.by_name[name]
 
@@ -79,7 +79,7 @@ class Contexts:
     def without(self, name: str) -> "Contexts":
         """Delete a context, and deselect it; raises `Failure` for an unknown name."""
         self.get(name)
-        rest = {each: context for each, context in self.by_name.items() if each != name}
+        rest = {other: context for other, context in self.by_name.items() if other != name}
         return Contexts(rest, None if self.current == name else self.current)
 
     def use(self, name: str | None) -> "Contexts":
@@ -101,9 +101,9 @@ class Setting:
 
 
 def find(settings: Settings, environ: Mapping[str, str]) -> Context:
-    """Find the target in effect, each part from its first source; raises `Failure`.
+    """Resolve the target, taking each field from the source with the highest precedence. Raises `Failure`.
 
-    Its ``cookie_file`` is None when the cookie is in CLUSTERKIT_COOKIE, or nowhere.
+    ``cookie_file`` is None if the cookie is in CLUSTERKIT_COOKIE or is missing.
     """
     found = effective(settings, environ)
     return Context(**{name: found[name].value for name in NAMES})
@@ -121,7 +121,7 @@ def effective(settings: Settings, environ: Mapping[str, str]) -> dict[str, Setti
     if not _is_typed(chosen):
         found = kept | given
     else:
-        found = given | kept | {name: each for name, each in given.items() if _is_typed(each)}
+        found = given | kept | {name: setting for name, setting in given.items() if _is_typed(setting)}
 
     def rank(name: str) -> int:
         if name not in found:
@@ -138,13 +138,13 @@ def effective(settings: Settings, environ: Mapping[str, str]) -> dict[str, Setti
 
 
 def _drop_weaker(found: dict[str, Setting], rank: Callable[[str], int]) -> None:
-    """Drop the group or the address, whichever has the weaker source; raises `Failure` if their sources are equal."""
+    """Drop the group or the address, whichever has lower precedence. Raises `Failure` if they are equal."""
     group, address = rank("group"), max(rank("host"), rank("port"))
     if group and group == address:
         other = found[max(("host", "port"), key=rank)].origin
         named = found["group"].origin
-        message = f"{named} has a group and an address" if named == other else f"{named} and {other} exclude each other"
-        raise usage(message, "a group has no address of its own: its nodes take free ports")
+        message = f"{named} has a group and an address" if named == other else f"cannot combine {named} and {other}"
+        raise usage(message, "a group has no fixed address, because its nodes choose free ports")
     for name in ("group",) if group < address else ("host", "port"):
         found.pop(name, None)
 
@@ -154,7 +154,7 @@ def _is_typed(setting: Setting) -> bool:
 
 
 def _choose(settings: Settings, environ: Mapping[str, str]) -> tuple[Setting, Context]:
-    """Choose the context that was named, else the current one, else an empty one."""
+    """Choose the named context, falling back to the current one and then to an empty one."""
     if settings.context:
         chosen = Setting(settings.context, settings.origins.get("context", "--context"))
         return chosen, read(path_of(environ)).get(settings.context)
@@ -172,7 +172,7 @@ def _given(name: str, settings: Settings, environ: Mapping[str, str]) -> Setting
 
 
 def _given_cookie(settings: Settings, environ: Mapping[str, str]) -> Setting | None:
-    """Find the source of the cookie; of several files the first, which a client dials with."""
+    """Find the source of the cookie. If there are several files, a client connects with the first."""
     if settings.cookie_file:
         return Setting(settings.cookie_file[0], settings.origins.get("cookie_file", "--cookie-file"))
     if environ.get("CLUSTERKIT_COOKIE"):
@@ -204,13 +204,13 @@ def read(path: Path) -> Contexts:
         with path.open("rb") as file:
             _check_trust(path, os.fstat(file.fileno()))
             _check_trust(path.parent, path.parent.stat())
-            text = file.read(_MOST + 1)
+            text = file.read(_MAX_SIZE + 1)
     except OSError as error:
         if not _is_there(path):
             return Contexts()
         raise _bad(path, error.strerror or str(error)) from None
-    if len(text) > _MOST:
-        raise _bad(path, f"it is larger than {_MOST} bytes")
+    if len(text) > _MAX_SIZE:
+        raise _bad(path, f"it is larger than {_MAX_SIZE} bytes")
     return _parse(path, text)
 
 
@@ -224,13 +224,13 @@ def _is_there(path: Path) -> bool:
 
 
 def _check_trust(path: Path, status: os.stat_result) -> None:
-    """Refuse a file that other users may change: it says where to send the cookie."""
+    """Reject a file that other users can change, because it decides where the cookie is used."""
     if os.name != "posix":
         return
     mode = stat.S_IMODE(status.st_mode)
     if mode & _OTHERS_WRITE:
-        message = f"other users may write {path} (mode {mode:04o})"
-        raise Failure(ExitCode.USAGE, "context", message, f"chmod go-w {path}, after checking what it says")
+        message = f"other users can write to {path} (mode {mode:04o})"
+        raise Failure(ExitCode.USAGE, "context", message, f"check its contents, then run chmod go-w {path}")
     if status.st_uid not in {0, os.geteuid()}:
         hint = "set XDG_CONFIG_HOME to a directory of your own, or change the owner"
         raise Failure(ExitCode.USAGE, "context", f"{path} belongs to another user (uid {status.st_uid})", hint)
@@ -256,7 +256,7 @@ def _contexts(found: dict[str, Any], folder: Path) -> Contexts:
     if found:
         raise ValueError(f"unknown key {next(iter(found))!r}; the keys are current and contexts")
     if not isinstance(tables, dict):
-        raise ValueError("contexts must hold tables")  # noqa: TRY004 - one error for all that is wrong in it
+        raise ValueError("contexts must hold tables")  # noqa: TRY004 - every mistake in the file is a ValueError
     by_name = {name: _context(name, table, folder) for name, table in tables.items()}
     if current is not None and current not in by_name:
         raise ValueError(f"the current context {current!r} is not among the contexts")
@@ -277,14 +277,14 @@ def _context(name: str, table: Any, folder: Path) -> Context:
             if type(value) is not int or not 1 <= value <= 65535:
                 raise ValueError(f"context {name!r} has port {value!r}; it must be a number from 1 to 65535")
         elif not isinstance(value, str) or not value:
-            raise ValueError(f"context {name!r} has {key} {value!r}; it must be a text")
-    values: dict[str, Any] = {key: _whole(value, folder) if key in PATHS else value for key, value in table.items()}
+            raise ValueError(f"context {name!r} has {key} {value!r}; it must be a non-empty string")
+    values: dict[str, Any] = {key: _absolute(value, folder) if key in PATHS else value for key, value in table.items()}
     return Context(**values)
 
 
-def _whole(path: str, folder: Path) -> str:
-    """Make a path of the file absolute."""
-    return os.path.join(folder, os.path.expanduser(path))  # noqa: PTH111, PTH118 - a Path would drop what it finds needless
+def _absolute(path: str, folder: Path) -> str:
+    """Make a path from the contexts file absolute."""
+    return os.path.join(folder, os.path.expanduser(path))  # noqa: PTH111, PTH118 - a Path would normalize it
 
 
 @contextmanager
@@ -300,7 +300,7 @@ def changing(environ: Mapping[str, str]) -> Iterator["Draft"]:
     except OSError as error:
         raise _unwritten(path, error) from None
     try:
-        _alone(folder, path)
+        _lock(folder, path)
         draft = Draft(read(path))
         yield draft
         _write(path, draft.contexts)
@@ -321,11 +321,11 @@ def _unwritten(path: Path, error: OSError) -> Failure:
     return Failure(ExitCode.REFUSED, "file", f"cannot write {path}: {error.strerror or error}")
 
 
-def _alone(folder: int, path: Path) -> None:
+def _lock(folder: int, path: Path) -> None:
     """Lock the folder until it is closed; raises `Failure` if another process holds the lock."""
     if os.name != "posix":
         return
-    import fcntl  # noqa: PLC0415 - not everywhere
+    import fcntl
 
     try:
         fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -336,7 +336,7 @@ def _alone(folder: int, path: Path) -> None:
 def _write(path: Path, contexts: Contexts) -> None:
     text = dump(contexts).encode()
     fresh = path.with_name(f".{path.name}.{os.getpid()}")
-    fresh.unlink(missing_ok=True)  # left by a killed process with the same number
+    fresh.unlink(missing_ok=True)  # left behind by a killed process with the same pid
     try:
         with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             file.write(text)
@@ -352,7 +352,7 @@ def _write(path: Path, contexts: Contexts) -> None:
 
 
 def dump(contexts: Contexts) -> str:
-    """Format the contexts as TOML; raises `Failure` for a text that TOML cannot hold.
+    """Format the contexts as TOML. Raises `Failure` for a string that TOML cannot hold.
 
     >>> print(dump(Contexts({"a": Context("h", 7022)}, "a")).partition("kept.")[2].strip())
     current = "a"
@@ -366,8 +366,8 @@ def dump(contexts: Contexts) -> str:
         lines.append(f"current = {_quoted(contexts.current)}\n")
     for name, context in sorted(contexts.by_name.items()):
         lines.append(f"\n[contexts.{_quoted(name)}]\n")
-        values = {each: getattr(context, each) for each in NAMES}
-        lines += [f"{each} = {_value(value)}\n" for each, value in values.items() if value is not None]
+        values = {key: getattr(context, key) for key in NAMES}
+        lines += [f"{key} = {_value(value)}\n" for key, value in values.items() if value is not None]
     return "".join(lines)
 
 

@@ -1,9 +1,8 @@
-"""Where cookies come from: files, or the environment; never the command line.
+"""Find the cookie in a file or in the environment.
 
-Rules: other users can see command lines in ``ps``, so there is no option for the cookie; a
-file that other users may read is refused; line ends and a byte-order mark do not count
-(`clusterkit.wire.cookies`). Of several files the first is the cookie to dial with, and
-the others are accepted too; a client only dials.
+There is no option for the cookie itself, because other users can see command lines in ``ps``. A file that other users
+can read is rejected. Line endings and a byte-order mark are ignored (see `clusterkit.wire.cookies`). With several
+files, the first cookie is used for outgoing connections, and a node accepts the others too.
 """
 
 import base64
@@ -20,12 +19,12 @@ from clusterkit.wire.proof import MAX_COOKIES, prepare_cookies
 
 _SIZE = 32
 _OWNER_ONLY = 0o600
-_KEYGEN = "`clusterkit keygen FILE` creates one"
+_KEYGEN = "use `clusterkit keygen FILE` to create one"
 
 
 @dataclass(frozen=True, slots=True)
 class Cookies:
-    """The source of a node's cookies: files, which may be read again, or else one ``value``."""
+    """The source of a node's cookies: either files, which can be reloaded, or a single ``value``."""
 
     files: tuple[str, ...] = ()
     value: bytes = b""
@@ -38,7 +37,7 @@ class Cookies:
 
 
 def find_cookies(files: Sequence[str], environ: Mapping[str, str]) -> Cookies:
-    """Find the cookies in ``--cookie-file``, CLUSTERKIT_COOKIE or CLUSTERKIT_COOKIE_FILE, in this order, without reading files."""
+    """Look in ``--cookie-file``, CLUSTERKIT_COOKIE and CLUSTERKIT_COOKIE_FILE, in that order. No file is read."""
     if not files and (given := environ.get("CLUSTERKIT_COOKIE")):
         return Cookies(value=os.fsencode(given))
     files = files or cookie_files(environ)
@@ -50,19 +49,19 @@ def find_cookies(files: Sequence[str], environ: Mapping[str, str]) -> Cookies:
 
 
 def find_cookie(files: Sequence[str], environ: Mapping[str, str]) -> bytes:
-    """Read the cookie that a client dials with: the first. The `Failure` without one names the groups that run here."""
+    """Read the first cookie, which a client connects with. If there is none, the hint lists the local groups."""
     try:
         found = find_cookies(files, environ)
     except Failure as failure:
         if files or has_cookies(environ) or not (groups := _groups(environ)):
             raise
-        hint = f"{failure.hint}. `clusterkit --group {groups[0]} ...` needs none; groups here: {', '.join(groups)}"
+        hint = f"{failure.hint}. `clusterkit --group {groups[0]} ...` needs no cookie; groups here: {', '.join(groups)}"
         raise _refused(failure.message, hint) from None
     return Cookies(found.files[:1], found.value).read()[0]
 
 
 def _groups(environ: Mapping[str, str]) -> list[str]:
-    from clusterkit.disk.local_group import running_groups  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.disk.local_group import running_groups
 
     return running_groups(environ)
 
@@ -82,7 +81,7 @@ def read_cookie_file(path: Path) -> bytes:
     except OSError as error:
         raise _refused(f"cannot read the cookie file {path}: {error.strerror or error}", _KEYGEN) from None
     if mode:
-        raise _refused(f"other users may read or write the cookie file {path} (mode {mode})", f"chmod 600 {path}")
+        raise _refused(f"other users can read or write the cookie file {path} (mode {mode})", f"chmod 600 {path}")
     return cookie
 
 
@@ -98,7 +97,7 @@ async def new_cookie() -> str:
 def write_cookie_file(path: Path, cookie: str, *, force: bool) -> None:
     """Write a new file that only its owner may read; ``force`` replaces an existing one."""
     if path.exists() and not force:
-        raise usage(f"{path} exists, and may hold a cookie in use", "--force replaces it")
+        raise usage(f"{path} exists, and may hold a cookie that is in use", "use --force to replace it")
     fresh = path.with_name(f".{path.name}.{os.getpid()}") if force else path
     try:
         descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _OWNER_ONLY)

@@ -45,7 +45,7 @@ class Duration(click.FloatRange):
         except ValueError:
             self.fail(f"{value!r} is not a valid float or duration: write {self.unit} {_EXAMPLES}", param, ctx)
         duration = super().convert(number, param, ctx)
-        if math.isnan(duration):  # TOML has nan, and it passes every comparison with a limit
+        if math.isnan(duration):  # TOML allows nan, and a range check does not catch it
             self.fail(f"nan is not a duration: write {self.unit} {_EXAMPLES}", param, ctx)
         return duration
 

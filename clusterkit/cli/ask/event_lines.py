@@ -1,6 +1,6 @@
-"""Format the events of a node: a line for people, an object for programs, a notice in the prompt.
+"""Format a node's events as lines for people, objects for programs, or notices in the prompt.
 
-Rules: text from a peer (a name, a reason) cannot move the cursor or break a line; an event of an unknown type is
+Text from a peer, such as a name or a reason, cannot move the cursor or break a line. An event of an unknown type is
 printed with all its fields.
 """
 
@@ -102,13 +102,13 @@ def missed(count: int | None) -> str:
 
 
 class Notices:
-    """Notices of the prompt about members; for a new member `MemberJoined` gives one, and `MemberUp` after it none."""
+    """The prompt's notices about members. A new member gets one for `MemberJoined`, but none for its `MemberUp`."""
 
     def __init__(self) -> None:
         self._came: set[str] = set()
 
     def of(self, event: Event, me: str) -> str:
-        """Return the notice for an event seen by the node ``me``; empty for none."""
+        """Return the notice for an event seen by the node ``me``, or an empty string if there is none."""
         name = one_line(str(event.get("node") or ""))
         notice = self._of_connection(event, name)
         if notice or not name or (name == me and event["type"] != "MemberRemoved"):

@@ -1,8 +1,4 @@
-"""The errors of commands: a message, a hint what to do, and an exit code.
-
-Rules: scripts can distinguish failures by the exit code; tracebacks appear only with
-``--debug``.
-"""
+"""The errors of commands. Each has a message, a hint with the next step, and an exit code for scripts."""
 
 import re
 from collections.abc import Sequence
@@ -34,14 +30,18 @@ from clusterkit.errors import (
     WrongRing,
 )
 
-SAME_COOKIE = "both sides need the same cookie, in CLUSTERKIT_COOKIE or --cookie-file; with TLS, the certificate must name the node"
-_INTO_A_RING = "`clusterkit join RING --seed HOST:PORT` joins one"
-_ITS_OWN_WAY = "the node dials that address itself: it must be reachable from there"
-_AS_IT_SEES_IT = "-d NAME asks another member"
+SAME_COOKIE = (
+    "both sides need the same cookie, in CLUSTERKIT_COOKIE or --cookie-file; "
+    "with TLS, the certificate must name the node"
+)
+_JOIN_A_RING = "use `clusterkit join RING --seed HOST:PORT` to join one"
+_REACHABLE_FROM_NODE = "the node connects to that address itself, so it must be reachable from there"
+_ASK_ANOTHER = "use -d NAME to ask another member"
 _SAME_DATABASE = "all members of a ring need the same --database, or none"
-_NAME_OF_ITS_OWN = "names are unique in a ring: choose another name, or stop the node that has it"
-_OTHER_PROTOCOL = "another program listens there, or only one side uses TLS"
-_MOST_NAMED = 12  # members that a hint names
+_UNIQUE_NAMES = "names must be unique in a ring: choose another name, or stop the node that has it"
+_OTHER_PROTOCOL = "another program is listening there, or only one side uses TLS"
+_SAME_PROTOCOL = "all nodes of a ring need versions of clusterkit that speak the same protocol"
+_MAX_NAMED = 12  # members listed in a hint
 SAME_AUTHORITY = "both sides need TLS, and a certificate signed by the other side's --tls-ca"
 
 
@@ -50,19 +50,19 @@ class ExitCode(IntEnum):
 
     OK = 0
     REFUSED = 1
-    """The cluster or its program refused."""
+    """The cluster or the application refused the command, or the answer to a check is no."""
     USAGE = 2
     UNREACHABLE = 3
     TIMEOUT = 4
     COOKIE = 5
-    """No cookie, an invalid one, or not the node's; the same for certificates."""
+    """The cookie or certificate is missing, invalid or not accepted by the node."""
     WRONG = 6
-    """Another node, ring or protocol than expected."""
+    """The node, ring or protocol is not the expected one."""
     INTERRUPTED = 130
 
 
 class Failure(Exception):
-    """A failed command. ``code`` is a word for scripts, ``hint`` the next step for people."""
+    """A failed command. ``code`` identifies the error for scripts, and ``hint`` tells people what to do next."""
 
     def __init__(self, exit_code: ExitCode, code: str, message: str, hint: str = "") -> None:
         super().__init__(message)
@@ -79,19 +79,19 @@ def usage(message: str, hint: str = "") -> Failure:
 
 def no_answer(where: str, timeout: float) -> Failure:
     """Create the failure for a node that did not answer in time."""
-    hint = "the node may be hung or overloaded; -t SECONDS waits longer"
+    hint = "the node may be hung or overloaded; use -t SECONDS to wait longer"
     return Failure(ExitCode.TIMEOUT, "timeout", f"no answer from {where} within {timeout:g} s", hint)
 
 
-def of_question(error: OSError | ClusterError, where: str, timeout: float) -> Failure:
-    """Create the failure for a node at ``where`` that could not be asked."""
+def of_request(error: OSError | ClusterError, where: str, timeout: float) -> Failure:
+    """Create the failure for a request that did not reach the node at ``where``, or got no reply."""
     match error:
         case CallTimeout() | TimeoutError():
             return no_answer(where, timeout)
         case AuthFailed():
             return Failure(ExitCode.COOKIE, "cookie", f"authentication with {where} failed: {error}", SAME_COOKIE)
         case WrongNode():
-            hint = "-I requires a node of that name; without it any node may answer"
+            hint = "-I requires a node with that name; omit it to accept any node"
             return Failure(ExitCode.WRONG, "wrong-node", f"the wrong node answers at {where}: {error}", hint)
         case WrongRing() | VersionMismatch() | NameConflict():
             hint = "it is in another cluster, or runs another version of clusterkit"
@@ -111,32 +111,22 @@ def of_question(error: OSError | ClusterError, where: str, timeout: float) -> Fa
     )
 
 
-_ANSWERS: tuple[tuple[type[Exception], ExitCode, str, str], ...] = (  # the first match counts
+_ANSWERS: tuple[tuple[type[Exception], ExitCode, str, str], ...] = (  # the first match wins
     (AlreadyInRing, ExitCode.REFUSED, "already-in-ring", "run `clusterkit leave` first"),
-    (NotInRing, ExitCode.REFUSED, "not-in-ring", _INTO_A_RING),
-    (NameConflict, ExitCode.REFUSED, "name-conflict", _NAME_OF_ITS_OWN),
+    (NotInRing, ExitCode.REFUSED, "not-in-ring", _JOIN_A_RING),
+    (NameConflict, ExitCode.REFUSED, "name-conflict", _UNIQUE_NAMES),
     (AuthFailed, ExitCode.COOKIE, "cookie", SAME_COOKIE),
     (WrongNode, ExitCode.WRONG, "wrong-node", "another node answers at that address"),
     (WrongDatabase, ExitCode.WRONG, "wrong-database", _SAME_DATABASE),
     (WrongRing, ExitCode.WRONG, "wrong-cluster", "both rings must have the same ID"),
-    (
-        VersionMismatch,
-        ExitCode.WRONG,
-        "wrong-protocol",
-        "all nodes need versions of clusterkit that speak the same protocol",
-    ),
+    (VersionMismatch, ExitCode.WRONG, "wrong-protocol", _SAME_PROTOCOL),
     (ProtocolError, ExitCode.WRONG, "wrong-protocol", _OTHER_PROTOCOL),
-    (
-        NoQuorum,
-        ExitCode.TIMEOUT,
-        "no-quorum",
-        "`clusterkit members` shows who is down; keys need a majority of their copies",
-    ),
+    (NoQuorum, ExitCode.TIMEOUT, "no-quorum", "a key needs a majority of its replicas; see `clusterkit members`"),
     (JoinTimeout, ExitCode.TIMEOUT, "timeout", "the node keeps trying, so it may still succeed"),
-    (TimeoutError, ExitCode.TIMEOUT, "timeout", "-t SECONDS waits longer; it may still succeed"),
-    (NodeDown, ExitCode.UNREACHABLE, "unreachable", "`clusterkit members` shows since when, and why"),
-    (OSError, ExitCode.UNREACHABLE, "unreachable", _ITS_OWN_WAY),
-    (LookupError, ExitCode.REFUSED, "not-found", _AS_IT_SEES_IT),
+    (TimeoutError, ExitCode.TIMEOUT, "timeout", "it may still succeed; use -t SECONDS to wait longer"),
+    (NodeDown, ExitCode.UNREACHABLE, "unreachable", "`clusterkit members` shows how long it has been down, and why"),
+    (OSError, ExitCode.UNREACHABLE, "unreachable", _REACHABLE_FROM_NODE),
+    (LookupError, ExitCode.REFUSED, "not-found", _ASK_ANOTHER),
     (ConfigError, ExitCode.USAGE, "usage", "`clusterkit --help` lists the commands"),
 )
 
@@ -145,9 +135,9 @@ def of_answer(error: OSError | ClusterError, name: str, where: str, timeout: flo
     """Create the failure for an error that the node ``name`` at ``where`` answered with."""
     if not is_remote(error):
         return _of_call(error, name, where, timeout)
-    if type(error) is JoinError:  # its own dial failed
-        return Failure(ExitCode.UNREACHABLE, "unreachable", f"{name} reports: {error}", _ITS_OWN_WAY)
-    why = re.sub(r": `(await |retry=).*", "", str(error))  # the rest is advice for programs
+    if type(error) is JoinError:  # the node itself could not connect
+        return Failure(ExitCode.UNREACHABLE, "unreachable", f"{name} reports: {error}", _REACHABLE_FROM_NODE)
+    why = re.sub(r": `(await |retry=).*", "", str(error))  # drops the advice that is meant for programs
     for kind, exit_code, code, hint in _ANSWERS:
         if isinstance(error, kind):
             return Failure(exit_code, code, f"{name} reports: {why}", hint)
@@ -155,47 +145,45 @@ def of_answer(error: OSError | ClusterError, name: str, where: str, timeout: flo
 
 
 def is_remote(error: Exception) -> bool:
-    """Check whether the other side raised an error; else it happened on the way."""
+    """Check whether an error was raised by the other side, rather than in transit."""
     return any(note.startswith("raised by ") for note in getattr(error, "__notes__", ()))
 
 
 def _of_call(error: OSError | ClusterError, name: str, where: str, timeout: float) -> Failure:
     if isinstance(error, NoSuchMethod | NoSuchServer):
-        hint = "it may run another version: `clusterkit doctor` compares them"
+        hint = "it may run another version; `clusterkit doctor` compares the versions"
         return Failure(ExitCode.WRONG, "wrong-protocol", f"{name} at {where} does not know this command", hint)
     if isinstance(error, UnsupportedPayload | MessageTooLarge):
-        return usage(
-            f"cannot send the arguments: {error}", "they may be texts, numbers, lists and maps, up to 1 MiB in total"
-        )
-    return of_question(error, where, timeout)
+        return usage(f"cannot send the arguments: {error}", "use strings, numbers, lists and maps, up to 1 MiB in all")
+    return of_request(error, where, timeout)
 
 
 def not_in_ring(name: str) -> Failure:
     """Create the failure for a command that needs a ring, on a node without one."""
-    return Failure(ExitCode.REFUSED, "not-in-ring", f"{name} is not in a ring", _INTO_A_RING)
+    return Failure(ExitCode.REFUSED, "not-in-ring", f"{name} is not in a ring", _JOIN_A_RING)
 
 
 def not_found(error: UnknownNode, name: str, sought: Sequence[str], known: Sequence[str]) -> Failure:
-    """Create the failure for a member that the node ``name`` does not know, with those that it knows."""
-    from difflib import get_close_matches  # noqa: PLC0415 - so that a command costs only what it needs
+    """Create the failure for a member that the node ``name`` does not know. The hint lists the known members."""
+    from difflib import get_close_matches
 
-    close = [match for each in sought if each not in known for match in get_close_matches(each, known, 1)]
+    close = [match for word in sought if word not in known for match in get_close_matches(word, known, 1)]
     meant = f"did you mean {close[0]!r}? " if close else ""
-    shown = f"{', '.join(known[:_MOST_NAMED])}{', ...' * (len(known) > _MOST_NAMED)}"
+    shown = f"{', '.join(known[:_MAX_NAMED])}{', ...' * (len(known) > _MAX_NAMED)}"
     many = f"{len(known)} members are" if len(known) != 1 else "1 member is"
     hint = f"{meant}{many} known: {shown}" if known else "`clusterkit members` lists the members"
-    return Failure(ExitCode.REFUSED, "not-found", f"{error}, as {name} sees it", hint)
+    return Failure(ExitCode.REFUSED, "not-found", f"{error}, according to {name}", hint)
 
 
 def _unreachable(error: OSError, where: str) -> Failure:
-    import ssl  # noqa: PLC0415 - loaded already where there can be such an error
+    import ssl
 
     if isinstance(error, ssl.SSLError):
         return Failure(ExitCode.COOKIE, "tls", str(error), SAME_AUTHORITY)
     if isinstance(error, ConnectionRefusedError):
         hint = f"start one with `clusterkit start NAME@{where} --ring ID`, or give its address with -H and -p"
         return Failure(ExitCode.UNREACHABLE, "unreachable", f"nothing listens on {where} (connection refused)", hint)
-    hint = "-H and -p give the address of the node"
+    hint = "give the node's address with -H and -p"
     return Failure(ExitCode.UNREACHABLE, "unreachable", f"cannot reach {where}: {error.strerror or error}", hint)
 
 
@@ -210,19 +198,16 @@ def of_start(error: ClusterError) -> Failure:  # noqa: PLR0911 - one for each ki
         case WrongDatabase():
             return Failure(ExitCode.WRONG, "wrong-database", str(error), _SAME_DATABASE)
         case WrongRing():
-            hint = "--ring must be the ring of the seed: `clusterkit -H HOST -p PORT ping` shows it"
+            hint = "--ring must match the seed's ring, which `clusterkit -H HOST -p PORT ping` shows"
             return Failure(ExitCode.WRONG, "wrong-ring", str(error), hint)
         case WrongNode():
-            return Failure(
-                ExitCode.WRONG, "wrong-node", str(error), "--seed HOST:PORT, without a name, accepts any node"
-            )
+            return Failure(ExitCode.WRONG, "wrong-node", str(error), "use --seed HOST:PORT without a name for any node")
         case VersionMismatch():
-            hint = "all nodes of a ring need versions of clusterkit that speak the same protocol"
-            return Failure(ExitCode.WRONG, "wrong-protocol", str(error), hint)
+            return Failure(ExitCode.WRONG, "wrong-protocol", str(error), _SAME_PROTOCOL)
         case NameConflict():
-            return Failure(ExitCode.REFUSED, "name-conflict", str(error), _NAME_OF_ITS_OWN)
+            return Failure(ExitCode.REFUSED, "name-conflict", str(error), _UNIQUE_NAMES)
         case StateError():
-            hint = "give each node its own --state-dir; move a damaged one away, and join through --seed"
+            hint = "give each node its own --state-dir; if it is damaged, move it away and rejoin with --seed"
             return Failure(ExitCode.REFUSED, "state", str(error), hint)
         case ConfigError():
             return usage(str(error), "`clusterkit start --help` shows the usage")

@@ -1,7 +1,7 @@
-"""Follow the events of a node over one connection, which is reopened when it breaks.
+"""Follow a node's events over one connection, which is reopened when it breaks.
 
-Rules: lost and restored connections, restarts of the node and missed events are reported as events
-too, in order. Only the first connection may fail for good, as a question does.
+Lost and restored connections, node restarts and missed events are reported as events too, in order. Only a failure of
+the first connection is fatal.
 """
 
 import asyncio
@@ -10,9 +10,9 @@ from contextlib import AsyncExitStack
 from typing import Any, TypeVar
 
 from clusterkit.admin.client import Client
-from clusterkit.cli.ask.failure import ExitCode, Failure, no_answer, not_found, of_answer, of_question
+from clusterkit.cli.ask.failure import ExitCode, Failure, no_answer, not_found, of_answer, of_request
 from clusterkit.cli.ask.interrupts import run_work
-from clusterkit.cli.ask.question import config_beyond
+from clusterkit.cli.ask.request import config_beyond
 from clusterkit.core.identity import NodeId, format_host_port
 from clusterkit.errors import ClusterError, RemoteError, UnknownNode
 from clusterkit.runtime import now, wall_time
@@ -26,14 +26,14 @@ MISSED = "Missed"
 
 _WAIT = 4.0  # seconds that the node waits for an event
 _LOST = (ExitCode.UNREACHABLE, ExitCode.TIMEOUT)  # failures after which the connection is reopened
-_FIRST, _MOST = 0.1, 2.0  # seconds between two attempts to connect: the first, and the maximum
+_FIRST_PAUSE, _MAX_PAUSE = 0.1, 2.0  # initial and maximum seconds between two connection attempts
 
 
 class Wire:
-    """A connection to a node's command server: opened at the first call, and again after a failed one.
+    """A connection to a node's command server. It is opened by the first call, and reopened after a failed one.
 
-    ``given`` is what a `Client` takes; with ``through`` each question goes on to the member of that name. ``find`` among
-    it returns the same for a node that runs: it is awaited before each connection but the first.
+    ``given`` holds the arguments of a `Client`. If it contains ``find``, that function is awaited before every
+    reconnection and returns the arguments for a running node. With ``through``, requests are forwarded to that member.
     """
 
     def __init__(self, given: Mapping[str, Any], timeout: float, through: str | None = None) -> None:
@@ -54,18 +54,18 @@ class Wire:
         return format_host_port(self._given["host"], self._given["port"])
 
     async def call(self, command: str, *args: Any, wait: float = 0.0) -> Any:
-        """Ask the node; ``wait`` are seconds for it beside the timeout. Raises `Failure`."""
+        """Send a request, allowing ``wait`` seconds on top of the timeout. Raises `Failure`."""
         timeout = self.timeout + wait
         try:
             async with self._opening:
                 client = self._client or await self._open()
         except (OSError, ClusterError) as error:
-            raise of_question(error, self.where, self.timeout) from error
+            raise of_request(error, self.where, self.timeout) from error
         try:
             if self._through is None:
                 return await client.call(command, *args, timeout=timeout)
             return await client.call("through", self._through, command, list(args), timeout, timeout=timeout)
-        except Exception as error:  # what the other side raised arrives with its type
+        except Exception as error:  # a remote error arrives with its original type
             failure = self._failure(error, client, timeout)
             if failure.exit_code in _LOST:
                 await self.aclose()
@@ -105,8 +105,8 @@ async def follow(
 ) -> None:
     """Call ``callback`` with each event of a node, until cancelled.
 
-    ``seen`` is the run of the node, as `ping` describes it, and the cursor to continue from. Without it, it starts
-    with the next event, and raises `Failure` if the node cannot be reached at first.
+    ``seen`` holds the node's reply to ``ping`` and the cursor to continue from. Without it, start with the next event,
+    and raise `Failure` if the first connection fails.
     """
     if seen is None:
         seen = await wire.call("ping"), (await wire.call("events", None, 0.0))["cursor"]
@@ -122,7 +122,7 @@ async def follow(
             is_same = run["name"] == before["name"]
             restarted = is_same and run["incarnation"] != before["incarnation"]
             callback(_of_connection(CONNECTED, run, restarted=restarted))
-            if not is_same:  # another node of a group, which numbers its events itself
+            if not is_same:  # a different node of the group, which has its own event numbers
                 cursor = None
                 callback({"at": wall_time(), "type": MISSED, "missed": None})
             continue
@@ -145,7 +145,7 @@ async def recent(call: Callable[..., Awaitable[Any]]) -> tuple[list[Event], int]
 
 async def reconnect(wire: Wire) -> Mapping[str, Any]:
     """Retry until the node answers; return its answer."""
-    pause = _FIRST
+    pause = _FIRST_PAUSE
     while True:
         start = now()
         try:
@@ -153,7 +153,7 @@ async def reconnect(wire: Wire) -> Mapping[str, Any]:
             return run
         except Failure:
             await asyncio.sleep(max(0.0, pause - (now() - start)))
-            pause = min(_MOST, pause * 2)
+            pause = min(_MAX_PAUSE, pause * 2)
 
 
 def _of_connection(kind: str, run: Mapping[str, Any], **more: Any) -> Event:
@@ -161,7 +161,7 @@ def _of_connection(kind: str, run: Mapping[str, Any], **more: Any) -> Event:
 
 
 def run_following(work: Coroutine[Any, Any, T]) -> T:
-    """Run work that follows a node. After a timeout the loop stays open: a host name may still resolve in a thread."""
+    """Run work that follows a node. After a timeout, leave the loop open: a DNS lookup may still be running."""
     runner = asyncio.Runner()
     try:
         outcome = run_work(runner, work)
@@ -177,7 +177,7 @@ def run_following(work: Coroutine[Any, Any, T]) -> T:
 
 
 async def closing(wire: Wire, work: Awaitable[T]) -> T:
-    """Await ``work``, then close the wire, which says goodbye if the work ended well."""
+    """Await ``work``, then close the connection, gracefully if the work succeeded."""
     try:
         outcome = await work
     except BaseException:

@@ -1,7 +1,7 @@
 """Find a node of a group on this machine, for ``--group``.
 
-The nodes are tried in turn, each for a part of the timeout, so a hung one does not keep the others from answering.
-A single node is not tried: the question itself shows whether it answers.
+The nodes are tried in turn, each for a fraction of the timeout, so that a hung node cannot use up all of it. A single
+node is not probed, because the request itself will show whether it responds.
 """
 
 import asyncio
@@ -10,20 +10,20 @@ from collections.abc import Mapping
 from typing import Any
 
 from clusterkit.admin.client import Client
-from clusterkit.cli.ask.failure import ExitCode, Failure, of_question, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, of_request, usage
 from clusterkit.core.identity import NodeId, format_host_port
 from clusterkit.disk.local_group import running_groups, running_nodes
 from clusterkit.errors import ClusterError, ConfigError, StateError
 from clusterkit.runtime import now
 
-_MOST_NAMED = 12
+_MAX_NAMED = 12
 
 
 async def find_node(group: str, given: Mapping[str, Any], other: bytes | None, timeout: float) -> dict[str, Any]:
-    """Return ``given``, the arguments of a `Client`, with the address, name and cookie of a node of the group.
+    """Return the `Client` arguments ``given``, completed with the address, name and cookie of a node of the group.
 
-    Without a cookie in ``given``, that of the group is tried, then the ``other``: its nodes may have been started with
-    one of their own. Raises `Failure`.
+    If ``given`` has no cookie, try the group's cookie and then ``other``, because the nodes may have been started with
+    their own. Raises `Failure`.
     """
     nodes, own = _running(group, given["expect"])
     cookies = [given["cookie"]] if "cookie" in given else [own] if other is None else [own, other]
@@ -34,18 +34,18 @@ async def find_node(group: str, given: Mapping[str, Any], other: bytes | None, t
         if len(tries) == 1:
             return found
         try:
-            part = (end - now()) / (left + 1)  # the last part is for the question
+            part = (end - now()) / (left + 1)  # one share is left for the request
             async with asyncio.timeout(part), Client(**found):
                 return found
         except (OSError, ClusterError) as error:
-            failure = of_question(error, format_host_port(node.host, node.port), timeout)
+            failure = of_request(error, format_host_port(node.host, node.port), timeout)
     assert failure is not None
     message = f"no node of group {group!r} answers; the last error: {failure.message}"
     raise Failure(failure.exit_code, failure.code, message, failure.hint)
 
 
 def _running(group: str, name: str | None) -> tuple[list[NodeId], bytes]:
-    """Return the nodes of a group that run here, or only the one with a name, and the cookie of the group."""
+    """Return the group's running nodes, or only the one called ``name``, and the group's cookie."""
     try:
         addresses, cookie = running_nodes(group, os.environ)
     except ConfigError as error:
@@ -54,13 +54,13 @@ def _running(group: str, name: str | None) -> tuple[list[NodeId], bytes]:
         raise Failure(ExitCode.REFUSED, "state", str(error)) from None
     if not addresses:
         here = ", ".join(running_groups(os.environ)) or "none"
-        hint = f"start one with Node({group!r}), as the user that asks; -H and -p address a node elsewhere"
+        hint = f"start one with Node({group!r}) as the same user, or use -H and -p for a node elsewhere"
         message = f"no node of group {group!r} runs on this machine; groups here: {here}"
         raise Failure(ExitCode.UNREACHABLE, "unreachable", message, hint)
     nodes = [NodeId.parse(address) for address in addresses]
     chosen = [node for node in nodes if name in (None, node.name)]
     if not chosen:
-        names = ", ".join(node.name for node in nodes[:_MOST_NAMED]) + ", ..." * (len(nodes) > _MOST_NAMED)
+        names = ", ".join(node.name for node in nodes[:_MAX_NAMED]) + ", ..." * (len(nodes) > _MAX_NAMED)
         message = f"no node {name!r} of group {group!r} runs on this machine; its nodes here: {names}"
-        raise Failure(ExitCode.WRONG, "wrong-node", message, "without -I any of them may answer")
+        raise Failure(ExitCode.WRONG, "wrong-node", message, "omit -I to use any of them")
     return chosen, cookie

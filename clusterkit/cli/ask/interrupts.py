@@ -1,7 +1,7 @@
-"""Run a coroutine so that Ctrl-C at any time ends it as a cancellation.
+"""Run a coroutine so that Ctrl-C always cancels it cleanly.
 
-asyncio takes care of that once the loop runs. Before, a `KeyboardInterrupt` leaves behind what it has prepared: a task that
-nobody awaits, which is reported, or even goes on while the loop is closed.
+asyncio does this once its loop is running. A `KeyboardInterrupt` before that point leaves a task that is never awaited,
+which is then reported as an error or even runs while the loop is closing.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 def run_work(runner: asyncio.Runner, work: Coroutine[Any, Any, T]) -> T:
-    """Run work to its end, and hold Ctrl-C back until it has begun, if this system can."""
+    """Run ``work`` to completion. Where the system allows it, delay Ctrl-C until the work has started."""
     if not hasattr(signal, "pthread_sigmask"):
         return runner.run(work)
     former = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})

@@ -1,7 +1,6 @@
-"""Print answers and errors: a table for people, one JSON object for programs.
+"""Print results and errors, as a table for people or as one JSON object for programs.
 
-Rules: data goes to stdout, everything else to stderr; a pipe gets only what a
-program can read, errors as JSON included.
+Data goes to stdout and everything else to stderr. A pipe receives only machine-readable output, including errors.
 """
 
 import json
@@ -17,8 +16,8 @@ from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.settings import Format
 from clusterkit.core.text import is_visible, one_line
 
-_MOST_SHOWN = 200  # characters of a value in a line
-_EXACT = 1 << 53  # jq and JavaScript round greater numbers
+_MAX_SHOWN = 200  # characters of a value shown within a line
+_EXACT = 1 << 53  # jq and JavaScript round larger numbers
 _NOT_ASCII = re.compile("[\x7f-\U0010ffff]")
 
 
@@ -33,9 +32,9 @@ def print_answer(data: Any, shown: Callable[[Any], str], chosen: Format) -> None
 
 
 def plain(value: Any) -> Any:
-    """Convert a value from the wire for JSON: bytes to text, times to RFC 3339, other objects to their text.
+    """Convert a value from the wire for JSON. Times become RFC 3339, and bytes and other objects become strings.
 
-    A large incarnation becomes text too, because many readers of JSON would round it.
+    A large incarnation becomes a string too, because many JSON parsers would round it.
 
     >>> plain({1: b"a", "x": (1.5, None, True)})
     {'1': 'a', 'x': [1.5, None, True]}
@@ -48,16 +47,17 @@ def plain(value: Any) -> Any:
         case bytes():
             return value.decode(errors="backslashreplace")
         case Mapping():
-            return {key if isinstance(key, str) else str(plain(key)): _field(key, each) for key, each in value.items()}
+            return {key if isinstance(key, str) else str(plain(key)): _field(key, item) for key, item in value.items()}
         case list() | tuple() | set() | frozenset():
-            return [plain(each) for each in value]
+            return [plain(item) for item in value]
     return value.isoformat() if hasattr(value, "isoformat") else str(value)
 
 
 def to_json(value: Any, indent: int | None = None) -> str:
     """Format a value as JSON that people can read.
 
-    Only control characters are escaped. If stdout is not UTF-8, everything but ASCII is, so that no value is lost.
+    Only control characters are escaped. If stdout is not UTF-8, all non-ASCII characters are escaped so that none is
+    lost.
     """
     if (getattr(sys.stdout, "encoding", None) or "utf-8").lower() not in {"utf-8", "utf8"}:
         return json.dumps(plain(value), indent=indent)
@@ -66,13 +66,13 @@ def to_json(value: Any, indent: int | None = None) -> str:
 
 
 def short_json(value: Any) -> str:
-    """Format a value as JSON in a part of a line.
+    """Format a value as JSON, truncated to fit within a line.
 
     >>> short_json({"a": "x" * 300})[-9:]
     'xxxxxx...'
     """
     text = to_json(value)
-    return text if len(text) <= _MOST_SHOWN else f"{text[: _MOST_SHOWN - 3]}..."
+    return text if len(text) <= _MAX_SHOWN else f"{text[: _MAX_SHOWN - 3]}..."
 
 
 def _field(name: object, value: Any) -> Any:
@@ -86,7 +86,7 @@ def print_json_failure(failure: Failure) -> None:
 
 
 def print_failure(message: str, hint: str = "", *, color: bool | None = None) -> None:
-    """Print a failure for a person; ``color`` as click's: None where the terminal decides."""
+    """Print a failure for a person. If ``color`` is None, colours are used only on a terminal."""
     click.echo(f"{click.style('clusterkit:', fg='red')} {one_line(message)}", err=True, color=color)
     if hint:
         click.echo(f"{click.style('hint:', fg='cyan')} {one_line(hint)}", err=True, color=color)

@@ -1,7 +1,6 @@
-"""Ask the node that the global options name, and print its answer.
+"""Send a request to the node that the global options select, and print the result.
 
-`clusterkit.cli.ask.context` finds the address and the credentials. Modules that talk to a node are loaded only when
-one is asked.
+`clusterkit.cli.ask.context` finds the address and the credentials.
 """
 
 import os
@@ -17,44 +16,44 @@ from clusterkit.errors import ConfigError
 
 if TYPE_CHECKING:
     from clusterkit.cli.ask.context import Context
-    from clusterkit.cli.ask.question import Question, Target
+    from clusterkit.cli.ask.request import Request, Target
 
 _UNNOTICED = 0.1  # seconds
 
 
-def answer(settings: Settings, question: "Question", shown: Callable[[Any], str]) -> Any:
-    """Ask the node that the settings name, print its answer, and return it; raises `Failure`.
+def answer(settings: Settings, request: "Request", shown: Callable[[Any], str]) -> Any:
+    """Run a request against the selected node, then print and return the result. Raises `Failure`.
 
-    ``shown`` formats the answer for people; programs get JSON.
+    ``shown`` formats the result for people. Programs get JSON.
     """
-    from clusterkit.cli.ask.question import ask  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.ask.request import ask
 
     settings.speaks_json = wants_json(settings.output)
-    data = ask(target_of(settings), question)
+    data = ask(target_of(settings), request)
     print_answer(data, shown, settings.output)
     return data
 
 
 def target_of(settings: Settings) -> "Target":
-    """Find the node to ask, its cookie and certificates; raises `Failure`."""
-    from clusterkit.cli.ask.question import Target  # noqa: PLC0415 - so that a command costs only what it needs
-    from clusterkit.runtime import machine_time  # noqa: PLC0415
+    """Find the node to connect to, with its cookie and certificates. Raises `Failure`."""
+    from clusterkit.cli.ask.request import Target
+    from clusterkit.runtime import machine_time
 
     started = machine_time()
     client = client_of(settings)
     host, port, cookie, tls, expect = (client[name] for name in ("host", "port", "cookie", "tls", "expect"))
-    spent = machine_time() - started if "find" in client else 0.0  # on nodes that did not answer
+    spent = machine_time() - started if "find" in client else 0.0  # spent on nodes that did not respond
     timeout = settings.timeout if spent < _UNNOTICED else round(max(_UNNOTICED, settings.timeout - spent), 1)
     return Target(host, port, cookie, timeout, expect, tls, settings.node)
 
 
 def client_of(settings: Settings) -> dict[str, Any]:
-    """Find the node to ask, as the arguments of a `Client`; raises `Failure`. ``settings.node`` is left to the caller.
+    """Return the `Client` arguments for the selected node, ignoring ``settings.node``. Raises `Failure`.
 
-    For a group there is also ``find``, which finds a node of it again: see `Wire`.
+    For a group, the result also contains ``find``, which `Wire` uses to find a running node again.
     """
-    from clusterkit.cli.ask.context import find  # noqa: PLC0415 - so that a command costs only what it needs
-    from clusterkit.cli.ask.cookie import find_cookie  # noqa: PLC0415
+    from clusterkit.cli.ask.context import find
+    from clusterkit.cli.ask.cookie import find_cookie
 
     found = find(settings, os.environ)
     expect, _ = _name(found.instance, "instance"), _name(settings.node, "--node")
@@ -66,13 +65,13 @@ def client_of(settings: Settings) -> dict[str, Any]:
 
 
 def _client_of_group(settings: Settings, found: "Context", expect: str | None) -> dict[str, Any]:
-    """Find a node of a group. A cookie that was typed is used, else that of the group, or of the environment."""
-    import asyncio  # noqa: PLC0415 - so that a command costs only what it needs
+    """Find a node of a group. Use ``--cookie-file`` if given, otherwise the group's or the environment's cookie."""
+    import asyncio
 
-    from clusterkit.cli.ask.cookie import find_cookie  # noqa: PLC0415
-    from clusterkit.cli.ask.group import find_node  # noqa: PLC0415
-    from clusterkit.cli.ask.interrupts import run_work  # noqa: PLC0415
-    from clusterkit.transport.secret_files import has_cookies  # noqa: PLC0415
+    from clusterkit.cli.ask.cookie import find_cookie
+    from clusterkit.cli.ask.group import find_node
+    from clusterkit.cli.ask.interrupts import run_work
+    from clusterkit.transport.secret_files import has_cookies
 
     assert found.group is not None
     given: dict[str, Any] = {"tls": _find_tls(found), "expect": expect}
@@ -85,7 +84,7 @@ def _client_of_group(settings: Settings, found: "Context", expect: str | None) -
 
 
 def _host(host: str | None) -> str | None:
-    """Return a host without the brackets of an IPv6 address; raises `Failure` for a URL, a list, or a host with a port."""
+    """Strip the brackets from an IPv6 address. Raises `Failure` for a URL, a list, or a host with a port."""
     if host is None:
         return None
     bare = host.removeprefix("[").removesuffix("]")
@@ -102,10 +101,10 @@ def _name(name: str | None, what: str) -> str | None:
 
 
 def _find_tls(found: "Context") -> Any:
-    """Read the certificates, if any; loads the TLS modules only then."""
+    """Read the certificates, if there are any. The TLS modules are imported only then."""
     files = (found.tls_cert, found.tls_key, found.tls_ca)
     if not any(files):
         return None
-    from clusterkit.cli.ask.tls import find_tls  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.ask.tls import find_tls
 
     return find_tls(*files)

@@ -10,7 +10,7 @@ _REPLACED = {"group": ("host", "port"), "host": ("group",), "port": ("group",)}
 
 @dataclass(slots=True)
 class Settings:
-    """The values given by options and environment; None or empty: the context or the default applies."""
+    """The values from options and the environment. Where one is None or empty, the context or default applies."""
 
     instance: str | None = None
     host: str | None = None
@@ -22,14 +22,14 @@ class Settings:
     tls_ca: str | None = None
     context: str | None = None
     node: str | None = None
-    """The member to ask, through the addressed node."""
+    """The member that the addressed node forwards the command to."""
 
     timeout: float = 5.0
     output: Format = "auto"
     no_color: bool = False
     debug: bool = False
     origins: dict[str, str] = field(default_factory=dict)
-    """The option, such as ``--port``, or the variable that gave each field."""
+    """The option, such as ``--port``, or the variable that set each field."""
 
     in_session: bool = False
     """Whether the command is a line of the prompt, which has read the environment already."""
@@ -38,9 +38,9 @@ class Settings:
     """Whether a program reads the answer."""
 
     def put(self, name: str, value: Any, origin: str) -> None:
-        """Store a value and the option or variable that gave it.
+        """Store a value, and the option or variable that set it.
 
-        In a line of the prompt, a group replaces the address of the session, and an address its group.
+        In a line of the prompt, a group replaces the session's address, and an address replaces its group.
         """
         if self.in_session:
             for replaced in _REPLACED.get(name, ()):

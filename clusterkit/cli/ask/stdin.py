@@ -10,20 +10,20 @@ from typing import Any, TextIO
 
 from clusterkit.cli.ask.failure import usage
 
-_MOST = 1 << 20  # characters: a message takes no more
+_MAX_SIZE = 1 << 20  # characters; the most that fits into a message
 
 
 def read_stdin() -> str:
     """Read the rest of stdin, up to the size of a message; raises `Failure`."""
     with _reading() as stdin:
-        text = stdin.read(_MOST + 1)
-    if len(text) > _MOST:
-        raise usage(f"stdin has more than {_MOST} characters", "that is the maximum of one message")
+        text = stdin.read(_MAX_SIZE + 1)
+    if len(text) > _MAX_SIZE:
+        raise usage(f"stdin has more than {_MAX_SIZE} characters", "that is the size limit of one message")
     return text
 
 
 def read_line() -> str:
-    """Read the next line of stdin, or an empty text at its end; raises `Failure`."""
+    """Read the next line of stdin, or an empty string at the end of the input. Raises `Failure`."""
     with _reading() as stdin:
         return stdin.readline()
 

@@ -1,4 +1,4 @@
-"""Format tables for people: numbers to the right, states in colour."""
+"""Format tables for people, with numbers aligned to the right and states in colour."""
 
 import unicodedata
 from collections.abc import Sequence
@@ -67,9 +67,9 @@ def percent(share: float) -> str:
 
 
 def span(seconds: float | None) -> str:
-    """Format a duration in a fitting unit; "-" for None.
+    """Format a duration in a suitable unit, or "-" for None.
 
-    >>> [span(each) for each in (None, 0.00062, 0.25, 4.21, 75, 5400, 200_000)]
+    >>> [span(value) for value in (None, 0.00062, 0.25, 4.21, 75, 5400, 200_000)]
     ['-', '0.6ms', '250ms', '4.2s', '1m15s', '1h30m', '2d7h']
     """
     if seconds is None:

@@ -1,4 +1,4 @@
-"""Read the certificates of the command line: three files, all or none."""
+"""Read the three TLS files given on the command line. Either all or none must be given."""
 
 from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.errors import ConfigError

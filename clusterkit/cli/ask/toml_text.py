@@ -1,16 +1,16 @@
-"""TOML files as editors on any system save them."""
+"""Read TOML files in the encodings that editors commonly save them in."""
 
 import json
 from typing import Any
 
 
 def parse_toml(text: bytes) -> dict[str, Any]:
-    r"""Read TOML in UTF-8 or UTF-16, with or without a byte-order mark; raises `ValueError` that says what is wrong.
+    r"""Read TOML in UTF-8 or UTF-16, with or without a byte-order mark. Raises a descriptive `ValueError`.
 
     >>> parse_toml(b"\xef\xbb\xbfport = 1"), parse_toml("\ufeffport = 1".encode("utf-16-le"))
     ({'port': 1}, {'port': 1})
     """
-    import tomllib  # noqa: PLC0415 - so that a command costs only what it needs
+    import tomllib
 
     try:
         return tomllib.loads(text.decode(json.detect_encoding(text) if len(text) > 2 else "utf-8"))

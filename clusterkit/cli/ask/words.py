@@ -1,6 +1,6 @@
-"""Parse nodes as typed: ``NAME HOST PORT`` or ``NAME@HOST:PORT``, and for members also the name alone.
+"""Parse a node written as ``NAME HOST PORT`` or ``NAME@HOST:PORT``, or a member written as just its name.
 
-Rules: an incomplete triple is an error; everything is checked before a node is asked.
+All arguments are validated before any request is sent.
 """
 
 from collections.abc import Sequence
@@ -44,7 +44,7 @@ def read_node(words: Sequence[str]) -> str:
 
 
 def read_members(words: Sequence[str]) -> list[NamedMember]:
-    """Read members; three words of which the last is a number are a triple. Raises `Failure`.
+    """Read members. Three words that end in a number are read as ``NAME HOST PORT``. Raises `Failure`.
 
     >>> read_members(["a", "b", "127.0.0.1", "7023", "c@127.0.0.1:7024"])[1:]
     [NamedMember(name='b', address='127.0.0.1:7023'), NamedMember(name='c', address='127.0.0.1:7024')]
@@ -74,7 +74,7 @@ def read_address(words: Sequence[str]) -> str:
 
 
 def with_stdin(words: Sequence[str]) -> list[str]:
-    """Replace ``-`` by the words of stdin, which blanks or commas separate; raises `Failure` if there are no words."""
+    """Replace ``-`` with the words on stdin, split at whitespace and commas. Raises `Failure` if none remain."""
     given: list[str] = []
     for word in words:
         given += read_stdin().replace(",", " ").split() if word == "-" else [word]
@@ -100,7 +100,7 @@ def _host_port(host: str, port: str) -> str:
 
 def _dialable(node: NodeId) -> str:
     if not node.port:
-        raise usage(f"{node}: port 0 cannot be dialled", _FORMS)
+        raise usage(f"{node}: cannot connect to port 0", _FORMS)
     return str(node)
 
 
@@ -119,5 +119,5 @@ def _name(word: str) -> str:
 
 
 def other_address(named: NamedMember, known: str) -> Failure:
-    """Create the failure for a member with another address than typed."""
+    """Create the failure for a member whose address differs from the one given."""
     return usage(f"{named.name} is at {known}, not at {named.address}", "its name alone is enough")

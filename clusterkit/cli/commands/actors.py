@@ -19,9 +19,9 @@ from clusterkit.core.text import one_line
 from clusterkit.errors import RemoteError
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import NodeSession
+    from clusterkit.cli.ask.request import NodeSession
 
-_MARGIN = 0.2  # of the timeout, for the way there and back
+_MARGIN = 0.2  # fraction of the timeout reserved for the round trip to the node
 _FAILURES: Mapping[str, tuple[ExitCode, str]] = {
     "CallTimeout": (ExitCode.TIMEOUT, "timeout"),
     "NodeDown": (ExitCode.UNREACHABLE, "unreachable"),
@@ -38,39 +38,35 @@ _FAILURES: Mapping[str, tuple[ExitCode, str]] = {
 @click.command()
 @click.argument("name", metavar="[CLASS]", required=False)
 @click.option(
-    "--limit", type=click.IntRange(1, 1_000), default=10, metavar="N", help="With CLASS: keys for each member (10)."
+    "--limit", type=click.IntRange(1, 1_000), default=10, metavar="N", help="Keys per member of CLASS.  [default: 10]"
 )
 @click.pass_obj
 def actors(settings: Settings, name: str | None, limit: int) -> None:
-    """List the actors of a node: what each is doing, and how many messages wait for it.
+    """List a node's actors, what each is doing, and how many messages are waiting for it.
 
-    With a CLASS of actors by key, list its keys on all members, the stuck and the busiest first.
+    If CLASS names a class of actors by key, list its keys on all members instead, with stuck and busy keys first.
     """
-    if name is not None:
+    if name is None:
+        answer(settings, lambda session: session.call("actors"), show_actors)
+    else:
         answer(settings, partial(ask_class, name, limit), show_class)
-        return
-
-    async def question(session: "NodeSession") -> list[Node]:
-        return [dict(each) for each in await session.call("actors")]
-
-    answer(settings, question, show_actors)
 
 
 def show_actors(data: Sequence[Mapping[str, Any]]) -> str:
-    """Format actors, a line each."""
-    head = ("#", "NAME", "CLASS", "WAITING", "DOES", "FOR", "HANDLED", "AGE")
+    """Format actors, one per line."""
+    head = ("#", "NAME", "CLASS", "WAITING", "DOING", "FOR", "HANDLED", "AGE")
     rows = [
         (
-            each["serial"],
-            each["name"] or "-",
-            each["kind"],
-            f"{each['depth']}/{each['limit']}",
-            _activity(each),
-            span(each["since"]),
-            each["handled"],
-            span(each["age"]),
+            actor["serial"],
+            actor["name"] or "-",
+            actor["kind"],
+            f"{actor['depth']}/{actor['limit']}",
+            _activity(actor),
+            span(actor["since"]),
+            actor["handled"],
+            span(actor["age"]),
         )
-        for each in data
+        for actor in data
     ]
     return f"{table(head, rows)}\n\n{counted(len(data), 'actor')}"
 
@@ -78,55 +74,56 @@ def show_actors(data: Sequence[Mapping[str, Any]]) -> str:
 def _activity(actor: Mapping[str, Any]) -> str:
     """Format what an actor is doing."""
     doing = actor["handler"] or ("suspended" if actor["suspended"] else "idle")
-    return f"{doing}, {actor['beside']} beside" if actor["beside"] else str(doing)
+    return f"{doing}, {actor['beside']} concurrent" if actor["beside"] else str(doing)
 
 
 # -- call and cast
 
 
-_NEGATIVE_TOO = {"ignore_unknown_options": True}  # -5 is an argument
+_ALLOW_NEGATIVE_NUMBERS = {"ignore_unknown_options": True}  # -5 is an argument
 _ARGUMENTS = click.argument("arguments", nargs=-1, metavar="[JSON | NAME=VALUE | -]...")
 
 
-@click.command(context_settings=_NEGATIVE_TOO)
+@click.command(context_settings=_ALLOW_NEGATIVE_NUMBERS)
 @click.argument("node")
 @click.argument("actor")
 @click.argument("event")
 @_ARGUMENTS
 @click.pass_obj
 def call(settings: Settings, node: str, actor: str, event: str, arguments: tuple[str, ...]) -> None:
-    """Call an actor of a member, and print its reply.
+    """Call an actor on a member and print its reply.
 
-    EVENT is the name of the handler. Each argument is JSON, or NAME=VALUE to pass it by name, where VALUE may be
-    plain text; - reads JSON from stdin. Without arguments, a handler that takes any gets None as the first.
+    EVENT is the name of the handler. Each argument is either JSON or NAME=VALUE for a keyword argument, where VALUE may
+    also be plain text. Use - to read JSON from stdin. If you give no arguments but the handler takes some, it gets None
+    as the first.
     """
     data = read_arguments(arguments)
 
-    async def question(session: "NodeSession") -> Any:
+    async def request(session: "NodeSession") -> Any:
         return (await _send(session, "ask", node, actor, event, *data)).get("value")
 
-    answer(settings, question, show_value)
+    answer(settings, request, show_value)
 
 
-@click.command(context_settings=_NEGATIVE_TOO)
+@click.command(context_settings=_ALLOW_NEGATIVE_NUMBERS)
 @click.argument("node")
 @click.argument("actor")
 @click.argument("event")
 @_ARGUMENTS
 @click.pass_obj
 def cast(settings: Settings, node: str, actor: str, event: str, arguments: tuple[str, ...]) -> None:
-    """Send a message to an actor of a member, without waiting for a reply; it takes arguments as `call` does.
+    """Send a message to an actor on a member without waiting for a reply.
 
-    "sent" means that the member received the message, and that the actor exists.
+    It takes the same arguments as `call`. "sent" means that the member received the message and that the actor exists.
     """
     data = read_arguments(arguments)
     arrived = [True]
 
-    async def question(session: "NodeSession") -> None:
-        await session.call("get", node)  # raises for an unknown member, which a cast does not
+    async def request(session: "NodeSession") -> None:
+        await session.call("get", node)  # a cast to an unknown member would not raise by itself
         arrived[0] = (await _send(session, "tell", node, actor, event, *data)).get("arrived", True)
 
-    answer(settings, question, lambda _: "sent" if arrived[0] else f"sent, but {node} has not answered yet")
+    answer(settings, request, lambda _: "sent" if arrived[0] else f"sent, but {node} has not answered yet")
 
 
 async def _send(
@@ -144,7 +141,7 @@ async def _send(
 async def _send_through(
     session: "NodeSession", command: str, to: tuple[str, ...], args: list[Any], kwargs: dict[str, Any]
 ) -> Mapping[str, Any]:
-    """Ask a node to send; a single argument is sent in the form that older releases accept."""
+    """Ask a node to send the message. A single argument is passed in the form that older releases accept."""
     timeout = session.left * (1 - _MARGIN)
     data = args[0] if args else None
     more = (args, kwargs) if len(args) > 1 or kwargs else ()
@@ -160,7 +157,7 @@ async def _send_through(
     return reply
 
 
-def read_arguments(texts: Sequence[str]) -> tuple[list[Any], dict[str, Any]]:
+def read_arguments(words: Sequence[str]) -> tuple[list[Any], dict[str, Any]]:
     """Read arguments by position and by name; raises `Failure`.
 
     >>> read_arguments(["5", '"a"', "to=Ada", "limit=10"])
@@ -168,13 +165,11 @@ def read_arguments(texts: Sequence[str]) -> tuple[list[Any], dict[str, Any]]:
     """
     args: list[Any] = []
     kwargs: dict[str, Any] = {}
-    for text in texts:
+    for text in words:
         name, equals, value = text.partition("=")
         if not (equals and name.isidentifier()):
             if kwargs:
-                raise usage(
-                    f"{one_line(text)[:60]} comes after {next(iter(kwargs))}=...", "arguments by name come last"
-                )
+                raise usage(f"{one_line(text)[:60]} comes after {next(iter(kwargs))}=...", "put keyword arguments last")
             args.append(read_json(text))
         elif name in kwargs:
             raise usage(f"{name}= is given twice")
@@ -184,7 +179,7 @@ def read_arguments(texts: Sequence[str]) -> tuple[list[Any], dict[str, Any]]:
 
 
 def _read_value(text: str) -> Any:
-    """Read a value as JSON, else as text; a text that only begins like JSON is an error."""
+    """Read a value as JSON, or otherwise as plain text. Malformed JSON objects, lists and strings are errors."""
     if text[:1] in {"{", "[", '"', "\ufeff"} or text == "-":
         return read_json(text)
     try:
@@ -205,7 +200,7 @@ def read_json(text: str | None) -> Any:
         if is_piped:
             fault = f"invalid JSON ({error})" if text.strip() else "it is empty"
             raise usage(f"stdin: {fault}", "it must be one JSON value, without comments or trailing commas") from None
-        hint = """quote a text twice, for the shell and for JSON: '"hello"'"""
+        hint = """quote a string twice, once for the shell and once for JSON: '"hello"'"""
         raise usage(f"{one_line(text)[:60]}: invalid JSON ({error})", hint) from None
 
 
@@ -218,7 +213,7 @@ def _failure_of(reply: Mapping[str, Any], what: str) -> Failure:
 
 
 def show_value(value: Any) -> str:
-    r"""Format a reply: a text as it is, else JSON.
+    r"""Format a reply: a string as it is, and anything else as JSON.
 
     >>> print(show_value("two\nlines"))
     two
@@ -235,20 +230,20 @@ def show_value(value: Any) -> str:
 @click.command()
 @click.pass_obj
 def services(settings: Settings) -> None:
-    """List the services that each member offers and requires, as the node that is asked sees them."""
+    """List the services that each member offers and requires, as the connected node sees them."""
 
-    async def question(session: "NodeSession") -> list[Node]:
-        return [addressed(each) for each in await session.call("services")]
+    async def request(session: "NodeSession") -> list[Node]:
+        return [addressed(node) for node in await session.call("services")]
 
-    answer(settings, question, show_services)
+    answer(settings, request, show_services)
 
 
 def show_services(data: Sequence[Mapping[str, Any]]) -> str:
     """Format members with their services, a line for each offer."""
     if not data:
         return "no member offers or requires a service"
-    rows = [row for each in data for row in _rows_of(each)]
-    return table(("NODE", "STATE", "OFFERS", "MODULE", "HEALTHY", "REQUIRES", "MISSES"), rows)
+    rows = [row for node in data for row in _rows_of(node)]
+    return table(("NODE", "STATE", "OFFERS", "MODULE", "HEALTHY", "REQUIRES", "MISSING"), rows)
 
 
 def _rows_of(node: Mapping[str, Any]) -> list[tuple[str, ...]]:
@@ -264,7 +259,7 @@ def _rows_of(node: Mapping[str, Any]) -> list[tuple[str, ...]]:
             offer["module"],
             "yes" if offer["healthy"] else "no",
             " ".join(offer["requirements"]) or "-",
-            " ".join(each for each in offer["requirements"] if each in node["unmet"]) or "-",
+            " ".join(name for name in offer["requirements"] if name in node["unmet"]) or "-",
         )
         for offer in node["offers"]
     ]

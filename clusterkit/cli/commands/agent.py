@@ -28,13 +28,14 @@ from clusterkit.cli.commands.start import tls_of
     default="tasks.toml",
     show_default=True,
     metavar="FILE",
-    help="TOML file with the tasks that may run here: a table for each, with its command.",
+    help="TOML file with the tasks that may run here, as one table per task with its command.",
 )
 @click.option(
     "--state-dir",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="Directory for the output of workers and what the next agent must know.  [default: ~/.local/state/clusterkit/agents/HOST-NAME]",
+    help="Directory for the workers' output and the agent's state.  "
+    "[default: ~/.local/state/clusterkit/agents/HOST-NAME]",
 )
 @click.option(
     "--lease",
@@ -42,13 +43,13 @@ from clusterkit.cli.commands.start import tls_of
     default=3.0,
     show_default=True,
     metavar="SECONDS",
-    help="Without a Portal for this long, the workers are killed here and started on other hosts. "
+    help="If no Portal is reachable for this long, the workers are killed here and started on other hosts. "
     "Use 10 or more with a single Portal, or on a busy machine.",
 )
 @click.option(
     "--leave-running",
     is_flag=True,
-    help="When this agent ends, leave the workers running for a minute, for the next agent of this host.",
+    help="When this agent exits, leave the workers running for a minute so that its successor can adopt them.",
 )
 @click.option("--tls-cert", metavar="FILE", help="Use TLS with this certificate.")
 @click.option("--tls-key", metavar="FILE", help="Private key of the certificate.")
@@ -66,11 +67,11 @@ def agent(
     leave_running: bool,
     **options: Any,
 ) -> int:
-    """Run the workers that are for this host, until Ctrl-C or SIGTERM.
+    """Run the workers that the scheduler assigns to this host, until Ctrl-C or SIGTERM.
 
-    The file of tasks says what may run here. A Portal with --http creates workers and gives them to hosts.
+    The tasks file defines what may run here. A Portal with --http creates workers and assigns them to hosts.
     """
-    from clusterkit.cli.run.agent import AgentPlan, run_agent  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.run.agent import AgentPlan, run_agent
 
     plan = AgentPlan(host, portals, file, state_dir, lease, tls_of(settings, options), leave_running=leave_running)
     return run_agent(plan, debug=settings.debug)

@@ -19,7 +19,7 @@ from clusterkit.cli.suggestions import SuggestingGroup
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import NodeSession
+    from clusterkit.cli.ask.request import NodeSession
 
 _SECONDS = Duration(0, min_open=True)
 _KEPT = ("max_bytes", "ttl", "negative_ttl", "stale_if_error")
@@ -68,26 +68,26 @@ def cache() -> None:
         "--http", metavar="HOST:PORT", help="Serve the groups over HTTP at this address; port 0 chooses a free one."
     ),
     click.option(
-        "--no-own", is_flag=True, help="Own no keys and only ask other nodes; --group NAME then needs no loader."
+        "--no-own", is_flag=True, help="Own no keys, and fetch them from other nodes. --group then needs no loader."
     ),
 )
 @click.pass_obj
 def serve(settings: Settings, /, groups: tuple[str, ...], http: str | None, *, no_own: bool, **options: Any) -> int:
     """Run a node that serves cache groups, until Ctrl-C or SIGTERM.
 
-    All nodes that serve a group share its keys: the node that owns a key loads it.
+    The keys of a group are spread over all nodes that serve it, and each key is loaded by the node that owns it.
     """
-    from clusterkit.cli.run.cache import AT_MOST, CONFIG, Serving, read_groups, read_http  # noqa: PLC0415 - so that a command costs only what it needs
-    from clusterkit.cli.run.node import run_node  # noqa: PLC0415
+    from clusterkit.cli.run.cache import CONFIG, EXIT_TIMEOUT, Serving, read_groups, read_http
+    from clusterkit.cli.run.node import run_node
 
     kept = {name: value for name in _KEPT if (value := options.pop(name)) is not None}
     plan = plan_of(settings, options)
     serving = Serving(read_groups(groups, own=not no_own), read_http(http), kept | {"owns": not no_own})
     config = plan.config.with_defaults(drain_timeout=CONFIG.drain_timeout)
-    return run_node(replace(plan, app=serving.app, app_name="of the cache", config=config, ends_within=AT_MOST))
+    return run_node(replace(plan, app=serving.app, app_name="of the cache", config=config, ends_within=EXIT_TIMEOUT))
 
 
-# -- questions
+# -- queries
 
 
 @cache.command()
@@ -96,20 +96,20 @@ def serve(settings: Settings, /, groups: tuple[str, ...], http: str | None, *, n
 def stats(settings: Settings, group: str | None) -> None:
     """Show the counters and the size of each cache group on a node."""
 
-    async def question(session: "NodeSession") -> list[Node]:
-        found = [dict(each) for each in await session.call("caches")]
+    async def request(session: "NodeSession") -> list[Node]:
+        found = [dict(counters) for counters in await session.call("caches")]
         if group is None:
             return found
-        named = [each for each in found if each["group"] == group]
+        named = [counters for counters in found if counters["group"] == group]
         if not named:
             raise _no_group(session.name, group, found)
         return named
 
-    answer(settings, question, show_stats)
+    answer(settings, request, show_stats)
 
 
 def _no_group(name: str, group: str, found: Sequence[Node]) -> Failure:
-    hint = f"its groups: {', '.join(each['group'] for each in found) or 'none'}; -d NAME asks another member"
+    hint = f"its groups: {', '.join(other['group'] for other in found) or 'none'}; use -d NAME to ask another member"
     return Failure(ExitCode.REFUSED, "not-found", f"{name} does not serve cache group {group!r}", hint)
 
 
@@ -118,8 +118,8 @@ def show_stats(data: Sequence[Mapping[str, Any]]) -> str:
     if not data:
         return "this node has no cache groups"
     figures = [name for name in data[0] if name != "group"]
-    rows = [(name.replace("_", " "), *(_figure(each[name]) for each in data)) for name in figures]
-    return table(("", *(each["group"] for each in data)), rows)
+    rows = [(name.replace("_", " "), *(_figure(group[name]) for group in data)) for name in figures]
+    return table(("", *(group["group"] for group in data)), rows)
 
 
 def _figure(value: object) -> str:
@@ -131,12 +131,12 @@ def _figure(value: object) -> str:
 @click.argument("key")
 @click.pass_obj
 def get(settings: Settings, group: str, key: str) -> None:
-    """Get a value as a program does, and show its source: hit, peer or load."""
-
-    async def question(session: "NodeSession") -> Node:
-        return dict(await session.call("fetch", group, key))
-
-    answer(settings, question, lambda data: f"{show_value(data['value'])}\n({data['source']})")
+    """Get a value as a program would, and show its source: hit, peer or load."""
+    answer(
+        settings,
+        lambda session: session.call("fetch", group, key),
+        lambda data: f"{show_value(data['value'])}\n({data['source']})",
+    )
 
 
 @cache.command()
@@ -148,15 +148,14 @@ def get(settings: Settings, group: str, key: str) -> None:
 def invalidate(settings: Settings, group: str, key: str | None, prefix: str | None, *, everything: bool) -> int:
     """Drop a key, a prefix or all keys on every node of a group.
 
-    Exit code 1 if some nodes could not be reached; they are retried.
+    The exit code is 1 if some nodes could not be reached. They are retried in the background.
     """
     if (key is not None) + (prefix is not None) + everything != 1:
         raise usage("give one of KEY, --prefix PREFIX and --all", "for example: clusterkit cache invalidate GROUP KEY")
 
-    async def question(session: "NodeSession") -> Node:
-        return dict(await session.call("invalidate", group, key, prefix, everything))
-
-    result = answer(settings, question, show_invalidated)
+    result = answer(
+        settings, lambda session: session.call("invalidate", group, key, prefix, everything), show_invalidated
+    )
     return ExitCode.REFUSED if result["missed"] else ExitCode.OK
 
 

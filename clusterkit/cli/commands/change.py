@@ -1,7 +1,7 @@
 """The commands that change the ring.
 
-Rules: all arguments are checked before a node is asked, so that an error leaves nothing half done; an address
-typed with a name must be that member's; the answer lists the members after the change.
+All arguments are validated before any request is sent, so that an error leaves nothing half done. An address given with
+a name must be that member's address. The result lists the members after the change.
 """
 
 import sys
@@ -19,7 +19,7 @@ from clusterkit.cli.commands.ring import Node, addressed
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import NodeSession
+    from clusterkit.cli.ask.request import NodeSession
     from clusterkit.cli.ask.words import NamedMember
 
 _NODE = "NAME HOST PORT | NAME@HOST:PORT"
@@ -28,7 +28,7 @@ _DEFAULT_WEIGHT = 1
 _WEIGHT = click.IntRange(1, 1000)
 _force = click.option("-f", "--force", is_flag=True, help="Accepted for compatibility; has no effect.")
 _weight = click.option(
-    "-w", "--weight", type=_WEIGHT, metavar="N", help="Weight, which sets the share of the keys.  [default: 1]"
+    "-w", "--weight", type=_WEIGHT, metavar="N", help="Weight, which determines the share of the keys.  [default: 1]"
 )
 
 
@@ -48,10 +48,10 @@ _weight = click.option(
 def join(settings: Settings, ring: str, seeds: tuple[str, ...]) -> None:
     """Make the node join a ring through one of its members, or start a new ring."""
 
-    async def question(session: "NodeSession") -> Node:
+    async def request(session: "NodeSession") -> Node:
         return await _joined(session, await session.call("join", ring, list(seeds)))
 
-    answer(settings, question, _show_joined)
+    answer(settings, request, _show_joined)
 
 
 async def _joined(session: "NodeSession", reply: Node) -> Node:
@@ -66,15 +66,15 @@ def _show_joined(reply: Mapping[str, Any]) -> str:
 @click.argument("node", nargs=-1, required=True, metavar=f"{_NODE} | HOST:PORT")
 @click.pass_obj
 def meet(settings: Settings, node: tuple[str, ...]) -> None:
-    """Merge the node's ring with another node's ring of the same ID."""
-    from clusterkit.cli.ask.words import read_address  # noqa: PLC0415 - so that a command costs only what it needs
+    """Merge the node's ring with another node's ring that has the same ID."""
+    from clusterkit.cli.ask.words import read_address
 
     address = read_address(node)
 
-    async def question(session: "NodeSession") -> Node:
+    async def request(session: "NodeSession") -> Node:
         return await _joined(session, await session.call("meet", address))
 
-    answer(settings, question, lambda reply: f"met {address}: {_show_joined(reply)}")
+    answer(settings, request, lambda reply: f"met {address}: {_show_joined(reply)}")
 
 
 @click.command()
@@ -82,14 +82,17 @@ def meet(settings: Settings, node: tuple[str, ...]) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.pass_obj
 def leave(settings: Settings, *, force: bool, yes: bool) -> None:
-    """Make the node leave its ring; its process and actors keep running. On a terminal it asks for confirmation."""
+    """Make the node leave its ring. Its process and actors keep running.
+
+    On a terminal, the command asks for confirmation first.
+    """
     if not (force or yes):
         _confirm_leave(settings)
 
-    async def question(session: "NodeSession") -> Node:
+    async def request(session: "NodeSession") -> Node:
         return addressed(await session.call("leave", force))
 
-    answer(settings, question, lambda reply: one_line(f"{reply['name']} has left its ring"))
+    answer(settings, request, lambda reply: one_line(f"{reply['name']} has left its ring"))
 
 
 def _confirm_leave(settings: Settings) -> None:
@@ -97,10 +100,9 @@ def _confirm_leave(settings: Settings) -> None:
         return
     settings.speaks_json = wants_json(settings.output)
     target = target_of(settings)
-    settings.instance = target.instance  # of a group, another node might answer next time
-    question = f"Take {settings.node or f'the node at {target.where}'} out of its ring?"
-    if not click.confirm(question, err=True):
-        raise Failure(ExitCode.REFUSED, "not-confirmed", "nothing was done", "--yes skips the question")
+    settings.instance = target.instance  # otherwise a different node of the group might be the one that leaves
+    if not click.confirm(f"Take {settings.node or f'the node at {target.where}'} out of its ring?", err=True):
+        raise Failure(ExitCode.REFUSED, "not-confirmed", "nothing was done", "use --yes to skip the confirmation")
 
 
 # -- other nodes
@@ -111,9 +113,12 @@ def _confirm_leave(settings: Settings) -> None:
 @_force
 @_weight
 @click.pass_obj
-def insert(settings: Settings, node: tuple[str, ...], *, force: bool, weight: int | None) -> None:  # noqa: ARG001 - as ever
-    """Add a node to the ring; it is down until it runs. If it is a member already, only its weight changes."""
-    from clusterkit.cli.ask.words import read_node  # noqa: PLC0415 - so that a command costs only what it needs
+def insert(settings: Settings, node: tuple[str, ...], *, force: bool, weight: int | None) -> None:  # noqa: ARG001
+    """Add a node to the ring. It counts as down until it runs.
+
+    If the node is already a member, only its weight changes.
+    """
+    from clusterkit.cli.ask.words import read_node
 
     _insert(settings, [read_node(node)], weight)
 
@@ -123,18 +128,18 @@ def insert(settings: Settings, node: tuple[str, ...], *, force: bool, weight: in
 @_force
 @_weight
 @click.pass_obj
-def minsert(settings: Settings, nodes: tuple[str, ...], *, force: bool, weight: int | None) -> None:  # noqa: ARG001 - as ever
-    """Add several nodes to the ring; - reads them from stdin."""
-    from clusterkit.cli.ask.words import read_nodes, with_stdin  # noqa: PLC0415 - so that a command costs only what it needs
+def minsert(settings: Settings, nodes: tuple[str, ...], *, force: bool, weight: int | None) -> None:  # noqa: ARG001
+    """Add several nodes to the ring. Use - to read them from stdin."""
+    from clusterkit.cli.ask.words import read_nodes, with_stdin
 
     _insert(settings, read_nodes(with_stdin(nodes)), weight)
 
 
 def _insert(settings: Settings, nodes: Sequence[str], weight: int | None) -> None:
-    async def question(session: "NodeSession") -> list[Node]:
-        return [addressed(each) for each in await session.call("insert", list(nodes), weight)]
+    async def request(session: "NodeSession") -> list[Node]:
+        return [addressed(member) for member in await session.call("insert", list(nodes), weight)]
 
-    answer(settings, question, show_after)
+    answer(settings, request, show_after)
 
 
 @click.command()
@@ -142,26 +147,26 @@ def _insert(settings: Settings, nodes: Sequence[str], weight: int | None) -> Non
 @_force
 @_weight
 @click.pass_obj
-def update(settings: Settings, words: tuple[str, ...], *, force: bool, weight: int | None) -> None:  # noqa: ARG001 - as ever
-    """Change the weight of a member, which sets its share of the keys; without WEIGHT to 1."""
-    from clusterkit.cli.ask.words import read_member  # noqa: PLC0415 - so that a command costs only what it needs
+def update(settings: Settings, words: tuple[str, ...], *, force: bool, weight: int | None) -> None:  # noqa: ARG001
+    """Change the weight of a member, which determines its share of the keys. The default weight is 1."""
+    from clusterkit.cli.ask.words import read_member
 
     node, typed = _split_weight(words)
     if typed is not None and weight is not None and typed != weight:
         raise usage(f"two weights were given: {typed} and {weight}", "give it either as the last word or with -w")
     named = read_member(node)
 
-    async def question(session: "NodeSession") -> list[Node]:
+    async def request(session: "NodeSession") -> list[Node]:
         await _check_addresses(session, [named])
         return [
-            addressed(each) for each in await session.call("update", named.name, typed or weight or _DEFAULT_WEIGHT)
+            addressed(member) for member in await session.call("update", named.name, typed or weight or _DEFAULT_WEIGHT)
         ]
 
-    answer(settings, question, show_after)
+    answer(settings, request, show_after)
 
 
 def _split_weight(words: Sequence[str]) -> tuple[Sequence[str], int | None]:
-    """Split the words into those of the node and the weight."""
+    """Separate the words that name the node from the weight."""
     many = 1 if len(words) < 3 or "@" in words[0] else 3
     node, rest = words[:many], words[many:]
     if not rest:
@@ -177,9 +182,9 @@ def _split_weight(words: Sequence[str]) -> tuple[Sequence[str], int | None]:
 @click.argument("node", nargs=-1, required=True, metavar=_MEMBER)
 @_force
 @click.pass_obj
-def remove(settings: Settings, node: tuple[str, ...], *, force: bool) -> None:  # noqa: ARG001 - as ever
-    """Remove a member from the ring, whether it runs or not. It does not rejoin by itself."""
-    from clusterkit.cli.ask.words import read_member  # noqa: PLC0415 - so that a command costs only what it needs
+def remove(settings: Settings, node: tuple[str, ...], *, force: bool) -> None:  # noqa: ARG001
+    """Remove a member from the ring, whether or not it is running. It will not rejoin by itself."""
+    from clusterkit.cli.ask.words import read_member
 
     _remove(settings, [read_member(node)])
 
@@ -188,36 +193,36 @@ def remove(settings: Settings, node: tuple[str, ...], *, force: bool) -> None:  
 @click.argument("nodes", nargs=-1, required=True, metavar=f"({_MEMBER})... | -")
 @_force
 @click.pass_obj
-def mremove(settings: Settings, nodes: tuple[str, ...], *, force: bool) -> None:  # noqa: ARG001 - as ever
-    """Remove several members from the ring: all of them, or none if one is unknown; - reads them from stdin."""
-    from clusterkit.cli.ask.words import read_members, with_stdin  # noqa: PLC0415 - so that a command costs only what it needs
+def mremove(settings: Settings, nodes: tuple[str, ...], *, force: bool) -> None:  # noqa: ARG001
+    """Remove several members from the ring, or none if any is unknown. Use - to read them from stdin."""
+    from clusterkit.cli.ask.words import read_members, with_stdin
 
     _remove(settings, read_members(with_stdin(nodes)))
 
 
 def _remove(settings: Settings, named: Sequence["NamedMember"]) -> None:
-    async def question(session: "NodeSession") -> list[Node]:
-        if any(each.name == session.name for each in named):
-            raise usage(f"{session.name} cannot remove itself", "`clusterkit leave` takes it out of its ring")
+    async def request(session: "NodeSession") -> list[Node]:
+        if any(member.name == session.name for member in named):
+            raise usage(f"{session.name} cannot remove itself", "use `clusterkit leave` to take it out of its ring")
         await _check_addresses(session, named)
-        return [addressed(each) for each in await session.call("remove", [each.name for each in named])]
+        return [addressed(member) for member in await session.call("remove", [member.name for member in named])]
 
-    answer(settings, question, show_after)
+    answer(settings, request, show_after)
 
 
 async def _check_addresses(session: "NodeSession", named: Sequence["NamedMember"]) -> None:
-    """Check that the addresses that were typed are those of the members; raises `Failure`."""
-    from clusterkit.cli.ask.words import other_address  # noqa: PLC0415 - so that a command costs only what it needs
+    """Check that the given addresses match the members' addresses. Raises `Failure`."""
+    from clusterkit.cli.ask.words import other_address
 
-    if all(each.address is None for each in named):
+    if all(member.address is None for member in named):
         return
     known = {node["name"]: addressed(node)["address"] for node in await session.call("nodes")}
-    for each in named:
-        if each.address is not None and each.name in known and known[each.name] != each.address:
-            raise other_address(each, known[each.name])
+    for member in named:
+        if member.address is not None and member.name in known and known[member.name] != member.address:
+            raise other_address(member, known[member.name])
 
 
 def show_after(data: Sequence[Mapping[str, Any]]) -> str:
     """Format the members after a change."""
-    rows = [(each["name"], each["address"], each["state"], each["weight"]) for each in data]
+    rows = [(member["name"], member["address"], member["state"], member["weight"]) for member in data]
     return f"{table(('NAME', 'ADDRESS', 'STATE', 'WEIGHT'), rows)}\n\n{counted(len(data), 'member')} now"

@@ -1,7 +1,7 @@
-"""``clusterkit check`` and ``ring``: compare the views of the members, and find the owners of keys.
+"""``clusterkit check`` and ``ring``: compare the members' views, and find the owners of keys.
 
-Rules: members agree if all answer, have the same digest of the ring, and see each other alive over open links; every
-exception is named. If a member does not answer, no row is "ok": what the others agree on is "part".
+Members agree if they all respond, have the same ring digest, and see each other as alive over open links. Every
+exception is listed. If a member does not respond, no row says "ok", and what the others agree on is marked "part".
 """
 
 from collections.abc import Mapping, Sequence
@@ -17,13 +17,13 @@ from clusterkit.cli.commands.ring import Node, addressed
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import NodeSession
+    from clusterkit.cli.ask.request import NodeSession
 
 OK, ABSENT, NO_LINK, SELF, UNKNOWN = "ok", "absent", "no link", ".", "?"
-_WELL = frozenset({OK, SELF})
-_EACH = 2.0  # seconds that each member has to answer
-_MOST_COLUMNS = 12  # members up to which the whole matrix is printed
-_MOST_NAMED = 8
+_HEALTHY = frozenset({OK, SELF})
+_MEMBER_TIMEOUT = 2.0  # seconds that each member has to answer
+_MAX_COLUMNS = 12  # the whole matrix is printed for up to this many members
+_MAX_NAMED = 8
 
 
 # -- check
@@ -32,14 +32,14 @@ _MOST_NAMED = 8
 @click.command()
 @click.pass_obj
 def check(settings: Settings) -> int:
-    """Check that all members agree on the ring; if not, show who sees whom, with exit code 1."""
+    """Check that all members agree on the ring. If they do not, show who sees whom and exit with 1."""
     result = answer(settings, ask_check, show_check)
     return ExitCode.OK if result["agree"] else ExitCode.REFUSED
 
 
 async def ask_check(session: "NodeSession") -> Node:
-    """Ask all members through one."""
-    reply = await session.call("check", min(_EACH, session.left * 0.6))
+    """Collect the views of all members via the connected node."""
+    reply = await session.call("check", min(_MEMBER_TIMEOUT, session.left * 0.6))
     return judge(reply["views"], reply["silent"], session.name)
 
 
@@ -52,7 +52,7 @@ def judge(views: Sequence[Mapping[str, Any]], silent: Mapping[str, str], name: s
     for view in views:
         digests.setdefault(view["digest"], []).append(view["name"])
     sees = _who_sees_whom(views)
-    agree = not silent and len(digests) == 1 and all(cell in _WELL for row in sees.values() for cell in row.values())
+    agree = not silent and len(digests) == 1 and all(cell in _HEALTHY for row in sees.values() for cell in row.values())
     answered = [view["name"] for view in views]
     result = {"agree": agree, "ring": here["ring"], "answered": answered, "silent": dict(silent), "digests": digests}
     return result | {"sees": None if agree else sees}
@@ -61,7 +61,7 @@ def judge(views: Sequence[Mapping[str, Any]], silent: Mapping[str, str], name: s
 def _who_sees_whom(views: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, str]]:
     lists = {view["name"]: view["members"] for view in views}
     members = {view["name"]: lists[view["same"]] if view["members"] is None else view["members"] for view in views}
-    names = sorted({name for each in members.values() for name in each} | members.keys())
+    names = sorted({name for listed in members.values() for name in listed} | members.keys())
     return {view["name"]: {other: _seen(view, members[view["name"]], other) for other in names} for view in views}
 
 
@@ -102,21 +102,21 @@ def _verdict(good: bool, text: str, *, whole: bool = True) -> str:
 
 
 def _named(names: Sequence[str]) -> str:
-    return f"{', '.join(names[:_MOST_NAMED])}{f' and {len(names) - _MOST_NAMED} more' * (len(names) > _MOST_NAMED)}"
+    return f"{', '.join(names[:_MAX_NAMED])}{f' and {len(names) - _MAX_NAMED} more' * (len(names) > _MAX_NAMED)}"
 
 
 def _show_faults(sees: Mapping[str, Mapping[str, str]], silent: Sequence[str]) -> list[str]:
-    """List the members that others do not see alive, and the matrix: a row for each observer, a column for each member."""
+    """List the members that are not seen as alive, and a matrix with a row per observer and a column per member."""
     names = list(next(iter(sees.values())))
-    unseen = [name for name in names if not all(row[name] in _WELL for row in sees.values())]
+    unseen = [name for name in names if not all(row[name] in _HEALTHY for row in sees.values())]
     if unseen:
         verdict = _verdict(False, f"not seen alive by all members, over open links: {_named(unseen)}")
     else:
         verdict = _verdict(True, "the members that answer see all others alive, over open links", whole=not silent)
     rows: dict[str, Mapping[str, str]] = {**sees, **{name: dict.fromkeys(names, UNKNOWN) for name in silent}}
-    if len(names) > _MOST_COLUMNS:
+    if len(names) > _MAX_COLUMNS:
         names = unseen
-        rows = {name: row for name, row in rows.items() if not all(row[other] in _WELL for other in names)}
+        rows = {name: row for name, row in rows.items() if not all(row[other] in _HEALTHY for other in names)}
     if not names:
         return [verdict]
     cells = [[name, *(row[other] for other in names)] for name, row in sorted(rows.items())]
@@ -146,72 +146,69 @@ def ring() -> None:
 def owner(settings: Settings, key: str, count: int) -> None:
     """List the members that own a key, in order of preference."""
 
-    async def question(session: "NodeSession") -> Node:
+    async def request(session: "NodeSession") -> Node:
         reply: Node = await session.call("owner", key, count)
         available = reply["available"]
-        owners = [addressed(each) for each in reply["owners"]]
+        owners = [addressed(member) for member in reply["owners"]]
         return reply | {"owners": owners, "available": available and addressed(available)}
 
-    answer(settings, question, show_owner)
+    answer(settings, request, show_owner)
 
 
 def show_owner(data: Mapping[str, Any]) -> str:
     """Format the owners of a key; a star marks the first that is available."""
     available = data["available"] and data["available"]["name"]
     rows = [
-        (number, f"{each['name']}{' *' * (each['name'] == available)}", each["address"], each["state"])
-        for number, each in enumerate(data["owners"], 1)
+        (number, f"{member['name']}{' *' * (member['name'] == available)}", member["address"], member["state"])
+        for number, member in enumerate(data["owners"], 1)
     ]
     lines = [table(("#", "NAME", "ADDRESS", "STATE"), rows)]
     if available is None:
         lines.append("\nno member is available")
     elif data["owners"] and available != data["owners"][0]["name"]:
-        lines.append(one_line(f"* {available} stands in for {data['owners'][0]['name']}").join(["\n", ""]))
+        lines.append("\n" + one_line(f"* {available} stands in for {data['owners'][0]['name']}"))
     return "\n".join(lines)
 
 
 @ring.command()
 @click.pass_obj
 def balance(settings: Settings) -> None:
-    """Compare the key share of each member with the ideal for its weight."""
-
-    async def question(session: "NodeSession") -> Node:
-        return dict(await session.call("balance"))
-
-    answer(settings, question, show_balance)
+    """Compare each member's share of the keys with the ideal share for its weight."""
+    answer(settings, lambda session: session.call("balance"), show_balance)
 
 
 def show_balance(data: Mapping[str, Any]) -> str:
     """Format key shares; LOAD is the share divided by the ideal."""
     rows = [
         (
-            each["name"],
-            each["weight"],
-            percent(each["share"]),
-            percent(each["ideal"]),
-            f"{each['share'] / each['ideal']:.2f}x",
+            member["name"],
+            member["weight"],
+            percent(member["share"]),
+            percent(member["ideal"]),
+            f"{member['share'] / member['ideal']:.2f}x",
         )
-        for each in data["members"]
+        for member in data["members"]
     ]
-    return f"{table(('NAME', 'WEIGHT', 'SHARE', 'IDEAL', 'LOAD'), rows)}\n\nthe highest load is {data['worst']:.2f}x the ideal"
+    shares = table(("NAME", "WEIGHT", "SHARE", "IDEAL", "LOAD"), rows)
+    return f"{shares}\n\nthe highest load is {data['worst']:.2f}x the ideal"
 
 
 @ring.command()
 @click.argument("name")
 @click.pass_obj
 def diff(settings: Settings, name: str) -> int:
-    """Compare a member's view of the ring with that of the node that is asked; exit code 1 if they differ."""
+    """Compare a member's view of the ring with the connected node's view. The exit code is 1 if they differ."""
 
-    async def question(session: "NodeSession") -> Node:
+    async def request(session: "NodeSession") -> Node:
         reply = await session.call("diff", name)
         return compare(reply["here"], reply["there"])
 
-    result = answer(settings, question, show_diff)
+    result = answer(settings, request, show_diff)
     return ExitCode.OK if result["same"] else ExitCode.REFUSED
 
 
 def compare(here: Mapping[str, Any], there: Mapping[str, Any]) -> Node:
-    """List the differences of two views: about the ring (name None), and about each member."""
+    """List the differences between two views, about the ring itself (with name None) and about each member."""
     found = [
         {"name": None, "what": what, "here": here[what], "there": there[what]}
         for what in ("ring", "digest")
@@ -237,6 +234,6 @@ def _compare_member(name: str, here: Node | None, there: Node | None) -> list[No
 def show_diff(data: Mapping[str, Any]) -> str:
     """Format the differences."""
     if data["same"]:
-        return one_line(f"{data['here']} and {data['there']} see the same")
-    rows = [(each["name"] or "the ring", each["what"], each["here"], each["there"]) for each in data["differences"]]
+        return one_line(f"{data['here']} and {data['there']} have the same view")
+    rows = [(row["name"] or "the ring", row["what"], row["here"], row["there"]) for row in data["differences"]]
     return table(("NAME", "WHAT", f"AS {data['here']}", f"AS {data['there']}"), rows)

@@ -1,8 +1,7 @@
-"""``clusterkit doctor``: check the setup, with a hint for each problem.
+"""``clusterkit doctor``: check the setup, and give a hint for each problem.
 
-Rules: each check runs in a thread of its own, so that a hung check (a host name that does not
-resolve, a dead network file system) does not delay the others; it fails at the timeout. No check
-changes anything or prints a cookie.
+Each check runs in its own thread and fails at the timeout, so that a hung DNS lookup or a dead network file system does
+not delay the others. No check changes anything or prints a cookie.
 """
 
 import asyncio
@@ -34,7 +33,7 @@ from clusterkit.wire.cookies import plain
 from clusterkit.wire.proof import VERSION
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import NodeSession
+    from clusterkit.cli.ask.request import NodeSession
 
 State = Literal["ok", "warn", "fail"]
 
@@ -52,10 +51,10 @@ PACKAGES: Mapping[str, tuple[str, str]] = {
     "uvloop": ("0.21", "uvloop"),
 }
 _FEW_DESCRIPTORS = 1024
-_MOST_APART = 2.0  # seconds between two clocks, which decide between concurrent updates of one entry
-_EACH, _PART = 2.0, 0.6  # seconds for members to answer, and the maximum as a part of the time left
-_MOST_NAMED = 4
-_MARGIN = 0.2  # seconds that the question to the node ends before the timeout, so that its own error is printed
+_MAX_APART = 2.0  # seconds of clock skew; clocks order concurrent updates of the same entry
+_MEMBER_TIMEOUT, _PART = 2.0, 0.6  # seconds for members to respond, but at most this fraction of the remaining time
+_MAX_NAMED = 4
+_MARGIN = 0.2  # the request to the node gives up this many seconds early, so that its own error is shown
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +107,7 @@ def _start(name: str, check: Check) -> _Found:
                 found.put(finding)
         except Failure as failure:
             found.put(Finding(name, "fail", failure.message, failure.hint))
-        except Exception as error:  # noqa: BLE001 - a check that fails by itself is a finding too
+        except Exception as error:  # noqa: BLE001 - a crashed check is a finding too
             found.put(Finding(name, "fail", f"the check itself failed: {error!r}", "please report it"))
         finally:
             found.put(None)
@@ -122,7 +121,7 @@ def _findings_of(name: str, found: _Found, deadline: float, timeout: float) -> I
         try:
             finding = found.get(timeout=max(deadline - machine_time(), 0.001))
         except queue.Empty:
-            yield Finding(name, "fail", f"not finished within {timeout:g} s", "-t SECONDS waits longer")
+            yield Finding(name, "fail", f"not finished within {timeout:g} s", "use -t SECONDS to wait longer")
             return
         if finding is None:
             return
@@ -137,22 +136,22 @@ def _python() -> Iterator[Finding]:
 
 
 def _packages() -> Iterator[Finding]:
-    from importlib.metadata import PackageNotFoundError, version  # noqa: PLC0415 - so that a command costs only what it needs
+    from importlib.metadata import PackageNotFoundError, version
 
     own = package_version() or "from a checkout that is not installed"
     yield Finding("clusterkit", "ok", f"{own}, wire protocol {VERSION}")
-    for name, (least, extra) in PACKAGES.items():
+    for name, (minimum, extra) in PACKAGES.items():
         label = name if not extra else f"{name} [{extra}]"
         try:
-            yield _compared(label, version(name), least, _install(name, least))
+            yield _compared(label, version(name), minimum, _install(name, minimum))
         except PackageNotFoundError:
-            yield Finding(label, "warn" if extra else "fail", _missing(name), _install(name, least))
+            yield Finding(label, "warn" if extra else "fail", _missing(name), _install(name, minimum))
 
 
-def _compared(label: str, found: str, least: str, install: str) -> Finding:
-    if _numbers(found) >= _numbers(least):
+def _compared(label: str, found: str, minimum: str, install: str) -> Finding:
+    if _numbers(found) >= _numbers(minimum):
         return Finding(label, "ok", found)
-    return Finding(label, "fail", f"{found} is too old: the minimum is {least}", install)
+    return Finding(label, "fail", f"{found} is too old: the minimum is {minimum}", install)
 
 
 def _numbers(version: str) -> list[int]:
@@ -175,22 +174,22 @@ def _missing(name: str) -> str:
     return without.get(name, f"not installed: {name} is needed for some commands")
 
 
-def _install(name: str, least: str) -> str:
-    return f'pip install "{name}>={least}"'
+def _install(name: str, minimum: str) -> str:
+    return f'pip install "{name}>={minimum}"'
 
 
 def _descriptors() -> Iterator[Finding]:
     try:
-        import resource  # noqa: PLC0415 - not everywhere
+        import resource
     except ModuleNotFoundError:
         return
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    most = "no limit" if hard == resource.RLIM_INFINITY else str(hard)
+    maximum = "no limit" if hard == resource.RLIM_INFINITY else str(hard)
     if soft != resource.RLIM_INFINITY and soft < _FEW_DESCRIPTORS:
-        hint = f"a node has a connection to each member and client: `ulimit -n {_FEW_DESCRIPTORS}` allows more"
-        yield Finding("descriptors", "warn", f"{soft} (at most {most})", hint)
+        hint = f"a node needs a connection for each member and client: raise it with `ulimit -n {_FEW_DESCRIPTORS}`"
+        yield Finding("descriptors", "warn", f"{soft} (at most {maximum})", hint)
         return
-    yield Finding("descriptors", "ok", f"{'no limit' if soft == resource.RLIM_INFINITY else soft} (at most {most})")
+    yield Finding("descriptors", "ok", f"{'no limit' if soft == resource.RLIM_INFINITY else soft} (at most {maximum})")
 
 
 # -- credentials
@@ -203,11 +202,7 @@ def _contexts(settings: Settings, environ: Mapping[str, str]) -> Iterator[Findin
     if not contexts.by_name:
         yield Finding("context", "ok", f"none; {path} does not exist" if not path.exists() else f"none in {path}")
         return
-    which = (
-        f"{chosen.value} is selected ({chosen.origin})"
-        if chosen.value
-        else "none is selected: `context use NAME` selects one"
-    )
+    which = f"{chosen.value} is selected ({chosen.origin})" if chosen.value else "none is selected: see `context use`"
     yield Finding("context", "ok", f"{len(contexts.by_name)} in {path}; {which}")
 
 
@@ -223,7 +218,7 @@ def _cookie(settings: Settings, environ: Mapping[str, str]) -> Iterator[Finding]
     found = _found(settings, environ)
     files = settings.cookie_file or found.cookie_files
     if found.group is not None and not files and not has_cookies(environ):
-        yield Finding("cookie", "ok", f"that of group {found.group}")
+        yield Finding("cookie", "ok", f"provided by group {found.group}")
         return
     cookies = find_cookies(files, environ)
     if not cookies.files:
@@ -251,8 +246,8 @@ def _tls(settings: Settings, environ: Mapping[str, str]) -> Iterator[Finding]:
     if not any(files):
         yield Finding("tls", "ok", "off")
         return
-    from clusterkit.cli.ask.tls import find_tls  # noqa: PLC0415
-    from clusterkit.cli.run.certificate import check_certificate  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.ask.tls import find_tls
+    from clusterkit.cli.run.certificate import check_certificate
 
     tls = find_tls(*files)
     assert tls is not None  # it raises unless all three are given
@@ -270,8 +265,8 @@ async def _unix_time() -> float:
 
 
 def _node(settings: Settings, environ: Mapping[str, str]) -> Iterator[Finding]:
-    from clusterkit.cli.ask.question import ask  # noqa: PLC0415 - so that a command costs only what it needs
-    from clusterkit.cli.ask.session import target_of  # noqa: PLC0415
+    from clusterkit.cli.ask.request import ask
+    from clusterkit.cli.ask.session import target_of
 
     where = _address(settings, environ)
     try:
@@ -279,25 +274,25 @@ def _node(settings: Settings, environ: Mapping[str, str]) -> Iterator[Finding]:
     except Failure as failure:
         yield Finding("node", "fail", f"{where} was not asked: {failure.message}", failure.hint)
         return
-    with suppress(OSError, UnicodeError):  # a host name that hangs does so here, in this thread
+    with suppress(OSError, UnicodeError):  # a slow DNS lookup should block this thread, not the request
         socket.getaddrinfo(target.host, target.port)
     try:
         reply, before, after = ask(target, _ping_and_check)
     except Failure as failure:
-        nobody_meant = failure.exit_code is ExitCode.UNREACHABLE and _is_default(settings, environ)
-        yield Finding("node", "warn" if nobody_meant else "fail", failure.message, failure.hint)
+        is_no_node_expected = failure.exit_code is ExitCode.UNREACHABLE and _is_default(settings, environ)
+        yield Finding("node", "warn" if is_no_node_expected else "fail", failure.message, failure.hint)
         return
     yield from _judge_node(reply, before, after)
 
 
 async def _ping_and_check(session: "NodeSession") -> tuple[Mapping[str, Any], float, float]:
     """Ping the node between two readings of the clock, then check whether all members answer."""
-    from clusterkit.cli.commands.ring import ask_ping  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.commands.ring import ask_ping
 
     before = wall_time()
     reply, after = await ask_ping(session), wall_time()
     if reply["ring"]:
-        checked = await session.call("check", min(_EACH, session.left * _PART))
+        checked = await session.call("check", min(_MEMBER_TIMEOUT, session.left * _PART))
         reply |= {"answered": len(checked["views"]), "silent": checked["silent"]}
     return reply, before, after
 
@@ -307,13 +302,13 @@ def _address(settings: Settings, environ: Mapping[str, str]) -> str:
     found = _found(settings, environ)
     if found.group is not None:
         return f"group {found.group}"
-    assert found.host is not None  # there is a default of both
+    assert found.host is not None  # both have defaults
     assert found.port is not None
     return format_host_port(found.host, found.port)
 
 
 def _is_default(settings: Settings, environ: Mapping[str, str]) -> bool:
-    """Check whether no node was named."""
+    """Check whether the user selected no particular node."""
     found = effective(settings, environ)
     return all(found[name].origin == "default" for name in ("host", "port", "group", "context"))
 
@@ -331,34 +326,34 @@ def _judge_node(reply: Mapping[str, Any], before: float, after: float) -> Iterat
     elif reply["ring"]:
         yield Finding("ring", "ok", str(reply["ring"]))
     else:
-        yield Finding("ring", "warn", f"{reply['name']} is not in a ring", "`clusterkit join RING` joins one")
+        yield Finding("ring", "warn", f"{reply['name']} is not in a ring", "use `clusterkit join RING` to join one")
     if "at" in reply:
         yield _judge_clock(reply["at"], before, after)
 
 
 def _judge_members(ring: str, answered: int, silent: Mapping[str, str]) -> Finding:
     """Name the members that are down or do not answer."""
-    named = "; ".join(f"{name}: {why}" for name, why in sorted(silent.items())[:_MOST_NAMED])
-    more = f"; and {len(silent) - _MOST_NAMED} more" if len(silent) > _MOST_NAMED else ""
+    named = "; ".join(f"{name}: {why}" for name, why in sorted(silent.items())[:_MAX_NAMED])
+    more = f"; and {len(silent) - _MAX_NAMED} more" if len(silent) > _MAX_NAMED else ""
     text = f"{answered} of {answered + len(silent)} members of {ring} answer ({named}{more})"
     return Finding(
-        "ring", "fail", text, "`clusterkit status` shows more; `clusterkit remove NAME` removes a member for good"
+        "ring", "fail", text, "see `clusterkit status`; `clusterkit remove NAME` removes a member permanently"
     )
 
 
 def _judge_clock(at: float, before: float, after: float) -> Finding:
     """Compare the node's clock with the local time before and after its answer."""
     apart = max(before - at, at - after, 0.0)
-    if apart <= _MOST_APART:
+    if apart <= _MAX_APART:
         return Finding(
             "clock", "ok", "same time as on the node" if not apart else f"{apart:.1f} s apart from the node's clock"
         )
     way = "behind" if at < before else "ahead"
-    hint = "clocks decide between concurrent updates of one entry, and date log lines: synchronize both by NTP"
+    hint = "clocks order concurrent updates and timestamp the logs: synchronize both machines with NTP"
     return Finding("clock", "warn", f"the node's clock is {apart:.1f} s {way}", hint)
 
 
-# -- an address to listen at
+# -- the listening address
 
 
 def _read_listen(text: str) -> tuple[str, int]:
@@ -386,7 +381,7 @@ def _bound(tried: socket.socket, address: Any, where: str) -> Finding:
     try:
         tried.bind(address)
     except OSError as error:
-        hint = "choose another port, or 0 for a free one; the address must be of this machine"
+        hint = "choose another port, or 0 for a free one; the address must belong to this machine"
         return Finding("listen", "fail", f"{where} cannot be bound: {error.strerror or error}", hint)
     return Finding("listen", "ok", f"a node can listen on {where}")
 
@@ -404,13 +399,13 @@ _COLOURS = {"ok": "green", "warn": "yellow", "fail": "red"}
 
 
 def show_findings(data: Mapping[str, Any]) -> str:
-    """Format the findings, a line each, with hints for problems."""
-    width = max(len(each["check"]) for each in data["findings"])
+    """Format the findings, one per line, with hints for problems."""
+    width = max(len(finding["check"]) for finding in data["findings"])
     lines = []
-    for each in data["findings"]:
-        state = click.style(each["state"].ljust(4), fg=_COLOURS[each["state"]])
-        lines.append(f"{state}  {each['check'].ljust(width)}  {one_line(each['text'])}")
-        if each["hint"]:
-            lines.append(f"{'':{width + 6}}  {click.style('hint:', fg='cyan')} {one_line(each['hint'])}")
+    for finding in data["findings"]:
+        state = click.style(finding["state"].ljust(4), fg=_COLOURS[finding["state"]])
+        lines.append(f"{state}  {finding['check'].ljust(width)}  {one_line(finding['text'])}")
+        if finding["hint"]:
+            lines.append(f"{'':{width + 6}}  {click.style('hint:', fg='cyan')} {one_line(finding['hint'])}")
     counts = ", ".join(f"{data[state]} {state}" for state in _COLOURS if data[state])
     return "\n".join([*lines, "", counts])

@@ -7,7 +7,7 @@ from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.tables import span, table
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import NodeSession
+    from clusterkit.cli.ask.request import NodeSession
 
 _HOT_RATE = 10.0  # messages per second
 _HOT_FACTOR = 10.0  # times the average of the other keys
@@ -17,16 +17,17 @@ Report = Mapping[str, Any]
 
 
 async def ask_class(name: str, limit: int, session: "NodeSession") -> list[Report]:
-    """Return the report of each member that holds a class; raises `Failure` if there is none."""
+    """Return the report of each member that hosts a class. Raises `Failure` if no member does."""
     found = await session.call("actors_by_key", name, limit)
     if not found["members"]:
-        hint = f"members hold {', '.join(found['classes'])}" if found["classes"] else "no member has called node.actors"
-        raise Failure(ExitCode.REFUSED, "not-found", f"no member holds actors of {name!r}", hint)
+        known = ", ".join(found["classes"])
+        hint = f"the members host {known}" if known else "no member has called node.actors"
+        raise Failure(ExitCode.REFUSED, "not-found", f"no member hosts actors of class {name!r}", hint)
     return list(found["members"])
 
 
 def show_class(members: Sequence[Report]) -> str:
-    """Format the busiest keys of each member, the keys that were given up, and the sums.
+    """Format each member's busiest keys, the keys that were given up after crashing, and the totals.
 
     >>> ada = {"key": "ada", "rate": 250.0, "handled": 9000, "waiting": 3, "bytes": 40, "alarms": 1}
     >>> one = {"member": "a", "actors": 20, "rate": 260.0, "bytes": 800, "keys": [ada], "given_up": []}
@@ -38,14 +39,14 @@ def show_class(members: Sequence[Report]) -> str:
     a           20       260.0    800  19 not shown
     b            -           -      -  no answer: NodeDown
     """
-    reports = [each for each in members if "error" not in each]
-    actors, rate = sum(each["actors"] for each in reports), sum(each["rate"] for each in reports)
+    reports = [report for report in members if "error" not in report]
+    actors, rate = sum(report["actors"] for report in reports), sum(report["rate"] for report in reports)
     rows: list[tuple[object, ...]] = []
     for report in reports:
-        rows += [(report["member"], *_key_row(each, actors, rate)) for each in report["keys"]]
-        rows += [(report["member"], each["key"], *"-----", _given_up(each)) for each in report["given_up"]]
+        rows += [(report["member"], *_key_row(key, actors, rate)) for key in report["keys"]]
+        rows += [(report["member"], key["key"], *"-----", _given_up(key)) for key in report["given_up"]]
     keys = table(("MEMBER", "KEY", "MESSAGES", "PER SECOND", "WAITING", "BYTES", "ALARMS", "NOTE"), rows)
-    sums = table(("MEMBER", "ACTORS", "PER SECOND", "BYTES", "NOTE"), [_member_row(each) for each in members])
+    sums = table(("MEMBER", "ACTORS", "PER SECOND", "BYTES", "NOTE"), [_member_row(report) for report in members])
     return f"{keys}\n\n{sums}" if rows else sums
 
 

@@ -1,4 +1,4 @@
-"""The commands for setup. Only ``doctor`` asks a node."""
+"""The setup commands. Only ``doctor`` connects to a node."""
 
 import os
 from pathlib import Path
@@ -13,8 +13,10 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.suggestions import SuggestingGroup
 
 _SHELLS = {
-    "bash": 'clusterkit completion bash > ~/.local/share/bash-completion/completions/clusterkit, or in ~/.bashrc: eval "$(clusterkit completion -q bash)"',
-    "zsh": 'clusterkit completion zsh > "${fpath[1]}/_clusterkit", or in ~/.zshrc: eval "$(clusterkit completion -q zsh)"',
+    "bash": "clusterkit completion bash > ~/.local/share/bash-completion/completions/clusterkit, "
+    'or in ~/.bashrc: eval "$(clusterkit completion -q bash)"',
+    "zsh": 'clusterkit completion zsh > "${fpath[1]}/_clusterkit", '
+    'or in ~/.zshrc: eval "$(clusterkit completion -q zsh)"',
     "fish": "clusterkit completion fish > ~/.config/fish/completions/clusterkit.fish",
 }
 
@@ -23,10 +25,10 @@ _SHELLS = {
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path), required=False)
 @click.option("--force", is_flag=True, help="Replace an existing file.")
 def keygen(file: Path | None, *, force: bool) -> None:
-    """Generate a cookie, and print it or write it to a new FILE that only you can read."""
-    import asyncio  # noqa: PLC0415 - so that a command costs only what it needs
+    """Generate a cookie, the shared secret of a cluster. Print it, or write it to a FILE that only you can read."""
+    import asyncio
 
-    from clusterkit.cli.ask.cookie import new_cookie, write_cookie_file  # noqa: PLC0415
+    from clusterkit.cli.ask.cookie import new_cookie, write_cookie_file
 
     cookie = asyncio.run(new_cookie())
     if file is None:
@@ -39,11 +41,11 @@ def keygen(file: Path | None, *, force: bool) -> None:
 @click.command()
 @click.pass_obj
 def config(settings: Settings) -> None:
-    """Show each setting, and where its value comes from: an option, the environment, a context or the default.
+    """Show each setting and where its value comes from: an option, the environment, a context or the default.
 
-    It shows where the cookie is, never the cookie.
+    The cookie itself is never shown, only where it is kept.
     """
-    from clusterkit.cli.run.configuration import settings_in_effect, show_settings  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.run.configuration import settings_in_effect, show_settings
 
     settings.speaks_json = wants_json(settings.output)
     print_answer(settings_in_effect(settings, os.environ), show_settings, settings.output)
@@ -53,16 +55,16 @@ def config(settings: Settings) -> None:
 @click.option("--listen", metavar="HOST:PORT", help="Also check that a node could listen at this address.")
 @click.pass_obj
 def doctor(settings: Settings, listen: str | None) -> int:
-    """Check the installation, the cookie, certificates and limits, and the node at HOST and PORT.
+    """Check the installation, the cookie, the certificates, the system limits, and the node at HOST and PORT.
 
-    Exit code 1 if a check fails. All checks end within -t SECONDS.
+    The exit code is 1 if a check fails. All checks finish within -t SECONDS.
     """
-    from clusterkit.cli.commands.doctor import examine, show_findings, summarize  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.commands.doctor import examine, show_findings, summarize
 
     settings.speaks_json = wants_json(settings.output)
     findings = examine(settings, os.environ, listen)
     print_answer(summarize(findings), show_findings, settings.output)
-    return ExitCode.REFUSED if any(each.state == "fail" for each in findings) else ExitCode.OK
+    return ExitCode.REFUSED if any(finding.state == "fail" for finding in findings) else ExitCode.OK
 
 
 @click.command()
@@ -70,13 +72,13 @@ def doctor(settings: Settings, listen: str | None) -> int:
 @click.option("-q", "--quiet", is_flag=True, help="Omit the instructions.")
 @click.pass_context
 def completion(context: click.Context, shell: str, *, quiet: bool) -> None:
-    """Print the completion script for a shell; instructions to install it go to stderr."""
-    from click.shell_completion import ShellComplete, get_completion_class  # noqa: PLC0415 - so that a command costs only what it needs
+    """Print the completion script for a shell. Installation instructions go to stderr."""
+    from click.shell_completion import ShellComplete, get_completion_class
 
     made = get_completion_class(shell)
     assert made is not None  # click has these three
     script = made(context.find_root().command, {}, "clusterkit", "_CLUSTERKIT_COMPLETE")
-    click.echo(ShellComplete.source(script))  # click's own for bash starts a bash to see which version is installed
+    click.echo(ShellComplete.source(script))  # the bash subclass would start bash just to check its version
     if not quiet:
         click.echo(f"to install it: {_SHELLS[shell]}", err=True)
 
@@ -85,7 +87,7 @@ def completion(context: click.Context, shell: str, *, quiet: bool) -> None:
 @click.pass_obj
 def version(settings: Settings) -> None:
     """Show the versions of clusterkit, its wire protocol and Python."""
-    from clusterkit.cli.run.configuration import show_versions, versions  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.run.configuration import show_versions, versions
 
     settings.speaks_json = wants_json(settings.output)
     print_answer(versions(), show_versions, settings.output)
@@ -97,10 +99,10 @@ def version(settings: Settings) -> None:
 @click.group(cls=SuggestingGroup)
 @click.pass_obj
 def context(settings: Settings) -> None:
-    """Save the address, cookie file and certificates of clusters under names.
+    """Save a cluster's address, cookie file and certificates under a name.
 
-    `clusterkit -c NAME ...` or CLUSTERKIT_CONTEXT selects one, and `context use NAME` makes it the default.
-    A context never holds a cookie, only the path of its file.
+    Select a context with `clusterkit -c NAME ...` or CLUSTERKIT_CONTEXT, or make it the default with `context use
+    NAME`. A context never holds a cookie, only the path of its file.
     """
     settings.speaks_json = wants_json(settings.output)
 
@@ -112,7 +114,7 @@ class _ContextName(click.ParamType[str]):
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[Any]:  # noqa: ARG002
         """Complete the names of saved contexts."""
-        from click.shell_completion import CompletionItem  # noqa: PLC0415 - so that a command costs only what it needs
+        from click.shell_completion import CompletionItem
 
         try:
             known = read(path_of(os.environ)).by_name
@@ -129,7 +131,7 @@ _NAME = _ContextName()
 @click.option("-I", "--instance", metavar="NODE", help="Fail unless the node has this name.")
 @click.option("-H", "--hostname", "host", metavar="HOST", help="Host of the node.")
 @click.option("-p", "--port", type=click.IntRange(1, 65535), metavar="PORT", help="Port of the node.")
-@click.option("--group", metavar="GROUP", help="Ask any node of this group on this machine, in place of HOST and PORT.")
+@click.option("--group", metavar="GROUP", help="Use any node of this group on this machine, instead of HOST and PORT.")
 @click.option("--cookie-file", metavar="FILE", help="File with the cookie; only its path is saved.")
 @click.option("--tls-cert", metavar="FILE", help="Use TLS with this certificate.")
 @click.option("--tls-key", metavar="FILE", help="Private key of the certificate.")
@@ -138,15 +140,15 @@ _NAME = _ContextName()
 @click.option("--force", is_flag=True, help="Replace an existing context.")
 @click.pass_obj
 def add(settings: Settings, /, name: str, *, current: bool, force: bool, **given: Any) -> None:
-    """Save a context. Options typed before `context` count where they are missing here."""
-    added = Context(**{each: _whole(each, given[each] or _typed(settings, each)) for each in NAMES})
+    """Save a context. Global options given before `context` fill in whatever is not given here."""
+    added = Context(**{key: _absolute(key, given[key] or _typed(settings, key)) for key in NAMES})
     if not name:
         raise usage("the name of a context must not be empty")
     if added.group and (added.host or added.port):
         raise usage("a context has either a group or an address", "give --group, or -H and -p")
     with changing(os.environ) as draft:
         if name in draft.contexts.by_name and not force:
-            raise usage(f"context {name!r} exists already", "--force replaces it")
+            raise usage(f"context {name!r} already exists", "use --force to replace it")
         draft.contexts = draft.contexts.put(name, added)
         if current:
             draft.contexts = draft.contexts.use(name)
@@ -154,14 +156,14 @@ def add(settings: Settings, /, name: str, *, current: bool, force: bool, **given
 
 
 def _typed(settings: Settings, name: str) -> Any:
-    """Return the value of a global option if it was typed; the environment is not saved in a file."""
+    """Return a global option only if it was on the command line, so that the environment is never saved."""
     value = getattr(settings, name)
     if not settings.origins.get(name, "").startswith("-"):
         return None
     return value[0] if name == "cookie_file" else value
 
 
-def _whole(name: str, value: Any) -> Any:
+def _absolute(name: str, value: Any) -> Any:
     if name not in PATHS or value is None:
         return value
     return os.path.abspath(os.path.expanduser(value))  # noqa: PTH100, PTH111 - a Path follows links, or keeps ".."
@@ -170,8 +172,8 @@ def _whole(name: str, value: Any) -> Any:
 @context.command()
 @click.pass_obj
 def ls(settings: Settings) -> None:
-    """List the contexts; a star marks the current one."""
-    from clusterkit.cli.run.configuration import contexts_data, show_contexts  # noqa: PLC0415 - so that a command costs only what it needs
+    """List the contexts. A star marks the current one."""
+    from clusterkit.cli.run.configuration import contexts_data, show_contexts
 
     print_answer(contexts_data(read(path_of(os.environ))), show_contexts, settings.output)
 
@@ -180,7 +182,7 @@ def ls(settings: Settings) -> None:
 @click.argument("name", type=_NAME, required=False)
 @click.pass_obj
 def show(settings: Settings, name: str | None) -> None:
-    """Show a context; without NAME the current one."""
+    """Show a context, by default the current one."""
     contexts = read(path_of(os.environ))
     _print_context(settings, contexts, _named_or_current(settings, contexts, name))
 
@@ -193,11 +195,11 @@ def _named_or_current(settings: Settings, contexts: Contexts, name: str | None) 
 
 @context.command()
 @click.argument("name", type=_NAME, required=False)
-@click.option("--none", "nobody", is_flag=True, help="Select none.")
+@click.option("--none", "deselect", is_flag=True, help="Deselect the current context.")
 @click.pass_obj
-def use(settings: Settings, name: str | None, *, nobody: bool) -> None:
+def use(settings: Settings, name: str | None, *, deselect: bool) -> None:
     """Select the current context, which applies unless an option or the environment overrides it."""
-    if nobody == bool(name):
+    if deselect == bool(name):
         raise usage("give either NAME or --none")
     with changing(os.environ) as draft:
         draft.contexts = draft.contexts.use(name)
@@ -210,7 +212,7 @@ def use(settings: Settings, name: str | None, *, nobody: bool) -> None:
 @click.argument("name", type=_NAME)
 @click.pass_obj
 def rm(settings: Settings, name: str) -> None:
-    """Delete a context; the files that it names stay."""
+    """Delete a context. The files that it refers to are kept."""
     with changing(os.environ) as draft:
         was = draft.contexts.current
         draft.contexts = draft.contexts.without(name)
@@ -219,8 +221,8 @@ def rm(settings: Settings, name: str) -> None:
 
 
 def _print_context(settings: Settings, contexts: Contexts, name: str | None, done: str = "") -> None:
-    """Print a context, or for people what was done."""
-    from clusterkit.cli.run.configuration import context_data, show_context  # noqa: PLC0415 - so that a command costs only what it needs
+    """Print a context. If ``done`` is given, people see that message instead."""
+    from clusterkit.cli.run.configuration import context_data, show_context
 
     data = {"current": contexts.current} if name is None else context_data(contexts, name)
     print_answer(data, (lambda _: done) if done else show_context, settings.output)

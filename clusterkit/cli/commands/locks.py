@@ -12,30 +12,28 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, span, table
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import NodeSession
+    from clusterkit.cli.ask.request import NodeSession
 
 
 @click.command()
-@click.option(
-    "--free", metavar="NAME", help="Take this lock away from its holders first, or forget that a job is done."
-)
-@click.option("--admit", metavar="VOTER", help="Let a voter vote again that has lost its state directory.")
+@click.option("--free", metavar="NAME", help="Take this lock from its holders, or forget that this job was done.")
+@click.option("--admit", metavar="VOTER", help="Readmit a voter that has lost its state directory.")
 @click.pass_obj
 def locks(settings: Settings, free: str | None, admit: str | None) -> None:
-    """List the locks of the ring: who holds each, for how long, and who waits for it.
+    """List the locks, who holds each and for how long, and who is waiting.
 
-    The program of a holder that loses its lock gets LockLost. The next one gets the lock when that program has left it, or
-    when the lease is over.
+    With --free, the holder's program gets LockLost. The next waiter acquires the lock when that program has left the
+    locked block, or when the lease expires.
     """
 
-    async def question(session: "NodeSession") -> dict[str, Any]:
+    async def request(session: "NodeSession") -> dict[str, Any]:
         found: dict[str, Any] = await session.call("locks", free, admit)
         if found.get("was") == "free":
-            message = f"no such lock: nobody holds {free!r}, and no job of this name is done"
+            message = f"no such lock: {free!r} is neither a held lock nor a finished job"
             raise Failure(ExitCode.REFUSED, "not-found", message, "`clusterkit locks` lists them")
         return {"at": (await session.call("ping"))["at"], **found}
 
-    answer(settings, question, partial(show_locks, free=free))
+    answer(settings, request, partial(show_locks, free=free))
 
 
 def show_locks(data: Mapping[str, Any], free: str | None = None) -> str:
@@ -51,15 +49,15 @@ def show_locks(data: Mapping[str, Any], free: str | None = None) -> str:
     >>> empty = {"at": 100.0, "locks": [], "more": False, "admitted": None}
     >>> print(show_locks({**empty, "freed": 0, "was": "done"}, free="nightly"))
     forgot that nightly is done
-    nobody holds a lock
+    no locks are held
     """
     rows = [row for lock in data["locks"] for row in _rows(lock, data["at"])]
-    shown = [table(("NAME", "HOLDER", "SINCE", "TOKEN", "QUEUE"), rows)] if rows else ["nobody holds a lock"]
+    shown = [table(("NAME", "HOLDER", "SINCE", "TOKEN", "QUEUE"), rows)] if rows else ["no locks are held"]
     if data["more"]:
         shown.append("and more")
     if data["admitted"] is not None:
-        shown.insert(0, "it votes again" if data["admitted"] else "it votes already")
-    if data.get("was") == "done":  # older nodes do not say it
+        shown.insert(0, "the voter was readmitted" if data["admitted"] else "the voter is already voting")
+    if data.get("was") == "done":  # older nodes do not report it
         shown.insert(0, f"forgot that {free} is done")
     elif data["freed"] is not None:
         shown.insert(0, f"taken away from {counted(data['freed'], 'holder')}")
@@ -67,8 +65,8 @@ def show_locks(data: Mapping[str, Any], free: str | None = None) -> str:
 
 
 def _rows(lock: Mapping[str, Any], at: float) -> Iterator[tuple[object, ...]]:
-    queue = ", ".join(each["node"] for each in lock["queue"]) or "-"
-    for each in lock["holders"]:
-        yield lock["name"], each["node"], span(max(0.0, at - each["since"])), each["token"], queue
+    queue = ", ".join(waiter["node"] for waiter in lock["queue"]) or "-"
+    for holder in lock["holders"]:
+        yield lock["name"], holder["node"], span(max(0.0, at - holder["since"])), holder["token"], queue
     if lock["done"] is not None:
         yield lock["name"], "(done)", span(max(0.0, at - lock["done"])), "-", "-"

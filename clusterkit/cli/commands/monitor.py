@@ -1,8 +1,8 @@
-"""``clusterkit monitor``: print the events of a node as they happen.
+"""``clusterkit monitor``: print a node's events as they happen.
 
-Rules: a line for each event on a terminal, a JSON object with ``ts`` and ``type`` in a pipe; it continues after
-a restart of the node, and reports that; each line is flushed at once; it ends as soon as the reader of the
-pipe does, not at the next event.
+Each event is a line on a terminal, or a JSON object with ``ts`` and ``type`` in a pipe, and is flushed immediately. If
+the node restarts, the command reports that and continues. It exits as soon as the reader of the pipe does, without
+waiting for the next event.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.runtime import Tasks
 
 _CONNECTION_EVENTS = (CONNECTED, DISCONNECTED, MISSED)
-"""Events of the connection: they are not counted, and a filter only moves them to stderr."""
+"""Events about the connection. They are not counted, and a filter moves them to stderr instead of hiding them."""
 
 
 class Enough(Exception):
@@ -32,7 +32,7 @@ class Enough(Exception):
 
 
 class Printer:
-    """Prints the events of some types and nodes, up to a count; ``aside`` prints connection events that a filter leaves out."""
+    """Prints up to ``count`` events that match the filters. Connection events that do not match go to ``aside``."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class Printer:
     ) -> None:
         self._print = printed
         self._aside = aside
-        self._types = {each.lower() for each in types}
+        self._types = {kind.lower() for kind in types}
         self._nodes = set(nodes)
         self._left = count
 
@@ -78,9 +78,9 @@ class Printer:
 @click.option("--count", type=click.IntRange(1), metavar="N", help="Exit after N events.")
 @click.pass_obj
 def monitor(settings: Settings, /, types: tuple[str, ...], nodes: tuple[str, ...], count: int | None) -> int:
-    """Print the events that a node sees, as they happen: members, links, services.
+    """Print the events about members, links and services that a node sees, as they happen.
 
-    Connected, Disconnected and Missed are about the connection to the node itself: monitor reconnects when it breaks.
+    Connected, Disconnected and Missed describe monitor's own connection to the node, which is reopened if it breaks.
     """
     settings.speaks_json = wants_json(settings.output)
 
@@ -97,7 +97,7 @@ def monitor(settings: Settings, /, types: tuple[str, ...], nodes: tuple[str, ...
 
 
 async def while_read(work: Coroutine[Any, Any, None]) -> None:
-    """Await ``work`` while stdout has a reader; raises `BrokenPipeError` when a pipe loses it."""
+    """Await ``work`` as long as stdout has a reader. Raises `BrokenPipeError` when the pipe is closed."""
     loop, tasks = asyncio.get_running_loop(), Tasks("monitor", logged=False)
     working = tasks.spawn(work, "events")
     gone: asyncio.Future[None] = loop.create_future()

@@ -53,19 +53,19 @@ _MEMBER = "for example: clusterkit portal a@10.0.0.1:7022 --ring prod --seed 10.
     click.option(
         "--tls/--no-tls",
         default=None,
-        help="Accept only clients with a certificate of --tls-ca.  [default: if --tls-cert is given]",
+        help="Accept only clients with a certificate signed by --tls-ca.  [default: on if --tls-cert is given]",
     ),
     click.option(
         "--http",
         metavar="HOST:PORT",
-        help="Create, list and stop the workers of agents over HTTP at this address, which is also a page (127.0.0.1:8080).",
+        help="Serve the web page and HTTP API that manage the agents' workers at this address (127.0.0.1:8080).",
     ),
     click.option(
         "--http-name",
         "names",
         multiple=True,
         metavar="NAME",
-        help="Name under which browsers reach --http, if it is not that of this machine; repeatable.",
+        help="Host name that browsers use to reach --http, if it is not this machine's name; repeatable.",
     ),
     click.option("--ring", envvar="CLUSTERKIT_RING", metavar="ID", help="Join this ring, and serve its keys."),
     CONFIG_OPTION,
@@ -74,7 +74,7 @@ _MEMBER = "for example: clusterkit portal a@10.0.0.1:7022 --ring prod --seed 10.
         "listen",
         envvar="CLUSTERKIT_LISTEN",
         metavar="HOST:PORT",
-        help="Listen for other nodes at this address, if it is not the one that they dial (0.0.0.0:7022).",
+        help="Listen for other nodes at this address, if it differs from the one they connect to (0.0.0.0:7022).",
     ),
     *MEMBER_OPTIONS,
     *LAST_OPTIONS,
@@ -94,50 +94,43 @@ def portal(
 ) -> int:
     """Serve keys and values to programs in any language, until Ctrl-C or SIGTERM.
 
-    Alone it keeps the keys in memory, in a file or in a --database. With --ring it is the node NAME@HOST:PORT of a ring: every Portal of the ring
-    serves the same keys, and they survive the death of any member.
+    A standalone Portal keeps the keys in memory, in a file or in a --database. With --ring, it joins a ring as the node
+    NAME@HOST:PORT. All Portals of a ring serve the same keys, and the keys survive the loss of any member.
     """
-    from clusterkit.cli.run.packages import check_packages  # noqa: PLC0415 - so that a command costs only what it needs
-    from clusterkit.cli.run.portal import run_alone, run_member, run_with_database  # noqa: PLC0415
-    from clusterkit.transport.capacity import raise_file_limit  # noqa: PLC0415
+    from clusterkit.cli.run.packages import check_packages
+    from clusterkit.cli.run.portal import portal_server, run_alone, run_member, run_with_database
+    from clusterkit.transport.capacity import raise_file_limit
 
     check_packages("`clusterkit portal`", {"google.protobuf": "protobuf"})
     raise_file_limit()
     more = _transfer(http, names)
     if ring is None:
         _check_alone()
-        servers = [*_servers(portal, _choose_tls(tls, tls_of(settings, options))), *more]
+        servers = [portal_server(portal, _choose_tls(tls, tls_of(settings, options))), *more]
         if data is None and options["database"]:
             return run_with_database(options["database"], servers, debug=settings.debug)
         if options["database"] and _is_given("database"):
-            raise usage("--data and --database exclude each other", _ALONE)
+            raise usage("cannot combine --data and --database", _ALONE)
         return run_alone(data, servers, debug=settings.debug)
     if data is not None:
-        raise usage("--data and --ring exclude each other", "on a ring, --state-dir DIR keeps the keys on disk")
+        raise usage("cannot combine --data and --ring", "in a ring, use --state-dir DIR to keep the keys on disk")
     if options["address"] is None:
         raise usage("a member of a ring needs an address: NAME@HOST:PORT", _MEMBER)
     plan = plan_of(settings, {"ring": ring, **options})
-    return run_member(plan, [*_servers(portal, _choose_tls(tls, plan.tls)), *more])
-
-
-def _servers(portal: str, tls: "TLS | None") -> "Sequence[Server]":
-    """Return what serves the keys: one function for each server."""
-    from clusterkit.cli.run.portal import portal_server  # noqa: PLC0415 - so that a command costs only what it needs
-
-    return [portal_server(portal, tls)]
+    return run_member(plan, [portal_server(portal, _choose_tls(tls, plan.tls)), *more])
 
 
 def _transfer(http: str | None, names: tuple[str, ...]) -> "Sequence[Server]":
-    """Return the HTTP server for workers, if there is to be one."""
+    """Return the HTTP server that manages workers, if ``--http`` was given."""
     if http is None:
         return []
-    from clusterkit.cli.run.cache import read_http  # noqa: PLC0415
-    from clusterkit.cli.run.packages import check_packages  # noqa: PLC0415
+    from clusterkit.cli.run.cache import read_http
+    from clusterkit.cli.run.packages import check_packages
 
     address = read_http(http)
     assert address is not None
     check_packages("--http", {"psutil": "psutil"})
-    from clusterkit.cli.run.transfer import transfer_server  # noqa: PLC0415 - it needs all of them
+    from clusterkit.cli.run.transfer import transfer_server
 
     return [transfer_server(*address, names)]
 
@@ -155,7 +148,7 @@ def _is_given(option: str) -> bool:
 
 
 def _check_alone() -> None:
-    """Reject options that have no effect without a ring. Variables may be set for other commands."""
+    """Reject options that have no effect without a ring. Variables are allowed: other commands may need them."""
     context = click.get_current_context()
     for option in context.command.params:
         if option.name in _OF_A_MEMBER and _is_given(str(option.name)):

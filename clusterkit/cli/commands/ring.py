@@ -1,7 +1,4 @@
-"""The commands that query the ring and its members.
-
-Rule: programs get the answer of the node as it is, with an added ``address``.
-"""
+"""The commands that query the ring and its members. Their JSON output is the node's reply plus an ``address``."""
 
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
@@ -15,15 +12,15 @@ from clusterkit.cli.ask.tables import counted, percent, span, table
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import NodeSession
+    from clusterkit.cli.ask.request import NodeSession
 
 Node = dict[str, Any]
-_PINGS = 1.5  # seconds that must be left to measure round trips, which takes up to one
+_PINGS = 1.5  # seconds that must remain in order to measure round trips, which takes up to one second
 
 
 def addressed(node: Node) -> Node:
     """Add the ``address`` to a node, as ``host:port``."""
-    from clusterkit.core.identity import format_host_port  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.core.identity import format_host_port
 
     return node | {"address": format_host_port(node["host"], node["port"])}
 
@@ -34,7 +31,7 @@ def addressed(node: Node) -> Node:
 @click.command()
 @click.pass_obj
 def ping(settings: Settings) -> None:
-    """Check that a node answers; show its name, address and ring, and how fast it answered."""
+    """Check that a node responds, and show its name, address, ring and response time."""
     answer(settings, ask_ping, show_ping)
 
 
@@ -59,24 +56,20 @@ def show_ping(data: Mapping[str, Any]) -> str:
 @click.argument("name")
 @click.pass_obj
 def get(settings: Settings, name: str) -> None:
-    """Show the name and address of a member; exit code 1 if there is no such member."""
+    """Show the name and address of a member. The exit code is 1 if there is no such member."""
 
-    async def question(session: "NodeSession") -> Node:
+    async def request(session: "NodeSession") -> Node:
         return addressed(await session.call("get", name))
 
-    answer(settings, question, lambda node: f"{node['name']}@{node['address']}")
+    answer(settings, request, lambda node: f"{node['name']}@{node['address']}")
 
 
 @click.command()
 @click.argument("name")
 @click.pass_obj
 def has(settings: Settings, name: str) -> int:
-    """Check whether a node is in the ring; print true or false, with exit code 0 or 1."""
-
-    async def question(session: "NodeSession") -> bool:
-        return bool(await session.call("has", name))
-
-    found = answer(settings, question, lambda there: "true" if there else "false")
+    """Check whether a node is in the ring. Prints true or false, and exits with 0 or 1."""
+    found = answer(settings, lambda session: session.call("has", name), lambda there: "true" if there else "false")
     return ExitCode.OK if found else ExitCode.REFUSED
 
 
@@ -84,32 +77,28 @@ def has(settings: Settings, name: str) -> int:
 @click.argument("name")
 @click.pass_obj
 def weight(settings: Settings, name: str) -> None:
-    """Show the weight of a member, which sets its share of the keys."""
-
-    async def question(session: "NodeSession") -> int:
-        return int(await session.call("weight", name))
-
-    answer(settings, question, str)
+    """Show the weight of a member, which determines its share of the keys."""
+    answer(settings, lambda session: session.call("weight", name), str)
 
 
-# -- all of them
+# -- all members
 
 
 @click.command()
 @click.pass_obj
 def members(settings: Settings) -> None:
-    """List the members of the ring, as the node that is asked sees them.
+    """List the members of the ring, as the connected node sees them.
 
-    RTT is the round-trip time from that node, SINCE the time in the present state, SHARE the share of the keys, and
-    QUEUE the number of messages queued for the member.
+    RTT is the round-trip time from that node, and SINCE is the time in the current state. SHARE is the member's share
+    of the keys, and QUEUE is the number of messages waiting to be sent to it.
     """
     answer(settings, ask_members, show_members)
 
 
 async def ask_members(session: "NodeSession") -> list[Node]:
-    """List the members; with round-trip times, if there is time to measure them."""
+    """List the members, with round-trip times if there is enough time to measure them."""
     found = await session.call("members", session.left >= _PINGS)
-    return [addressed(each) for each in found]
+    return [addressed(member) for member in found]
 
 
 def show_members(data: Sequence[Mapping[str, Any]]) -> str:
@@ -117,16 +106,16 @@ def show_members(data: Sequence[Mapping[str, Any]]) -> str:
     head = ("NAME", "ADDRESS", "STATE", "RTT", "SINCE", "SHARE", "QUEUE", "INCARNATION")
     rows = [
         (
-            starred(each),
-            each["address"],
-            each["state"],
-            span(each["rtt"]),
-            span(each["since"]),
-            percent(each["share"]),
-            each["queue"],
-            each["incarnation"],
+            starred(member),
+            member["address"],
+            member["state"],
+            span(member["rtt"]),
+            span(member["since"]),
+            percent(member["share"]),
+            member["queue"],
+            member["incarnation"],
         )
-        for each in data
+        for member in data
     ]
     return "\n".join([table(head, rows), "", _summary(data), *_reasons(data)])
 
@@ -137,15 +126,15 @@ def starred(member: Mapping[str, Any]) -> str:
 
 
 def _summary(data: Sequence[Mapping[str, Any]]) -> str:
-    name = next((each["name"] for each in data if each["self"]), "?")
-    states = [str(each["state"]) for each in data]
+    name = next((member["name"] for member in data if member["self"]), "?")
+    states = [str(member["state"]) for member in data]
     counts = [f"{states.count(state)} {state}" for state in dict.fromkeys(["alive", *sorted(states)])]
     return one_line(f"{counted(len(data), 'member')}: {', '.join(counts)}, as {name} sees it")
 
 
 def _reasons(data: Sequence[Mapping[str, Any]]) -> list[str]:
     """List why members are not alive."""
-    return [one_line(f"{each['name']} is {each['state']}: {each['why']}") for each in data if each["why"]]
+    return [one_line(f"{member['name']} is {member['state']}: {member['why']}") for member in data if member["why"]]
 
 
 @click.command()
@@ -153,16 +142,16 @@ def _reasons(data: Sequence[Mapping[str, Any]]) -> list[str]:
 def nodes(settings: Settings) -> None:
     """List the name and address of each member."""
 
-    async def question(session: "NodeSession") -> list[Node]:
-        return [addressed(each) for each in await session.call("nodes")]
+    async def request(session: "NodeSession") -> list[Node]:
+        return [addressed(node) for node in await session.call("nodes")]
 
-    answer(settings, question, show_nodes)
+    answer(settings, request, show_nodes)
 
 
 def show_nodes(data: Sequence[Mapping[str, Any]]) -> str:
-    """Format nodes, a line each."""
+    """Format nodes, one per line."""
     return table(
-        ("NAME", "ADDRESS", "INCARNATION"), [(each["name"], each["address"], each["incarnation"]) for each in data]
+        ("NAME", "ADDRESS", "INCARNATION"), [(node["name"], node["address"], node["incarnation"]) for node in data]
     )
 
 
@@ -170,23 +159,17 @@ def show_nodes(data: Sequence[Mapping[str, Any]]) -> str:
 @click.pass_obj
 def weights(settings: Settings) -> None:
     """List the weight of each member."""
-
-    async def question(session: "NodeSession") -> Node:
-        return dict(await session.call("weights"))
-
-    answer(settings, question, lambda data: table(("NAME", "WEIGHT"), sorted(data.items())))
+    answer(
+        settings, lambda session: session.call("weights"), lambda data: table(("NAME", "WEIGHT"), sorted(data.items()))
+    )
 
 
 @click.command()
 @click.option("--full", is_flag=True, help="Include every token, and the member that owns it.")
 @click.pass_obj
 def inspect(settings: Settings, *, full: bool) -> None:
-    """Show the hash ring: its digest, its tokens, and the key share of each member."""
-
-    async def question(session: "NodeSession") -> Node:
-        return dict(await session.call("inspect", full))
-
-    answer(settings, question, show_ring)
+    """Show the hash ring's digest, its number of tokens, and each member's share of the keys."""
+    answer(settings, lambda session: session.call("inspect", full), show_ring)
 
 
 def show_ring(data: Mapping[str, Any]) -> str:

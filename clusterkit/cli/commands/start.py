@@ -1,7 +1,7 @@
-"""``clusterkit start`` and ``demo``, and the options of every command that runs a node.
+"""``clusterkit start`` and ``demo``, and the options shared by all commands that run a node.
 
-Rules: an option overrides its environment variable, and that the file of ``--config``; the file uses the names
-of the options and of the fields of `Config`, and an unknown name is an error.
+An option overrides its environment variable, which overrides the ``--config`` file. The file uses the names of the
+options and of the fields of `Config`, and an unknown name is an error.
 """
 
 import os
@@ -25,22 +25,22 @@ if TYPE_CHECKING:
     from clusterkit.transport.tls import TLS
 
 F = TypeVar("F", bound=Callable[..., Any])
-_MOST = 1 << 20  # bytes of a file of options
+_MAX_SIZE = 1 << 20  # maximum size of the config file in bytes
 _COOKIE_VARIABLES = ("CLUSTERKIT_COOKIE", "CLUSTERKIT_COOKIE_FILE")
 SETTINGS_OF_FILE = "clusterkit.settings"  # the key in click's `Context.meta` for the fields of `Config` in the file
 _TLS = ("tls_cert", "tls_key", "tls_ca")
 
 
-# -- the file of options
+# -- the config file
 
 
 def _read_options(context: click.Context, _: click.Parameter, file: Path | None) -> None:
     """Read defaults for the options, and the fields of `Config`, from a file."""
-    from clusterkit.cli.run.node_config import FIELDS, SettingsFile  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.run.node_config import FIELDS, SettingsFile
 
     if file is None or context.resilient_parsing:
         return
-    options = {name: each for each in context.command.params if not _is_global(each) for name in _names(each)}
+    options = {name: param for param in context.command.params if not _is_global(param) for name in _names(param)}
     given = dict(_read_toml(file))
     settings = {
         name: given.pop(name) for name in list(given) if name not in options and name.replace("-", "_") in FIELDS
@@ -62,7 +62,7 @@ def _names(option: click.Parameter) -> list[str]:
     if isinstance(option, click.Argument):
         return [str(option.name)]
     return [
-        each.removeprefix("--") for each in option.opts if each.startswith("--") and each not in {"--config", "--help"}
+        flag.removeprefix("--") for flag in option.opts if flag.startswith("--") and flag not in {"--config", "--help"}
     ]
 
 
@@ -73,7 +73,7 @@ def _is_global(option: click.Parameter) -> bool:
 def _read_toml(file: Path) -> Mapping[str, Any]:
     try:
         with file.open("rb") as opened:
-            text = opened.read(_MOST)
+            text = opened.read(_MAX_SIZE)
         return parse_toml(text)
     except OSError as error:
         raise usage(f"cannot read --config {file}: {error.strerror or error}") from None
@@ -82,17 +82,16 @@ def _read_toml(file: Path) -> Mapping[str, Any]:
 
 
 def _check_value(file: Path, name: str, option: click.Parameter, value: Any) -> None:
-    """Check the type of a value: text or number, a list of texts for a repeatable option, a boolean for a flag."""
+    """Check that a value is a list of strings if the option repeats, a boolean for a flag, or a string or number."""
     several = getattr(option, "multiple", False)
-    if several and isinstance(value, list) and all(isinstance(each, str) for each in value):
+    if several and isinstance(value, list) and all(isinstance(item, str) for item in value):
         return
     if getattr(option, "is_flag", False) and isinstance(value, bool):
         return
     if not several and isinstance(value, str | int | float) and not isinstance(value, bool):
         return
-    kind = (
-        "a list of texts" if several else "true or false" if getattr(option, "is_flag", False) else "a text or a number"
-    )
+    kind = "true or false" if getattr(option, "is_flag", False) else "a string or a number"
+    kind = "a list of strings" if several else kind
     raise usage(f"--config {file}: {name} must be {kind}, not {value!r}")
 
 
@@ -106,7 +105,8 @@ CONFIG_OPTION = click.option(
     envvar="CLUSTERKIT_CONFIG",
     callback=_read_options,
     metavar="FILE",
-    help="TOML file with these options by name (address, ring, seed = [...]) and the fields of Config (call-timeout, voters = [...]); the command line and the environment override it.",
+    help="TOML file with these options (address, ring, seed = [...]) and the fields of Config (call-timeout, "
+    "voters = [...]). The command line and the environment override it.",
 )
 MEMBER_OPTIONS = (
     click.option(
@@ -114,7 +114,8 @@ MEMBER_OPTIONS = (
         "seeds",
         multiple=True,
         metavar="HOST:PORT",
-        help="Member to join through, or dns+tcp://NAME:PORT; repeatable.  [default: CLUSTERKIT_SEEDS, comma-separated]",
+        help="Member to join through, or dns+tcp://NAME:PORT; repeatable.  "
+        "[default: CLUSTERKIT_SEEDS, comma-separated]",
     ),
     click.option(
         "--state-dir",
@@ -132,7 +133,8 @@ MEMBER_OPTIONS = (
         "--cookie-file",
         multiple=True,
         metavar="FILE",
-        help="File with the cookie; up to four: the node dials with the first and accepts all. SIGHUP reloads them.",
+        help="File with the cookie. Give up to four: the node connects with the first and accepts all of them. "
+        "SIGHUP reloads the files.",
     ),
     click.option("--tls-cert", metavar="FILE", help="Use TLS with this certificate, which must be issued for NAME."),
     click.option("--tls-key", metavar="FILE", help="Private key of the certificate."),
@@ -146,7 +148,7 @@ _NODE_OPTIONS = (
         "--listen",
         envvar="CLUSTERKIT_LISTEN",
         metavar="HOST:PORT",
-        help="Listen at this address, if it is not the one that others dial (0.0.0.0:7022).",
+        help="Listen at this address, if it differs from the one that other nodes connect to (0.0.0.0:7022).",
     ),
     *MEMBER_OPTIONS,
 )
@@ -192,8 +194,7 @@ def with_options(*options: Callable[[Any], Any]) -> Callable[[F], F]:
 
 def plan_of(settings: Settings, options: dict[str, Any]) -> "StartPlan":
     """Make the plan of a node from its options; raises `Failure`."""
-    from clusterkit.cli.run.metrics import read_metrics  # noqa: PLC0415 - so that a command costs only what it needs
-    from clusterkit.cli.run.node import StartPlan  # noqa: PLC0415
+    from clusterkit.cli.run.node import StartPlan, read_metrics
 
     cookies, tls = _find_cookies(settings, options.pop("cookie_file")), tls_of(settings, options)
     options["seeds"] = _find_seeds(options["seeds"])
@@ -204,7 +205,7 @@ def plan_of(settings: Settings, options: dict[str, Any]) -> "StartPlan":
 
 def _config_of(options: dict[str, Any]) -> "Config":
     """Make the `Config` of a node. Options that are named after one of its fields are taken out of ``options``."""
-    from clusterkit.cli.run.node_config import FIELDS, read_config  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.run.node_config import FIELDS, read_config
 
     given = {name: value for name in FIELDS if (value := options.pop(name, None)) is not None}
     of_file = {name: given.pop(name) for name in list(given) if _is_from_file(name)}
@@ -213,12 +214,12 @@ def _config_of(options: dict[str, Any]) -> "Config":
 
 
 def _is_from_file(name: str) -> bool:
-    """Check whether only ``--config`` gave an option, so that its variable overrides it."""
+    """Check whether an option came only from ``--config``, in which case its variable overrides it."""
     return click.get_current_context().get_parameter_source(name) is ParameterSource.DEFAULT_MAP
 
 
 def _find_seeds(given: tuple[str, ...]) -> tuple[str, ...]:
-    from clusterkit.cli.run.node import seeds_of  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.run.node import seeds_of
 
     if given and not _is_from_file("seeds"):
         return given
@@ -226,7 +227,7 @@ def _find_seeds(given: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _find_cookies(settings: Settings, given: tuple[str, ...]) -> "Cookies":
-    from clusterkit.cli.ask.cookie import find_cookies  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.ask.cookie import find_cookies
 
     of_file = given if _is_from_file("cookie_file") else ()
     typed = settings.cookie_file if of_file else given or settings.cookie_file
@@ -236,11 +237,11 @@ def _find_cookies(settings: Settings, given: tuple[str, ...]) -> "Cookies":
 
 
 def tls_of(settings: Settings, options: dict[str, Any]) -> "TLS | None":
-    """Take the certificates out of the options, and read them if there are any; loads the TLS modules only then."""
+    """Remove the TLS files from ``options`` and read them, if there are any."""
     files = [_tls_file(settings, name, options.pop(name)) for name in _TLS]
     if not any(files):
         return None
-    from clusterkit.cli.ask.tls import find_tls  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.ask.tls import find_tls
 
     return find_tls(*files)
 
@@ -263,11 +264,11 @@ def _tls_file(settings: Settings, name: str, given: str | None) -> str | None:
 )
 @click.pass_obj
 def start(settings: Settings, /, app: str | None, **options: Any) -> int:
-    """Run a node until Ctrl-C or SIGTERM; then it leaves the ring.
+    """Run a node until Ctrl-C or SIGTERM, then leave the ring.
 
-    NAME@HOST:PORT is the address that other nodes dial; port 0 chooses a free one.
+    NAME@HOST:PORT is the node's name and the address that other nodes connect to. Port 0 chooses a free one.
     """
-    from clusterkit.cli.run.node import load_app, run_node  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.run.node import load_app, run_node
 
     plan = plan_of(settings, options)
     return run_node(replace(plan, app=load_app(app), app_name=app) if app else plan)
@@ -296,6 +297,6 @@ def start(settings: Settings, /, app: str | None, **options: Any) -> int:
 )
 def demo(*, once: bool, nodes: int, patience: float, pause: float) -> int:
     """Run a small cluster on this machine, kill a node, and watch it recover."""
-    from clusterkit.cli.demo.demo import run_demo  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.demo.demo import run_demo
 
     return run_demo(nodes=nodes, once=once, patience=patience, pause=pause)

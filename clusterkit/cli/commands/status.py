@@ -1,7 +1,7 @@
 """``clusterkit status``: the health of the cluster on one screen.
 
-`clusterkit.cli.commands.status_reports` gathers and judges the reports of the members. Rules: "ok" is about all members, so it
-is printed only if all answered; text from members cannot move the cursor.
+`clusterkit.cli.commands.status_reports` collects and evaluates the members' reports. "ok" is a statement about all
+members, so it is printed only if all of them responded. Text from members cannot move the cursor.
 """
 
 import shutil
@@ -20,13 +20,13 @@ from clusterkit.cli.ask.tables import span
 from clusterkit.core.text import one_line
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import NodeSession
+    from clusterkit.cli.ask.request import NodeSession
 
 _COLOURS: Mapping[str, str] = {"ok": "green", "part": "yellow", "warn": "yellow", "fail": "red"}
-_MOST_LINES = 8  # of one row
-_MOST_WHY = 160  # characters of a reason
+_MAX_LINES = 8  # per row
+_MAX_WHY = 160  # characters of a reason
 _MINUTE = 60.0
-_LEAST_ROOM = 30  # columns for a problem; on a narrower terminal the terminal wraps
+_MIN_WIDTH = 30  # columns needed to wrap a problem; on a narrower terminal, wrapping is left to the terminal
 
 
 @click.command()
@@ -37,22 +37,22 @@ _LEAST_ROOM = 30  # columns for a problem; on a narrower terminal the terminal w
     default=10,
     show_default=True,
     metavar="MINUTES",
-    help="Include problems of the last MINUTES, or of a duration such as 30s or 1h.",
+    help="Include problems from the last MINUTES, or from a duration such as 30s or 1h.",
 )
 @click.pass_obj
 def status(settings: Settings, minutes: float) -> int:
-    """Show the health of the cluster: members, crashed actors, lost messages, blocked loops, versions.
+    """Show the cluster's health: members, crashed actors, lost messages, blocked event loops and versions.
 
-    It asks every member. Exit code 0 if all answer and nothing is wrong, else 1.
+    Every member is asked. The exit code is 0 if all of them respond and nothing is wrong, and 1 otherwise.
     """
 
-    async def question(session: "NodeSession") -> dict[str, Any]:
-        from clusterkit.cli.commands.status_reports import ask_status  # noqa: PLC0415 - so that a command costs only what it needs
+    async def request(session: "NodeSession") -> dict[str, Any]:
+        from clusterkit.cli.commands.status_reports import ask_status
 
         return await ask_status(session, minutes * _MINUTE)
 
     columns = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
-    result = answer(settings, question, lambda data: show_status(data, columns))
+    result = answer(settings, request, lambda data: show_status(data, columns))
     return ExitCode.OK if result["well"] else ExitCode.REFUSED
 
 
@@ -66,18 +66,18 @@ def show_status(data: Mapping[str, Any], columns: int | None = None) -> str:
     lines = []
     for row in data["rows"]:
         state = click.style(row["state"].ljust(4), fg=_COLOURS[row["state"]])
-        texts = [row["text"]] if row["text"] else []
-        texts += map(_line, row["problems"][:_MOST_LINES])
-        if more := max(0, len(row["problems"]) - _MOST_LINES) + row["left_out"]:
-            texts.append(f"and {more} more")
-        first, *rest = [line for text in texts for line in _wrapped(one_line(text), room)]
+        entries = [row["text"]] if row["text"] else []
+        entries += map(_line, row["problems"][:_MAX_LINES])
+        if more := max(0, len(row["problems"]) - _MAX_LINES) + row["left_out"]:
+            entries.append(f"and {more} more")
+        first, *rest = [line for text in entries for line in _wrapped(one_line(text), room)]
         lines.append(f"{state}  {one_line(row['name']).ljust(width)}  {first}")
         lines += [f"{'':{width + 8}}{text}" for text in rest]
     return "\n".join([*lines, "", _verdict(data)])
 
 
 def _wrapped(text: str, room: int) -> list[str]:
-    if room < _LEAST_ROOM:
+    if room < _MIN_WIDTH:
         return [text]
     return textwrap.wrap(text, room, subsequent_indent="  ", break_on_hyphens=False) or [text]
 
@@ -90,7 +90,7 @@ def _line(problem: Mapping[str, Any]) -> str:
 
 
 def _short(text: str) -> str:
-    return text if len(text) <= _MOST_WHY else f"{text[: _MOST_WHY - 3]}..."
+    return text if len(text) <= _MAX_WHY else f"{text[: _MAX_WHY - 3]}..."
 
 
 def _verdict(data: Mapping[str, Any]) -> str:

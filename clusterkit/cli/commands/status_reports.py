@@ -1,7 +1,7 @@
-"""Gather the reports of all members for ``clusterkit status``, and merge them row by row.
+"""Collect the reports of all members for ``clusterkit status``, and merge them row by row.
 
-All members are asked concurrently, through the addressed node, for their rows (`clusterkit.admin.status`); members that do not
-answer in time are named. Rows that only a later release knows are printed as they are.
+All members are asked concurrently, via the addressed node, for their rows (see `clusterkit.admin.status`). Members that
+do not respond in time are listed. Rows added by a later release are printed as they are.
 """
 
 import asyncio
@@ -16,17 +16,17 @@ from clusterkit.errors import NoSuchMethod
 from clusterkit.runtime import now, until
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import NodeSession
+    from clusterkit.cli.ask.request import NodeSession
 
 Fields = dict[str, Any]
 State = Literal["ok", "part", "warn", "fail"]
 
-_WELL = frozenset({"ok", "warn"})
-_EACH = 2.0  # seconds that each member has to answer
-_ALL = 3.0  # seconds for a node that asks all
-_PART = 0.6  # of the time left, if that is less
-_MOST_NAMED = 8  # members of one version
-_AT_ONCE = 100  # members that are asked at a time: a node handles 128 calls of one client
+_HEALTHY = frozenset({"ok", "warn"})
+_MEMBER_TIMEOUT = 2.0  # seconds that each member has to answer
+_ALL = 3.0  # seconds for a request that makes the node ask all members
+_PART = 0.6  # but at most this fraction of the remaining time
+_MAX_NAMED = 8  # members listed per version
+_CONCURRENCY = 100  # members asked concurrently; a node allows 128 pending calls per client
 
 
 # -- asking the members
@@ -35,19 +35,19 @@ _AT_ONCE = 100  # members that are asked at a time: a node handles 128 calls of 
 async def ask_status(session: "NodeSession", period: float) -> Fields:
     """List the members, then ask each for its rows."""
     ring = (await session.call("ping"))["ring"]
-    members = [each for each in await session.call("members") if each["state"] != "left"]
-    turns = asyncio.Semaphore(_AT_ONCE)
+    members = [member for member in await session.call("members") if member["state"] != "left"]
+    turns = asyncio.Semaphore(_CONCURRENCY)
 
     async def report(member: Fields) -> Fields:
         async with turns:
             return await _report(session, member["name"], period)
 
     copies, *reports = await asyncio.gather(_copies(session), *map(report, members))
-    return judge(ring, session.name, [member | each for member, each in zip(members, reports, strict=True)], copies)
+    return judge(ring, session.name, [member | reply for member, reply in zip(members, reports, strict=True)], copies)
 
 
 async def _copies(session: "NodeSession") -> Fields | None:
-    """Return the state of the ring's stores, or ``silent``; None if it has none."""
+    """Return the state of the stores, or ``silent`` with a reason, or None if the ring uses no store."""
     within = min(_ALL, session.left * _PART)
     try:
         copies: Fields = await until(now() + within, session.call("store", "status"))
@@ -62,7 +62,7 @@ async def _copies(session: "NodeSession") -> Fields | None:
 
 async def _report(session: "NodeSession", name: str, period: float) -> Fields:
     """Return the report of a member, or ``silent`` with the reason."""
-    within = min(_EACH, session.left * _PART)
+    within = min(_MEMBER_TIMEOUT, session.left * _PART)
     try:
         report = await session.member(name, "status", period, timeout=within)
     except NoSuchMethod:  # an older release
@@ -74,7 +74,7 @@ async def _report(session: "NodeSession", name: str, period: float) -> Fields:
     try:
         return _checked(report)
     except (LookupError, TypeError, ValueError, AttributeError):
-        return {"silent": "its answer cannot be read"}
+        return {"silent": "it sent an invalid reply"}
 
 
 async def _report_of_old(session: "NodeSession", name: str, within: float) -> Fields:
@@ -94,7 +94,7 @@ def _why(error: Exception) -> str:
 
 
 def _checked(report: Any) -> Fields:
-    """Take the known fields of a report; raises if one is missing or wrong."""
+    """Extract the known fields of a report. Raises if one is missing or has the wrong type."""
     rows = [
         {
             "name": str(row["name"]),
@@ -102,13 +102,13 @@ def _checked(report: Any) -> Fields:
             "left_out": int(row["left_out"]),
             "problems": [
                 {
-                    "what": str(each["what"]),
-                    "why": str(each["why"]),
-                    "count": int(each["count"]),
-                    "ago": None if each["ago"] is None else float(each["ago"]),
-                    "harmless": bool(each["harmless"]),
+                    "what": str(problem["what"]),
+                    "why": str(problem["why"]),
+                    "count": int(problem["count"]),
+                    "ago": None if problem["ago"] is None else float(problem["ago"]),
+                    "harmless": bool(problem["harmless"]),
                 }
-                for each in row["problems"]
+                for problem in row["problems"]
             ],
         }
         for row in report["rows"]
@@ -117,7 +117,7 @@ def _checked(report: Any) -> Fields:
     return {"version": str(report["version"]), "unreached": unreached, "rows": rows}
 
 
-# -- judging
+# -- evaluating the reports
 
 
 def judge(ring: str, name: str, members: Sequence[Fields], copies: Fields | None = None) -> Fields:
@@ -138,7 +138,7 @@ def judge(ring: str, name: str, members: Sequence[Fields], copies: Fields | None
         }
         for member in members
     ]
-    return {"well": all(row["state"] in _WELL for row in rows), "ring": ring, "members": listed, "rows": rows}
+    return {"well": all(row["state"] in _HEALTHY for row in rows), "ring": ring, "members": listed, "rows": rows}
 
 
 def _row(name: str, state: State, text: str, problems: Iterable[Fields] = (), left_out: int = 0) -> Fields:
@@ -152,7 +152,7 @@ def _problem(node: str, what: str, why: str = "") -> Fields:
 def _of_members(ring: str, name: str, members: Sequence[Fields]) -> Fields:
     """List the members that are not up, not ready, or silent."""
     if not ring:
-        return _row("members", "fail", f"{name} is not in a ring", [_problem(name, "`clusterkit join RING` joins one")])
+        return _row("members", "fail", f"{name} is not in a ring", [_problem(name, "use `clusterkit join RING`")])
     problems = [problem for member in members if (problem := _of_member(member)) is not None]
     well = len(members) - len(problems)
     ill = {problem["node"] for problem in problems}
@@ -162,7 +162,7 @@ def _of_members(ring: str, name: str, members: Sequence[Fields]) -> Fields:
         for name, why in member.get("unreached", {}).items()
         if name not in ill
     ]
-    return _row("members", "fail" if problems else "ok", f"{well} of {len(members)} are up and answer", problems)
+    return _row("members", "fail" if problems else "ok", f"{well} of {len(members)} are up and responding", problems)
 
 
 def _of_member(member: Fields) -> Fields | None:
@@ -184,15 +184,15 @@ def _of_reports(reported: Sequence[Fields], total: int) -> list[Fields]:
     for member in reported:
         for row in member["rows"]:
             fine.setdefault(row["name"], row["fine"])
-            problems[row["name"]] += [{"node": member["name"]} | each for each in row["problems"]]
+            problems[row["name"]] += [{"node": member["name"]} | problem for problem in row["problems"]]
             left_out[row["name"]] += row["left_out"]
     return [_merged(name, text, problems[name], left_out[name], len(reported), total) for name, text in fine.items()]
 
 
 def _merged(name: str, fine: str, problems: list[Fields], left_out: int, answered: int, total: int) -> Fields:
-    problems.sort(key=lambda each: (each["harmless"], each["ago"] or 0.0))
+    problems.sort(key=lambda problem: (problem["harmless"], problem["ago"] or 0.0))
     text = "" if problems else fine
-    if any(not each["harmless"] for each in problems):  # members list these first
+    if any(not problem["harmless"] for problem in problems):  # members list these first
         return _row(name, "fail", text, problems, left_out)
     if answered < total:
         return _row(
@@ -202,7 +202,7 @@ def _merged(name: str, fine: str, problems: list[Fields], left_out: int, answere
 
 
 def _of_stores(copies: Fields) -> Fields:
-    """Say whether all keys have their copies, and when the next member may be stopped."""
+    """Report whether all keys are fully replicated, and whether it is safe to stop a member."""
     if "silent" in copies:
         return _row("stores", "part", f"unknown: {copies['silent']}")
     return _row("stores", *judge_copies(copies))
@@ -221,7 +221,7 @@ def _of_versions(members: Sequence[Fields]) -> Fields:
     ]
     state: State = "part" if old else "warn" if len(by_version) > 1 else "ok"
     text = "; ".join(
-        f"{version} on {', '.join(names) if len(names) <= _MOST_NAMED else f'{len(names)} members'}"
+        f"{version} on {', '.join(names) if len(names) <= _MAX_NAMED else f'{len(names)} members'}"
         if len(by_version) > 1
         else version
         for version, names in sorted(by_version.items())

@@ -16,23 +16,23 @@ from clusterkit.cli.commands.store_health import recover, status
 from clusterkit.cli.suggestions import SuggestingGroup
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import NodeSession
+    from clusterkit.cli.ask.request import NodeSession
 
 _copies = click.option(
     "--copies",
     type=click.IntRange(1),
     metavar="N",
-    help="Copies of each key.  [default: as the program of the node says, else 3]",
+    help="Number of replicas of each key.  [default: the node's setting for this store, or 3]",
 )
 
 
 @click.group(cls=SuggestingGroup)
 def store() -> None:
-    """Read, write, watch and back up the stores of the ring, and check their replicas."""
+    """Read, write, watch and back up the stores, and check their replicas."""
 
 
 def _options(copies: int | None, **options: Any) -> dict[str, Any]:
-    """Leave out options that were not given: older nodes need not know them."""
+    """Omit options that were not given, because older nodes may not know them."""
     return {name: value for name, value in (options | {"copies": copies}).items() if value is not None}
 
 
@@ -42,26 +42,26 @@ def _options(copies: int | None, **options: Any) -> dict[str, Any]:
 @_copies
 @click.pass_obj
 def get(settings: Settings, /, store: str, key: str, copies: int | None) -> None:
-    """Show the value of a key; exit code 1 if it is missing."""
+    """Show the value of a key. The exit code is 1 if the key does not exist."""
 
-    async def question(session: "NodeSession") -> Mapping[str, Any]:
+    async def request(session: "NodeSession") -> Mapping[str, Any]:
         item: Mapping[str, Any] = await session.call("store", "get", store, _options(copies, key=key))
         if not item["exists"]:
             hint = f"`clusterkit store list {store}` lists the keys"
             raise Failure(ExitCode.REFUSED, "not-found", f"store {store!r} has no key {key!r}", hint)
         return item
 
-    answer(settings, question, show_item)
+    answer(settings, request, show_item)
 
 
 def show_item(item: Mapping[str, Any]) -> str:
-    """Format a value, and those that were written on another side of a partition.
+    """Format a value, and any conflicting values that were written during a network split.
 
     >>> print(show_item({"value": "pears", "siblings": [{"plums": 1}]}))
     pears
-    (also written, on the other side of a partition: {"plums": 1})
+    (also written during a network split: {"plums": 1})
     """
-    also = (f"(also written, on the other side of a partition: {short_json(each)})" for each in item["siblings"])
+    also = (f"(also written during a network split: {short_json(sibling)})" for sibling in item["siblings"])
     return "\n".join([show_value(item["value"]), *also])
 
 
@@ -73,16 +73,12 @@ def show_item(item: Mapping[str, Any]) -> str:
 @_copies
 @click.pass_obj
 def put(settings: Settings, /, store: str, key: str, value: str, ttl: float | None, copies: int | None) -> None:
-    """Write a value, in JSON; - reads it from stdin.
+    """Write a JSON value. Use - to read it from stdin.
 
-    "written" means that a majority of the key's replicas has it.
+    "written" means that a majority of the key's replicas, or the database, has stored it.
     """
-    data = read_json(value)
-
-    async def question(session: "NodeSession") -> Any:
-        return await session.call("store", "put", store, {"value": data} | _options(copies, key=key, ttl=ttl))
-
-    answer(settings, question, lambda _: "written")
+    options = {"value": read_json(value)} | _options(copies, key=key, ttl=ttl)
+    answer(settings, lambda session: session.call("store", "put", store, options), lambda _: "written")
 
 
 @store.command()
@@ -91,12 +87,9 @@ def put(settings: Settings, /, store: str, key: str, value: str, ttl: float | No
 @_copies
 @click.pass_obj
 def delete(settings: Settings, /, store: str, key: str, copies: int | None) -> None:
-    """Delete a key; a missing one is no error."""
-
-    async def question(session: "NodeSession") -> Any:
-        return await session.call("store", "delete", store, _options(copies, key=key))
-
-    answer(settings, question, lambda _: "deleted")
+    """Delete a key. It is not an error if the key does not exist."""
+    options = _options(copies, key=key)
+    answer(settings, lambda session: session.call("store", "delete", store, options), lambda _: "deleted")
 
 
 @store.command("list")
@@ -108,12 +101,12 @@ def delete(settings: Settings, /, store: str, key: str, copies: int | None) -> N
 @_copies
 @click.pass_obj
 def list_keys(settings: Settings, /, store: str | None, prefix: str | None, limit: int, copies: int | None) -> None:
-    """List the stores, or the keys and values of STORE in order; with PREFIX only the keys that begin with it."""
+    """List the stores, or the keys and values of STORE in order, optionally only the keys that start with PREFIX."""
     if store is None:
         answer(settings, lambda session: session.call("store", "names"), show_stores)
         return
 
-    async def question(session: "NodeSession") -> Mapping[str, Any]:
+    async def request(session: "NodeSession") -> Mapping[str, Any]:
         items: list[Any] = []
         more = True
         while more and len(items) < limit:
@@ -126,7 +119,7 @@ def list_keys(settings: Settings, /, store: str | None, prefix: str | None, limi
             "more": more or len(items) > limit,
         }
 
-    answer(settings, question, show_items)
+    answer(settings, request, show_items)
 
 
 def show_stores(data: Mapping[str, Any]) -> str:
@@ -150,12 +143,12 @@ def show_items(data: Mapping[str, Any]) -> str:
     KEY  VALUE
     ada  {"pears": 2}
     <BLANKLINE>
-    1 key, and there are more: --limit N lists N
+    1 key, and there are more: raise --limit to see them
     """
     items = data["items"]
-    rows = [(each["key"], short_json(each["value"])) for each in items]
+    rows = [(item["key"], short_json(item["value"])) for item in items]
     shown = [table(("KEY", "VALUE"), rows)] if rows else []
-    more = ", and there are more: --limit N lists N" if data["more"] else ""
+    more = ", and there are more: raise --limit to see them" if data["more"] else ""
     return "\n\n".join([*shown, counted(len(items), "key") + more])
 
 
@@ -166,11 +159,11 @@ def show_items(data: Mapping[str, Any]) -> str:
 @_copies
 @click.pass_obj
 def watch(settings: Settings, /, store: str, prefix: str | None, count: int | None, copies: int | None) -> int:
-    """Print what is there, Synced, and then each change as it happens; with PREFIX only of keys that begin with it.
+    """Print the current keys, then Synced, then each change as it happens. PREFIX restricts the keys.
 
-    After Resynced changes are missing: what is there comes again.
+    Resynced means that changes were missed, and is followed by the current keys again.
     """
-    from clusterkit.cli.commands.store_watch import watch_store  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.commands.store_watch import watch_store
 
     watch_store(settings, store, _options(copies, prefix=prefix), count)
     return ExitCode.OK
@@ -180,11 +173,11 @@ def watch(settings: Settings, /, store: str, prefix: str | None, count: int | No
 @click.argument("file", metavar="FILE|-")
 @click.pass_obj
 def export_stores(settings: Settings, /, file: str) -> None:
-    """Back up all stores, actors by key and once records to FILE while the cluster runs; - writes to stdout.
+    """Back up all stores, actors by key and once records to FILE while the cluster runs. Use - for stdout.
 
-    A name that ends in .gz is compressed.
+    If the file name ends in .gz, the archive is compressed.
     """
-    from clusterkit.cli.commands import store_backup  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.commands import store_backup
 
     store_backup.export_stores(settings, file)
 
@@ -192,16 +185,14 @@ def export_stores(settings: Settings, /, file: str) -> None:
 @store.command("import")
 @click.argument("file", metavar="FILE|-")
 @click.option("--keep-existing", is_flag=True, help="Do not replace keys that exist.")
-@click.option(
-    "--copies", multiple=True, metavar="STORE=N", help="Give a store another number of copies; may be repeated."
-)
+@click.option("--copies", multiple=True, metavar="STORE=N", help="Change a store's number of replicas; repeatable.")
 @click.pass_obj
 def import_stores(settings: Settings, /, file: str, keep_existing: bool, copies: tuple[str, ...]) -> None:
-    """Restore a backup, replacing the keys that it has; - reads from stdin.
+    """Restore a backup, overwriting the keys that it contains. Use - to read it from stdin.
 
     The whole archive is verified before anything is written.
     """
-    from clusterkit.cli.commands import store_backup  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.commands import store_backup
 
     store_backup.import_stores(settings, file, keep_existing=keep_existing, copies=copies)
 

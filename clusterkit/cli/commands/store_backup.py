@@ -1,7 +1,7 @@
-"""``clusterkit store export`` and ``import``: the archive is on this machine, and its blocks travel over the connection.
+"""``clusterkit store export`` and ``import``. The archive is on this machine, and is transferred in blocks.
 
-Rules: ``--timeout`` applies to each request, not to the whole transfer. The progress bar and warnings go to stderr, and so does
-the summary when the archive goes to stdout.
+``--timeout`` applies to each request, not to the whole transfer. The progress bar and warnings go to stderr, and so
+does the summary if the archive goes to stdout.
 """
 
 import sys
@@ -95,7 +95,7 @@ def _progress_bar(label: str) -> Iterator[Progress | None]:
     if not sys.stderr.isatty():
         yield None
         return
-    from rich import console, progress  # noqa: PLC0415 - so that a command costs only what it needs
+    from rich import console, progress
 
     columns = label, progress.BarColumn(), progress.MofNCompleteColumn(), "keys", progress.TimeRemainingColumn()
     with progress.Progress(*columns, console=console.Console(stderr=True), redirect_stdout=False) as bar:

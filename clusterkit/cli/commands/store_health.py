@@ -1,4 +1,4 @@
-"""``clusterkit store status`` and ``recover``: how well the store is replicated, and giving up members that will not return."""
+"""``clusterkit store status`` and ``recover``: check the replicas, and give up members that will not return."""
 
 import sys
 from collections.abc import Mapping
@@ -18,9 +18,9 @@ _SHOWN = 20  # partitions
 @click.command()
 @click.pass_obj
 def status(settings: Settings) -> int:
-    """Check that all keys have their replicas, and whether a member may be stopped; exit code 1 if not.
+    """Check that all keys are fully replicated and that it is safe to stop a member. The exit code is 1 if not.
 
-    In a rolling restart, wait for it before you stop the next member.
+    In a rolling restart, wait for this command to succeed before you stop the next member.
     """
     found = answer(settings, lambda session: session.call("store", "status"), show_status)
     return ExitCode.OK if found["can_stop"] else ExitCode.REFUSED
@@ -29,10 +29,11 @@ def status(settings: Settings) -> int:
 def show_status(data: Mapping[str, Any]) -> str:
     """Format the state of all replicas.
 
-    >>> print(show_status({"keys": 2, "partitions": 2, "unavailable": 0, "can_stop": True, "survives_machine_loss": True}))
+    >>> healthy = {"keys": 2, "partitions": 2, "unavailable": 0, "can_stop": True, "survives_machine_loss": True}
+    >>> print(show_status(healthy))
     2 keys in 2 partitions
     any one member may be stopped
-    the loss of any one machine would be survived
+    the store would survive the loss of any one machine
     >>> print(show_status({"keys": 0, "partitions": 2, "unavailable": 2}))
     0 keys available
     2 partitions without a quorum: their keys can be neither read nor written
@@ -40,10 +41,10 @@ def show_status(data: Mapping[str, Any]) -> str:
     where = "available" if data["unavailable"] else f"in {counted(data['partitions'], 'partition')}"
     lines = [f"{counted(data['keys'], 'key')} {where}"]
     lines += filter(None, (_losses(data), _replication(data)[1]))
-    survives = data.get("survives_machine_loss")  # release 0.1 does not say
+    survives = data.get("survives_machine_loss")  # release 0.1 does not report it
     if data["partitions"] and not data["unavailable"] and survives is not None:
         lines.append(
-            "the loss of any one machine would be survived"
+            "the store would survive the loss of any one machine"
             if survives
             else "the loss of one machine could make keys unavailable"
         )
@@ -78,20 +79,21 @@ def _replication(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"]
         return "ok", "any one member may be stopped"
     if not (missing := data["under_replicated"]) and not data["moving"]:
         return "warn", "with fewer than 3 replicas, keys are unavailable while a member is stopped"
-    why = f"{missing} under-replicated" if missing else f"{data['moving']} still moving"
-    return "warn", f"stop no member yet: {why}, of {counted(data['partitions'], 'partition')}"
+    partitions = f"{missing or data['moving']} of {counted(data['partitions'], 'partition')}"
+    return "warn", f"not safe to stop a member: {partitions} {'under-replicated' if missing else 'still moving'}"
 
 
 @click.command()
-@click.option("--yes", "-y", is_flag=True, help="Give them up without asking.")
-@click.option("--acknowledge", is_flag=True, help="Give up nothing, and clear earlier losses from the status.")
+@click.option("--yes", "-y", is_flag=True, help="Give up the missing members without asking.")
+@click.option("--acknowledge", is_flag=True, help="Only clear earlier losses from the status.")
 @click.pass_obj
 def recover(settings: Settings, /, yes: bool, acknowledge: bool) -> int:
-    """Show the partitions without a quorum and the members that they wait for, then offer to give those up.
+    """Show the partitions without a quorum, and offer to continue without the members that they are waiting for.
 
-    Acknowledged writes may be lost, so start the members instead if you can. Exit code 1 if partitions are left waiting.
+    This can lose acknowledged writes, so restart those members instead if you can. The exit code is 1 if any partitions
+    are still waiting.
     """
-    from clusterkit.cli.ask.question import ask  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.ask.request import ask
 
     if acknowledge and yes:
         raise click.UsageError("--yes gives members up, and --acknowledge clears earlier losses: use one of them")
@@ -113,7 +115,7 @@ def recover(settings: Settings, /, yes: bool, acknowledge: bool) -> int:
 
 def _show_result(result: Mapping[str, Any]) -> str:
     if not result["recovered"]:
-        return "nothing was changed: --yes gives them up"
+        return "nothing was changed: use --yes to give up these members"
     return (
         f"recovered: the store continues without {', '.join(result['members'])}\n"
         "`clusterkit status` fails for a day, or until `clusterkit store recover --acknowledge`"

@@ -1,7 +1,7 @@
 """``clusterkit store watch``: print the keys of a store, and their changes as they happen.
 
-Rules: a line for each event on a terminal, a JSON object with ``type`` in a pipe. When the connection breaks, stderr says
-why, and the watch begins again after `Resynced`. It ends as soon as the reader of the pipe does.
+Each event is a line on a terminal, or a JSON object with ``type`` in a pipe. If the connection breaks, the reason goes
+to stderr and the watch restarts with `Resynced`. The command exits as soon as the reader of the pipe does.
 """
 
 from collections.abc import Callable, Mapping
@@ -19,8 +19,8 @@ from clusterkit.cli.commands.monitor import Enough, while_read
 from clusterkit.core.text import one_line
 
 _WAIT = 4.0  # seconds that the node waits for a change
-_LOST = (ExitCode.UNREACHABLE, ExitCode.TIMEOUT)  # failures after which the watch begins again
-_NONE = 0  # is the number of no watch: the node begins again
+_LOST = (ExitCode.UNREACHABLE, ExitCode.TIMEOUT)  # failures after which the watch restarts
+_NONE = 0  # no watch has this number, so the node starts a new one
 _COUNTED = ("KeyPut", "KeyDeleted")
 
 
@@ -45,7 +45,7 @@ def watch_store(settings: Settings, store: str, options: Mapping[str, Any], coun
 async def _follow(
     wire: Wire, store: str, options: Mapping[str, Any], show: Callable[[Mapping[str, Any]], None]
 ) -> None:
-    """Show each event. Only the first question may fail for good."""
+    """Show each event. A connection failure is fatal only for the first request."""
     asked = {**options, "wait": _WAIT}
     while True:
         try:

@@ -10,37 +10,41 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, table
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import NodeSession
+    from clusterkit.cli.ask.request import NodeSession
 
-_MOST_NODES = 64  # that are asked for the counts of their subscribers
-_PART = 0.5  # of the time that is left
+_MAX_NODES = 64  # nodes that are asked for their subscribers' counts
+_PART = 0.5  # fraction of the remaining time
 
 
 @click.command()
 @click.argument("topic", required=False)
 @click.pass_obj
 def topics(settings: Settings, topic: str | None) -> None:
-    """List the topics and patterns with their subscribers; with TOPIC only those who get its messages.
+    """List the topics and patterns with their subscribers. With TOPIC, list only the subscribers that receive it.
 
-    UNREAD messages wait for a subscriber, and MISSED ones were lost for it. Both are "-" if its node was not asked (at
-    most 64 are) or did not answer.
+    UNREAD counts the messages waiting for a subscriber, and MISSED counts the ones that it lost. Both are "-" if the
+    subscriber's node did not respond or was not asked. At most 64 nodes are asked.
     """
 
-    async def question(session: "NodeSession") -> dict[str, Any]:
+    async def request(session: "NodeSession") -> dict[str, Any]:
         asked = [] if topic is None else [topic]
         found = await session.call("topics", *asked)
         await _add_counts(session, found["topics"], asked)
         return {"node": session.name, **found}
 
-    answer(settings, question, show_topics)
+    answer(settings, request, show_topics)
 
 
 async def _add_counts(session: "NodeSession", found: Sequence[Mapping[str, Any]], asked: Sequence[str]) -> None:
     """Ask the other nodes for the counts of their subscribers."""
-    import asyncio  # noqa: PLC0415 - so that a command costs only what it needs
+    import asyncio
 
-    known = {(topic["topic"], each["node"], each["number"]): each for topic in found for each in topic["subscribers"]}
-    nodes = sorted({node for _, node, _ in known} - {session.name})[:_MOST_NODES]
+    known = {
+        (topic["topic"], subscriber["node"], subscriber["number"]): subscriber
+        for topic in found
+        for subscriber in topic["subscribers"]
+    }
+    nodes = sorted({node for _, node, _ in known} - {session.name})[:_MAX_NODES]
     timeout = session.left * _PART
     answers = await asyncio.gather(
         *(session.member(node, "topics", *asked, timeout=timeout) for node in nodes), return_exceptions=True
@@ -48,9 +52,9 @@ async def _add_counts(session: "NodeSession", found: Sequence[Mapping[str, Any]]
     for node, answer_of_node in zip(nodes, answers, strict=True):
         if isinstance(answer_of_node, dict):
             for topic in answer_of_node["topics"]:
-                for each in topic["subscribers"]:
-                    if each["node"] == node and (row := known.get((topic["topic"], node, each["number"]))):
-                        row.update(each)
+                for subscriber in topic["subscribers"]:
+                    if subscriber["node"] == node and (row := known.get((topic["topic"], node, subscriber["number"]))):
+                        row.update(subscriber)
 
 
 def show_topics(data: Mapping[str, Any]) -> str:
@@ -59,7 +63,8 @@ def show_topics(data: Mapping[str, Any]) -> str:
     >>> ada = {"name": "ada", "node": "chat-1", "unread": 2, "missed": 0}
     >>> counters = {"published": 5, "received": 1, "lost": 0, "lagged": 0}
     >>> rows = [{"topic": "room", "count": 3, "subscribers": [ada]}]
-    >>> print(show_topics({"node": "chat-1", "used": True, "total": 9, "topics": rows, "counters": counters, "outbox": 4}))
+    >>> data = {"node": "chat-1", "used": True, "total": 9, "topics": rows, "counters": counters, "outbox": 4}
+    >>> print(show_topics(data))
     TOPIC  SUBSCRIBER  NODE    UNREAD  MISSED
     room   ada         chat-1       2       0
     room   2 more      -            -       -
@@ -67,7 +72,7 @@ def show_topics(data: Mapping[str, Any]) -> str:
     chat-1: 5 messages published, 1 received, 4 waiting for other nodes, 0 lost on the way, 0 lost by slow subscribers
     """
     if not data["used"]:
-        return f"{data['node']} uses no topics, and knows no subscribers; -d NAME asks another member"
+        return f"{data['node']} uses no topics and knows no subscribers; use -d NAME to ask another member"
     counters, rows = data["counters"], list(_rows(data["topics"]))
     shown = [table(("TOPIC", "SUBSCRIBER", "NODE", "UNREAD", "MISSED"), rows)] if rows else ["no subscribers"]
     if len(data["topics"]) < data["total"]:
@@ -82,8 +87,8 @@ def show_topics(data: Mapping[str, Any]) -> str:
 
 def _rows(found: list[Mapping[str, Any]]) -> Iterator[tuple[object, ...]]:
     for topic in found:
-        for each in topic["subscribers"]:
-            counts = ("-" if each[name] is None else each[name] for name in ("unread", "missed"))
-            yield topic["topic"], each["name"] or "-", each["node"], *counts
+        for subscriber in topic["subscribers"]:
+            counts = ("-" if subscriber[name] is None else subscriber[name] for name in ("unread", "missed"))
+            yield topic["topic"], subscriber["name"] or "-", subscriber["node"], *counts
         if more := topic["count"] - len(topic["subscribers"]):
             yield topic["topic"], f"{more} more", "-", "-", "-"

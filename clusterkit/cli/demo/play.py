@@ -15,7 +15,7 @@ from clusterkit.cli.demo.show import Show, differing, listing
 from clusterkit.cli.demo.watch import CallResult, DemoWatch, Listed
 from clusterkit.runtime import Tasks, now
 
-_LOOK = 0.01  # seconds between two questions whether something has begun
+_LOOK = 0.01  # seconds between two requests whether something has begun
 
 
 class Play:
@@ -113,7 +113,7 @@ class Play:
             now() - start, f"{len(answers)} of {len(nodes) ** 2} calls answered, by the process that was called"
         )
         self.show.detail(f"one takes {statistics.median(took):.1f} ms, the slowest took {max(took):.1f} ms")
-        self.show.detail(f"{nodes[-1].name} told {nodes[0].name}: {answers[len(nodes) - 1].value['text']!r}")
+        self.show.detail(f"{nodes[-1].name} reply {nodes[0].name}: {answers[len(nodes) - 1].value['text']!r}")
 
     async def _greeted(self, caller: NodeProcess, to: NodeProcess) -> CallResult:
         """Call the greeter, and retry until it runs: it starts a moment after its node has joined."""

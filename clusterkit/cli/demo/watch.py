@@ -16,7 +16,7 @@ from clusterkit.errors import ClusterError
 from clusterkit.runtime import Tasks, now
 
 _ANSWER = 2.0  # seconds for a node to list its members
-_PACE = 0.005  # seconds between two questions to a node, times the number of nodes
+_PACE = 0.005  # seconds between two requests to a node, times the number of nodes
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 """Print notices above the prompt, or before the next one.
 
-Rules: any thread may post; a notice never interrupts the output of a command; of more than a thousand
-waiting notices the oldest are dropped.
+Any thread may post a notice. A notice never interrupts the output of a command. If more than a thousand are waiting,
+the oldest are dropped.
 """
 
 import logging
@@ -33,14 +33,14 @@ class Board:
         self._waiting.append(one_line(text))
         loop = self.app.loop if self.app is not None else None
         if loop is None:
-            return  # a command runs, or the next line begins: `make_room` is called when it has begun
+            return  # no line is being edited; `make_room` is called when the next one starts
         try:
             loop.call_soon_threadsafe(self.make_room)
-        except RuntimeError:  # the line has just ended, and with it its loop
+        except RuntimeError:  # the line was just finished, and its loop is closed
             return
 
     def make_room(self) -> None:
-        """Print the waiting notices above the line that is edited; called by its loop, also when the line begins."""
+        """Print the waiting notices above the current line. Runs on the editor's loop, including when a line starts."""
         if self.app is not None and self.app.is_running and self._waiting:
             run_in_terminal(self.flush)
 

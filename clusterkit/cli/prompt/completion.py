@@ -1,7 +1,7 @@
-"""Completion at the prompt: commands and options from the tree of commands, names from the node.
+"""Completion at the prompt. Commands and options come from the command tree, and names come from the node.
 
-Rules: names from the node are cached for two seconds, and a query takes one second at most; if the
-node does not answer, the cached names stay.
+Names are cached for two seconds, and a query takes at most one second. If the node does not respond, the cached names
+are used.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -19,7 +19,7 @@ from clusterkit.core.text import one_line
 from clusterkit.runtime import machine_time
 
 _KEPT = 2.0  # seconds for which names are cached
-_LINES = 500  # of the history that are searched for keys
+_LINES = 500  # history lines that are searched for keys
 
 Found = tuple[str, str]
 """A completion, and its description."""
@@ -57,7 +57,7 @@ class Names:
             return known
         with suppress(Exception):  # Tab prints no errors; the command will
             answer = self._ask(command, *args)
-            known = [(each[field], one_line(str(each.get(more, "")))) for each in answer if each.get(field)]
+            known = [(item[field], one_line(str(item.get(more, "")))) for item in answer if item.get(field)]
         self._kept[key] = self._clock(), known
         return known
 

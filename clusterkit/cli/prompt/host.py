@@ -1,10 +1,10 @@
-"""The background of the prompt: an event loop in a thread, and the node that the prompt may run.
+"""The prompt's background event loop, and the node that the prompt can run on it.
 
-The prompt and its commands run in the main thread, which gets Ctrl-C; the node and the events run in the
+The prompt and its commands run in the main thread, which receives Ctrl-C. The node and the event watch run in the
 background.
 
-Rules: the node leaves its ring when the prompt ends, within two seconds; its default address is on
-loopback, with port 7022 or, if that is taken, a free one.
+The node leaves its ring within two seconds when the prompt exits. By default it listens on loopback, on port 7022 or on
+a free port if that one is taken.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from ipaddress import ip_address
 from typing import Any, TypeVar
 
 from clusterkit.admin.client import Client
-from clusterkit.cli.ask.failure import ExitCode, Failure, of_question, of_start, usage
+from clusterkit.cli.ask.failure import ExitCode, Failure, of_request, of_start, usage
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId, format_host_port
 from clusterkit.errors import ClusterError, ListenError
@@ -37,7 +37,7 @@ _LEAVE = 2.0  # seconds for the node to leave when the prompt ends
 
 
 class BackgroundLoop:
-    """An event loop in a thread, for work beside the main thread."""
+    """An event loop in a background thread."""
 
     def __init__(self) -> None:
         ready: Future[asyncio.AbstractEventLoop] = Future()
@@ -70,12 +70,8 @@ class BackgroundLoop:
 
         return self.do(spawn())
 
-    def end(self, task: "asyncio.Task[None]") -> None:
-        """Cancel a task."""
-        self._loop.call_soon_threadsafe(task.cancel)
-
     def close(self) -> None:
-        """Cancel all tasks, and end the thread."""
+        """Cancel all tasks and stop the thread."""
         self._loop.call_soon_threadsafe(self._ending.set)
         self._daemon.stop()
 
@@ -92,9 +88,7 @@ class HostedNode:
     async def start(self, address: str | None, ring: str) -> Node:
         """Start a node in a new ring; raises `Failure`."""
         if self.node is not None:
-            raise usage(
-                f"this prompt runs {self.node.id} already", "join_cluster IP PORT joins the ring of another node"
-            )
+            raise usage(f"this prompt already runs {self.node.id}", "use join_cluster IP PORT to join another ring")
         try:
             node = self.node = await self._open(address)
             await node.ring.join(ring)
@@ -119,7 +113,7 @@ class HostedNode:
             if hosted is None:
                 await self.aclose()
             if isinstance(error, ClusterError | OSError):
-                raise of_start(error) if isinstance(error, ClusterError) else of_question(error, host, 0) from error
+                raise of_start(error) if isinstance(error, ClusterError) else of_request(error, host, 0) from error
             raise
         return self.node
 
@@ -129,7 +123,7 @@ class HostedNode:
             return
         if node.ring.id:
             if len(node.ring) > 1:
-                message = f"{node.id.name} is in ring {node.ring.id} with others, and the node at {seed} in ring {ring}"
+                message = f"{node.id.name} shares ring {node.ring.id} with others, but {seed} is in ring {ring}"
                 raise Failure(ExitCode.REFUSED, "in-ring", message, "run `leave` first")
             await node.ring.leave(timeout=0.5)
         try:
@@ -144,17 +138,13 @@ class HostedNode:
         try:
             async with asyncio.timeout(self._timeout):
                 async with Client(host, port, cookie=self._cookies[0], tls=self._tls) as client:
-                    told = await client.call("ping", timeout=self._timeout)
+                    reply = await client.call("ping", timeout=self._timeout)
         except (OSError, ClusterError) as error:
-            raise of_question(error, where, self._timeout) from error
-        if not told["ring"]:
-            raise Failure(
-                ExitCode.REFUSED,
-                "not-in-ring",
-                f"{told['name']} at {where} is not in a ring",
-                "run start_cluster there first",
-            )
-        return str(told["ring"])
+            raise of_request(error, where, self._timeout) from error
+        if not reply["ring"]:
+            message = f"{reply['name']} at {where} is not in a ring"
+            raise Failure(ExitCode.REFUSED, "not-in-ring", message, "run start_cluster there first")
+        return str(reply["ring"])
 
     async def _open(self, address: str | None) -> Node:
         """Start a node outside any ring."""
@@ -178,7 +168,7 @@ class HostedNode:
 
 
 def addresses(given: str | None, machine: str) -> list[str]:
-    """List the addresses to try for a node: the given one, or those made from its name or the name of the machine."""
+    """List the addresses to try: the given one, or defaults based on the given name or the machine's name."""
     if given is not None and "@" in given:
         return [given]
     name = given or default_name(machine)
@@ -195,8 +185,8 @@ def default_name(machine: str) -> str:
 
 
 def _check_reachable(me: NodeId, other: str) -> None:
-    """Check that a member on another machine can dial this one; raises `Failure`."""
-    with suppress(ValueError):  # a host name shows nothing about it
+    """Check that a member on another machine could connect to this node; raises `Failure`."""
+    with suppress(ValueError):  # a host name cannot be checked
         if ip_address(me.host).is_loopback and not ip_address(other).is_loopback:
             hint = "run start_cluster NAME@HOST:PORT first, with an address of this machine that others can reach"
             raise usage(f"{other} is another machine, which cannot reach {me}", hint)

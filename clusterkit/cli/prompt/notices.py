@@ -12,11 +12,11 @@ _AGAIN = 1.0  # seconds between two attempts to reach a node for the first time
 
 
 class NoticeWatch:
-    """Follows one node. ``post`` gets the notices; the first connection gives none if the name is ``known``."""
+    """Follows one node and passes notices to ``post``. The first connection is silent if the node is ``known``."""
 
     def __init__(self, given: Mapping[str, Any], timeout: float, post: Callable[[str], None], known: str = "") -> None:
         self._events = Wire(given, timeout)
-        self._questions = Wire(given, timeout)
+        self._requests = Wire(given, timeout)
         self._post = post
         self._notices = Notices()
         self._is_lost = False
@@ -32,12 +32,12 @@ class NoticeWatch:
         return f"{name} (lost)" if self._is_lost else name
 
     async def run(self) -> None:
-        """Follow the node, also before it runs."""
+        """Follow the node, waiting for it if it is not running yet."""
         said = ""
         try:
             while True:
                 try:
-                    await follow(self._events, self._told)
+                    await follow(self._events, self._on_event)
                 except Failure as failure:
                     if failure.message != said:
                         said = failure.message
@@ -45,9 +45,9 @@ class NoticeWatch:
                 await asyncio.sleep(_AGAIN)
         finally:
             await self._events.aclose()
-            await self._questions.aclose()
+            await self._requests.aclose()
 
-    def _told(self, event: Event) -> None:
+    def _on_event(self, event: Event) -> None:
         if event["type"] in (CONNECTED, DISCONNECTED):
             self._is_lost = event["type"] == DISCONNECTED
         peer = self._events.peer
@@ -58,7 +58,7 @@ class NoticeWatch:
             self._post(text)
 
     async def ask(self, command: str, *args: Any) -> Any:
-        """Ask the node something, for completion; raises `Failure`."""
+        """Query the node for completion; raises `Failure`."""
         if command == "through" and self._events.peer is not None and args[0] == self._events.peer.name:
-            _, command, args, _ = (args[0], args[1], tuple(args[2]), args[3])
-        return await self._questions.call(command, *args)
+            command, args = args[1], tuple(args[2])
+        return await self._requests.call(command, *args)

@@ -1,17 +1,17 @@
-"""The interactive prompt: the same commands, against a running node or one that the prompt runs itself.
+"""The interactive prompt. It runs the usual commands against a running node, or one that it starts itself.
 
-Each line runs as a command, in the main thread: Ctrl-C ends a command, and at the prompt clears the line. The
-node of the prompt and the watch for members run on a background loop; their notices appear above the prompt.
+Each line runs as a command in the main thread. Ctrl-C interrupts the command, or clears the line at the prompt. The
+prompt's own node and the membership watch run on a background loop, and their notices appear above the prompt.
 
-Rules: a lost connection does not end the session; a failure is one line and a hint; however the prompt ends, its
-node leaves the ring first, and the terminal is restored.
+A lost connection does not close the session, and a failure prints one line and a hint. However the prompt exits, its
+node leaves the ring first and the terminal is restored.
 """
 
 import os
 import signal
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
@@ -34,7 +34,7 @@ from clusterkit.cli.prompt.notices import NoticeWatch
 from clusterkit.cli.prompt.words import BUILT_IN, split
 from clusterkit.core.text import one_line
 
-_ASKED = 1.0  # seconds for a query for completion
+_ASKED = 1.0  # seconds allowed for a completion query
 _ADDRESS = click.Argument(["address"], required=False, metavar="[NAME@HOST:PORT]")
 _RING = click.Option(["--ring"], default=RING, envvar="CLUSTERKIT_RING", metavar="ID", show_default=True)
 
@@ -44,28 +44,28 @@ _RING = click.Option(["--ring"], default=RING, envvar="CLUSTERKIT_RING", metavar
 def shell(settings: Settings, /) -> int:
     """Open an interactive prompt for the same commands, with completion and history.
 
-    Without -H, -p, --group or a context it can run a node itself: start_cluster, join_cluster IP PORT,
-    cluster_members.
+    Unless -H, -p, --group or a context selects a node, the prompt can run its own: see start_cluster,
+    join_cluster IP PORT and cluster_members.
     """
     with ExitStack() as undo:
         board = Board()
         undo.enter_context(logged_on(board))
-        backstage = BackgroundLoop()
-        undo.callback(backstage.close)
-        prompt = Prompt(settings, board, backstage)
+        background = BackgroundLoop()
+        undo.callback(background.close)
+        prompt = Prompt(settings, board, background)
         undo.callback(prompt.leave)
-        undo.enter_context(_signals_end_it())
+        undo.enter_context(_exit_on_signals())
         return prompt.run(_reader(prompt, board))
 
 
 class Prompt:
     """A session: its settings, the node that it addresses, and the node that it runs."""
 
-    def __init__(self, settings: Settings, board: Board, backstage: BackgroundLoop) -> None:
+    def __init__(self, settings: Settings, board: Board, background: BackgroundLoop) -> None:
         self.settings = settings
-        self.backstage = backstage
+        self.background = background
         self.hosts = without_target(settings)
-        """Whether the prompt may run a node: no other is addressed."""
+        """Whether the prompt may run its own node, which is the case if no other node was selected."""
 
         self._board = board
         self._is_terminal = _is_terminal()
@@ -77,13 +77,13 @@ class Prompt:
             "join_cluster": self._join_cluster,
             "cluster_members": lambda words: self._line(["members", *words]),
             "help": self._help,
-            "shell": lambda _: self._refuse(usage("this is the prompt already", "exit ends it")),
+            "shell": lambda _: self._refuse(usage("you are already in the prompt", "type exit to leave it")),
         }
 
     # -- the session
 
     def run(self, read: Callable[[], str]) -> int:
-        """Run lines until the input ends; return 0, or into a pipe the exit code of the last line."""
+        """Run lines until the end of the input. Return 0 on a terminal, otherwise the last line's exit code."""
         code: int = ExitCode.OK
         self._greet()
         while True:
@@ -107,7 +107,7 @@ class Prompt:
 
     def _greet(self) -> None:
         if self._is_terminal:
-            click.echo("clusterkit: Tab completes, `help` lists the commands, Ctrl-D ends the prompt")
+            click.echo("clusterkit: Tab completes, `help` lists the commands, Ctrl-D exits")
         try:
             if not self.hosts:
                 self._look_at(self.settings)
@@ -132,11 +132,11 @@ class Prompt:
             _take_signals()  # a command may have set its own handlers
 
     def _line(self, words: Sequence[str]) -> int:
-        from clusterkit.cli.main import run_line  # noqa: PLC0415 - it loads this file
+        from clusterkit.cli.main import run_line
 
         code = run_line(words, self.settings)
         if code == ExitCode.UNREACHABLE and self.hosts and self._host is None:
-            click.echo("hint: no node runs in this prompt yet: start_cluster, or join_cluster IP PORT", err=True)
+            click.echo("hint: no node runs in this prompt yet: use start_cluster or join_cluster IP PORT", err=True)
         return code
 
     def _help(self, words: Sequence[str]) -> int:
@@ -163,13 +163,13 @@ class Prompt:
         return f"clusterkit {one_line(where)}> " if where else "clusterkit> "
 
     def names(self, addressed: Callable[[], None]) -> Callable[..., Any]:
-        """Return the function that completion asks the node with; ``addressed`` is called when the node changes."""
+        """Return the function that completion uses to query the node. ``addressed`` is called when it changes."""
         self._addressed = addressed
 
         def ask(command: str, *args: Any) -> Any:
             if self._watch is None:
                 return []
-            return self.backstage.do(self._watch.ask(command, *args), _ASKED)
+            return self.background.do(self._watch.ask(command, *args), _ASKED)
 
         return ask
 
@@ -179,7 +179,7 @@ class Prompt:
         if not self._is_terminal:  # no terminal for notices and completion
             return
         self._watch = NoticeWatch(client_of(settings), settings.timeout, self._board.post, known)
-        self.backstage.begin(self._watch.run(), "watch")
+        self.background.begin(self._watch.run(), "watch")
         self._addressed()
 
     # -- the node of the prompt
@@ -187,7 +187,7 @@ class Prompt:
     def _start_cluster(self, words: Sequence[str]) -> int:
         given = parse("start_cluster", words, [_ADDRESS, _RING])
         host = self._hosting()
-        node = self.backstage.do(host.start(given["address"], given["ring"]))
+        node = self.background.do(host.start(given["address"], given["ring"]))
         me, ring = node.id, node.ring.id
         self._host_it(host)
         click.echo(f"{me} is the first member of ring {ring}")
@@ -198,17 +198,17 @@ class Prompt:
         where = [click.Argument(["ip"]), click.Argument(["port"], type=click.IntRange(1, 65535))]
         given = parse("join_cluster", words, where)
         host = self._hosting()
-        node = self.backstage.do(host.join(given["ip"], given["port"]))
+        node = self.background.do(host.join(given["ip"], given["port"]))
         self._host_it(host)
-        names = ", ".join(each.name for each in node.ring.nodes)
+        names = ", ".join(member.name for member in node.ring.nodes)
         click.echo(f"{node.id} joined ring {node.ring.id}: {len(node.ring)} members: {names}")
         return ExitCode.OK
 
     def _hosting(self) -> HostedNode:
         """Return the host of the prompt's node, also before it runs; raises `Failure`."""
         if not self.hosts:
-            hint = "`join RING HOST:PORT` and `meet` put that node into a ring; a prompt without -H, -p and context can run its own"
-            raise usage("this prompt addresses a node that runs elsewhere", hint)
+            hint = "use `join` or `meet` to put that node into a ring, or open a prompt without -H, -p or a context"
+            raise usage("this prompt is connected to a node that runs elsewhere", hint)
         if self._host is not None:
             return self._host
         cookies = find_cookies(self.settings.cookie_file, os.environ).read()
@@ -227,8 +227,8 @@ class Prompt:
         if host is None or host.node is None:
             return
         name, ring = host.node.id.name, host.node.ring.id
-        self.backstage.do(host.aclose())
-        click.echo(f"{name} left ring {ring}" if ring else f"{name} has ended", err=True)
+        self.background.do(host.aclose())
+        click.echo(f"{name} left ring {ring}" if ring else f"{name} has stopped", err=True)
 
 
 def without_target(settings: Settings) -> bool:
@@ -241,8 +241,8 @@ def parse(name: str, words: Sequence[str], params: Sequence[click.Parameter]) ->
     """Read the arguments of a command that only the prompt has; raises `Failure`."""
     try:
         return click.Command(name, params=list(params), help=BUILT_IN[name]).make_context(name, list(words)).params
-    except click.ClickException as mistake:
-        raise usage(mistake.format_message(), f"`{name} --help` shows the usage") from None
+    except click.ClickException as error:
+        raise usage(error.format_message(), f"`{name} --help` shows the usage") from None
 
 
 # -- the terminal
@@ -254,11 +254,11 @@ def _is_terminal() -> bool:
 
 
 def _reader(prompt: Prompt, board: Board) -> Callable[[], str]:
-    """Return the function that reads the next line: with an editor on a terminal, else from stdin."""
+    """Return the function that reads the next line, with a line editor on a terminal and from stdin otherwise."""
     if not _is_terminal():
         prompt.names(lambda: None)
         return _next_line
-    from clusterkit.cli.main import cli  # noqa: PLC0415 - it loads this file
+    from clusterkit.cli.main import cli
 
     history = _history(board)
     names: Names | None = None
@@ -282,7 +282,7 @@ def _next_line() -> str:
 
 
 def _history(board: Board) -> History:
-    """Open the history, in a file that only its owner may read; in memory if there can be none."""
+    """Open the history in a file that only its owner can read, or in memory if that fails."""
     path = history_path(os.environ)
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -302,8 +302,8 @@ def history_path(environ: Mapping[str, str]) -> Path:
 def _end(number: int, _: object) -> NoReturn:
     if number not in (signal.SIGTERM, signal.SIGINT):  # the terminal is closed: writing to it would fail
         nowhere = os.open(os.devnull, os.O_WRONLY)
-        for each in (1, 2):
-            os.dup2(nowhere, each)
+        for descriptor in (1, 2):
+            os.dup2(nowhere, descriptor)
     raise SystemExit(128 + number)
 
 
@@ -311,18 +311,18 @@ _ENDS = [getattr(signal, name) for name in ("SIGTERM", "SIGHUP") if hasattr(sign
 
 
 def _take_signals() -> None:
-    for each in _ENDS:
-        signal.signal(each, _end)
+    for number in _ENDS:
+        signal.signal(number, _end)
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
-class _signals_end_it:  # noqa: N801 - read as a verb
-    """While entered, SIGTERM and SIGHUP end the prompt as Ctrl-D does."""
-
-    def __enter__(self) -> None:
-        self._before = {each: signal.getsignal(each) for each in (*_ENDS, signal.SIGINT)}
-        _take_signals()
-
-    def __exit__(self, *_: object) -> None:
-        for each, handler in self._before.items():
-            signal.signal(each, handler)
+@contextmanager
+def _exit_on_signals() -> Iterator[None]:
+    """Make SIGTERM and SIGHUP close the prompt as Ctrl-D does."""
+    before = {number: signal.getsignal(number) for number in (*_ENDS, signal.SIGINT)}
+    _take_signals()
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)

@@ -1,6 +1,6 @@
-"""Parse a line of the prompt: its words, its command, and what kind of word comes next.
+"""Parse a line of the prompt into its words, its command, and the kind of word that comes next.
 
-Pure functions of the text and the tree of commands.
+These are pure functions of the text and the command tree.
 """
 
 import shlex
@@ -16,7 +16,7 @@ BUILT_IN: Mapping[str, str] = {
     "join_cluster": "Join the ring of another node: join_cluster IP PORT.",
     "cluster_members": "List the members of the ring.",
     "help": "Show the usage of a command: help COMMAND.",
-    "exit": "End the prompt; its node leaves the ring.",
+    "exit": "Close the prompt. Its node leaves the ring.",
     "quit": "Same as exit.",
 }
 """The commands that only the prompt has."""
@@ -38,13 +38,13 @@ _ARGUMENTS: Mapping[tuple[str, ...], tuple[str, ...]] = {
     ("cache", "invalidate"): (_GROUP, _KEY),
     ("help",): (_COMMAND,),
 }
-"""The kind of each argument of a command; ``...``: the last kind repeats."""
+"""The kind of each argument of a command. ``...`` means that the last kind repeats."""
 
 _OPTIONS = {"-d": _NODE, "--node": _NODE, "-I": _NODE, "--instance": _NODE}
 
 
 def split(line: str) -> list[str]:
-    """Split a line into words as a shell does, without the command's own name before them; raises `Failure`.
+    """Split a line into words as a shell does, and drop a leading "clusterkit". Raises `Failure`.
 
     >>> split("clusterkit get 'a b'")
     ['get', 'a b']
@@ -104,8 +104,8 @@ def find_place(tree: click.Command, words: Sequence[str]) -> Place | None:
 def _takes_value(command: click.Command, word: str) -> bool:
     if "=" in word:
         return False
-    options = (each for each in command.params if isinstance(each, click.Option) and word in each.opts)
-    return any(not each.is_flag and not each.count for each in options)
+    options = (param for param in command.params if isinstance(param, click.Option) and word in param.opts)
+    return any(not option.is_flag and not option.count for option in options)
 
 
 def unfinished(text: str) -> tuple[list[str], str] | None:

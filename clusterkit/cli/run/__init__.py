@@ -1,1 +1,1 @@
-"""Run a node: `start`, `cache serve`, and their files and certificates."""
+"""The long-running processes behind ``start``, ``cache serve``, ``portal`` and ``agent``, and their configuration."""

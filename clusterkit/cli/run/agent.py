@@ -22,7 +22,7 @@ from clusterkit.transport.tls import TLS
 if TYPE_CHECKING:
     from clusterkit.portal.scheduler.tasks import Task
 
-_MOST = 1 << 20  # bytes of a file of tasks
+_MAX_SIZE = 1 << 20  # maximum size of the tasks file in bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,9 +45,7 @@ def run_agent(plan: AgentPlan, *, debug: bool) -> int:
     try:
         asyncio.run(_run(plan, read_file(plan.file)))
     except NameConflict as error:
-        raise Failure(
-            ExitCode.REFUSED, "name-conflict", str(error), "`clusterkit agent HOST-NAME` chooses it"
-        ) from None
+        raise Failure(ExitCode.REFUSED, "name-conflict", str(error), "choose another HOST-NAME") from None
     except StateError as error:
         raise _of_folder(error, plan) from error
     except ClusterError as error:
@@ -56,7 +54,7 @@ def run_agent(plan: AgentPlan, *, debug: bool) -> int:
 
 
 def _of_folder(error: StateError, plan: AgentPlan) -> Failure:
-    """Create the failure for a folder that another agent has, or that cannot be used."""
+    """Create the failure for a state directory that is unusable or in use by another agent."""
     if not isinstance(error.__cause__, BlockingIOError):
         return Failure(ExitCode.REFUSED, "state", str(error), "choose a folder that can be written: --state-dir DIR")
     if plan.state_dir is not None:
@@ -76,7 +74,7 @@ class _Lines(logging.Handler):
 
 def _log_to_stdout(*, debug: bool) -> None:
     logger = logging.getLogger("clusterkit.scheduler")
-    if not debug:  # else the root logger prints all
+    if not debug:  # with --debug, the root logger prints everything
         logger.setLevel(logging.INFO)
         logger.propagate = False
         logger.addHandler(_Lines())
@@ -84,14 +82,14 @@ def _log_to_stdout(*, debug: bool) -> None:
 
 def read_file(file: Path) -> "dict[str, Task]":
     """Read the tasks of a file; raises `Failure` that names the line or the key."""
-    from clusterkit.portal.scheduler.tasks import read_tasks  # noqa: PLC0415 - the extra may be missing
+    from clusterkit.portal.scheduler.tasks import read_tasks
 
     example = 'for example: [resize], and below it command = ["python", "resize.py"]'
     try:
         with file.open("rb") as opened:
-            data = opened.read(_MOST + 1)
-        if len(data) > _MOST:
-            raise usage(f"{file} is too large: a file of tasks has up to {_MOST:,} bytes")
+            data = opened.read(_MAX_SIZE + 1)
+        if len(data) > _MAX_SIZE:
+            raise usage(f"{file} is too large: the limit for a tasks file is {_MAX_SIZE:,} bytes")
         tables = parse_toml(data)
     except OSError as error:
         raise usage(f"cannot read the tasks in {file}: {error.strerror or error}", example) from None
@@ -108,7 +106,7 @@ def read_file(file: Path) -> "dict[str, Task]":
 
 
 def _in_directory(name: str, task: "Task", file: Path) -> "Task":
-    """Let a task run in a directory that is relative to its file."""
+    """Resolve a task's working directory relative to the tasks file."""
     directory = file.absolute().parent / task.directory
     if not directory.is_dir():
         raise usage(f"{file}: task {name!r}: there is no directory {directory}", "create it, or correct `directory`")
@@ -116,20 +114,20 @@ def _in_directory(name: str, task: "Task", file: Path) -> "Task":
 
 
 def _check_program(name: str, task: "Task", file: Path) -> None:
-    """Look for the program of a task as its keeper will: in the directory and with the variables of the task."""
+    """Look up a task's program the way its keeper will, with the task's directory and environment."""
     program = task.command[0]
     path = task.environment.get("PATH", os.environ.get("PATH"))
     if path is None:
         return  # the keeper has a default of its own
-    folders = os.pathsep.join(str(Path(task.directory, each)) for each in path.split(os.pathsep))
+    folders = os.pathsep.join(str(Path(task.directory, folder)) for folder in path.split(os.pathsep))
     if shutil.which(str(Path(task.directory, program)) if "/" in program else program, path=folders) is None:
-        message = f"{file}: task {name!r}: command: there is no program {program!r} that can be run"
-        raise usage(message, "install it, or correct `command`; the agent looks in its PATH, or in that of the task")
+        message = f"{file}: task {name!r}: command: there is no executable program {program!r}"
+        raise usage(message, "install it, or correct `command`; the agent searches the task's PATH, or its own")
 
 
 async def _run(plan: AgentPlan, tasks: "dict[str, Task]") -> None:
-    from clusterkit.portal.client import PortalClient  # noqa: PLC0415 - the extra may be missing
-    from clusterkit.portal.scheduler.agent import Agent  # noqa: PLC0415
+    from clusterkit.portal.client import PortalClient
+    from clusterkit.portal.scheduler.agent import Agent
 
     folder = plan.state_dir or user_path(os.environ, "XDG_STATE_HOME", ".local/state", "agents") / plan.host
     waiting = Tasks("agent command", logged=False)
@@ -155,11 +153,8 @@ async def _run(plan: AgentPlan, tasks: "dict[str, Task]") -> None:
                 await asyncio.wait({signalled, failed}, return_when=asyncio.FIRST_COMPLETED)
                 if failed.done():
                     await failed
-                end = (
-                    "they go on for a minute"
-                    if plan.leave_running
-                    else "stopping them (a second signal ends it at once)"
-                )
+                stopping = "stopping them (a second signal exits immediately)"
+                end = "leaving them running for a minute" if plan.leave_running else stopping
                 say(f"{signalled.result()}: {agent.count} workers, {end}")
         finally:
             await waiting.aclose()

@@ -1,8 +1,7 @@
 """``clusterkit cache serve``: a node with cache groups, and optionally an HTTP server for them.
 
-It is `clusterkit start` with an app of its own. Rules: the options are checked before the node
-starts; it ends within two seconds of its signal, even if a request or a loader hangs: waiting callers
-get an error.
+This is ``clusterkit start`` with a built-in app. The options are validated before the node starts. The process exits
+within two seconds of a signal, even if a request or a loader hangs, and waiting callers get an error.
 """
 
 import asyncio
@@ -27,10 +26,10 @@ from clusterkit.transport.capacity import raise_file_limit
 if TYPE_CHECKING:
     from clusterkit.cli.run.http import HttpServer
 
-CONFIG = Config(drain_timeout=0.5)  # once the groups are closed, only messages on their way are left
-AT_MOST = 1.5  # seconds from the signal to the end, even if a loader hangs in a thread
-_CLOSING = 0.6  # seconds for the groups to close, and before that
-_GRACE = 0.3  # seconds of them for running requests to finish
+CONFIG = Config(drain_timeout=0.5)  # once the groups are closed, only messages in transit are left
+EXIT_TIMEOUT = 1.5  # seconds from the signal until the process exits, even if a loader hangs in a thread
+_CLOSING = 0.6  # seconds for the groups to close
+_GRACE = 0.3  # how many of those seconds running requests get to finish
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,8 +60,8 @@ class Serving:
     async def _listen(self, groups: Sequence[CacheGroup]) -> "HttpServer | None":
         if self.http is None:
             return None
-        from clusterkit.cache.web import cache_app  # noqa: PLC0415
-        from clusterkit.cli.run.http import HttpServer  # noqa: PLC0415 - the extra may be missing, and is not needed without --http
+        from clusterkit.cache.web import cache_app
+        from clusterkit.cli.run.http import HttpServer
 
         host, port = self.http
         raise_file_limit()
@@ -116,5 +115,5 @@ def read_http(text: str | None) -> tuple[str, int] | None:
         raise usage(f"--http {text}: {error}", "for example 127.0.0.1:8080; port 0 chooses a free one") from None
     check_packages("--http", {"starlette": "starlette", "uvicorn": "uvicorn"})
     for module in ("clusterkit.cache.web", "clusterkit.cli.run.http"):
-        import_module(module)  # later it would block the loop of the node
+        import_module(module)  # importing it later would block the node's event loop
     return address

@@ -6,8 +6,9 @@ from typing import Any, Literal
 
 from clusterkit.transport.tls import TLS
 
-_FLIGHTS = 4  # maximum of TLS 1.3, in each direction
-_LAST_TENTH, _LAST_MONTH = 0.1, 30 * 86_400.0  # of its lifetime; the shorter counts as soon
+_FLIGHTS = 4  # the most that a TLS 1.3 handshake needs in each direction
+# warn in the last tenth of its lifetime or the last month, whichever is shorter
+_LAST_TENTH, _LAST_MONTH = 0.1, 30 * 86_400.0
 _HINT = "have a new one issued"
 
 
@@ -34,7 +35,7 @@ def _accepted_by(server: ssl.SSLContext, certificate: str, key: str) -> dict[str
     """Do a TLS handshake in memory; return the fields of the certificate. Raises `ssl.SSLError` if it is rejected."""
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False
-    client.verify_mode = ssl.CERT_NONE  # this side only client_side: the other one server_side
+    client.verify_mode = ssl.CERT_NONE  # only the server side verifies
     client.load_cert_chain(certificate, key)
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     client_side, server_side = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)

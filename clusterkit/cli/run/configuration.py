@@ -1,7 +1,4 @@
-"""The output of `config`, `version` and `context`: settings with their sources, versions, contexts.
-
-Rule: a cookie or password is never printed, only its source.
-"""
+"""The output of ``config``, ``version`` and ``context``. It shows the source of a secret, never its value."""
 
 import os
 import platform
@@ -72,7 +69,7 @@ def _of_variable(environ: Mapping[str, str], name: str) -> Setting:
 
 def _shown_database(environ: Mapping[str, str]) -> str:
     """Return the URL of the database without its password."""
-    from clusterkit.store.sql.url import find_url  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.store.sql.url import find_url
 
     try:
         return str(find_url(None, environ))
@@ -84,7 +81,7 @@ def _of_config(environ: Mapping[str, str]) -> dict[str, Setting]:
     """List the fields of `Config` that variables set, as ``config.NAME``."""
     if not any(name.startswith("CLUSTERKIT_") for name in environ):
         return {}
-    from clusterkit.cli.run.node_config import variables_of  # noqa: PLC0415 - so that a command costs only what it needs
+    from clusterkit.cli.run.node_config import variables_of
 
     return {
         f"config.{name}": Setting(_without_secrets(name, environ[variable]), variable)
@@ -102,8 +99,8 @@ def _origin_of_path(environ: Mapping[str, str]) -> str:
 
 
 def show_settings(data: Mapping[str, Mapping[str, Any]]) -> str:
-    """Format settings; those of `clusterkit start` in a second table."""
-    rows = [(name.replace("_", "-"), _shown(each["value"]), each["origin"]) for name, each in data.items()]
+    """Format the settings, with a second table for the ones that only `clusterkit start` uses."""
+    rows = [(name.replace("_", "-"), _shown(setting["value"]), setting["origin"]) for name, setting in data.items()]
     of_start = {name.replace("_", "-") for name in data if name in _OF_START or name.startswith("config.")}
     general = [row for row in rows if row[0] not in of_start]
     started = [row for row in rows if row[0] in of_start]
@@ -123,7 +120,7 @@ def _shown(value: Any) -> str:
 
 def package_version() -> str | None:
     """Return the installed version; None in a checkout that is not installed."""
-    from importlib.metadata import PackageNotFoundError, version  # noqa: PLC0415 - so that a command costs only what it needs
+    from importlib.metadata import PackageNotFoundError, version
 
     try:
         return version("clusterkit")
@@ -176,8 +173,11 @@ def show_context(data: Mapping[str, Any]) -> str:
 def show_contexts(data: Sequence[Mapping[str, Any]]) -> str:
     """Format contexts; a star marks the current one."""
     if not data:
-        return "no contexts yet: `clusterkit -H HOST -p PORT --cookie-file FILE context add NAME` saves one"
-    rows = [(_starred(each), _where(each), each["cookie_file"] or _NONE, each["tls_cert"] or _NONE) for each in data]
+        return "no contexts yet: save one with `clusterkit -H HOST -p PORT --cookie-file FILE context add NAME`"
+    rows = [
+        (_starred(context), _where(context), context["cookie_file"] or _NONE, context["tls_cert"] or _NONE)
+        for context in data
+    ]
     return table(("NAME", "NODE", "COOKIE FILE", "CERTIFICATE"), rows)
 
 

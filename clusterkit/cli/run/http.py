@@ -1,11 +1,11 @@
-"""An HTTP server on the event loop of the node: uvicorn without its signal handlers.
+"""An HTTP server on the node's event loop: uvicorn without its signal handlers, since the node handles signals.
 
-Rules: the node handles signals; a port that cannot be bound raises `ListenError`; the server stops in
-two steps, so that waiting requests get an error in between; every connection is closed, even if its client
-does not read.
+A port that cannot be bound raises `ListenError`. The server stops in two steps, so that waiting requests can be given
+an error in between. Every connection is closed, even if its client does not read.
 
-uvicorn limits neither the number of connections nor the time for a request to arrive, and asyncio logs a traceback for each
-accept without a free descriptor. So our own listener accepts the connections, and `_Connection` has the timeouts.
+uvicorn limits neither the number of connections nor the time that a request may take to arrive, and asyncio logs a
+traceback for every accept that finds no free descriptor. So our own listener accepts the connections, and
+`_Connection` enforces the timeouts.
 """
 
 import asyncio
@@ -30,11 +30,11 @@ logger = throttled_logger("clusterkit.http")
 MAX_CONNECTIONS = 4096
 REQUEST_TIMEOUT = 10.0  # seconds for the header and the body of a request to arrive
 WRITE_TIMEOUT = 30.0  # seconds in which a client must read something of its response
-MAX_UNSENT = 64 << 20  # bytes of all responses, above which the next timeout applies
+MAX_UNSENT = 64 << 20  # unsent bytes of all responses, above which the short write timeout applies
 _SHORT_WRITE_TIMEOUT = 2.0
 _GRACE = 0.25  # seconds that a connection must be unused before it is closed to make room
 _TICK = 1.0  # seconds between two checks of the timeouts
-_LATE = 0.3  # seconds for waiting requests to get their error, and for uvicorn to end
+_LATE = 0.3  # seconds for waiting requests to get their error, and for uvicorn to stop
 
 
 class _Connection(H11Protocol):
@@ -50,13 +50,13 @@ class _Connection(H11Protocol):
         self._unsent = 0
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """Begin, unless the connection was dropped before."""
+        """Start serving, unless the connection has already been dropped."""
         super().connection_made(transport)
         if self._is_dropped:
             transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Give up the place."""
+        """Free this connection's slot."""
         self._occupancy.discard(self)
         super().connection_lost(exc)
 
@@ -80,7 +80,7 @@ class _Connection(H11Protocol):
 
     @property
     def unsent(self) -> int:
-        """The bytes that wait until the client reads."""
+        """The number of bytes waiting for the client to read them."""
         return self.transport.get_write_buffer_size()
 
     def check(self, write_timeout: float) -> None:
@@ -98,7 +98,7 @@ class _Connection(H11Protocol):
         elif not self._is_answering and now() >= max(self.waiting_since, self._written_at) + REQUEST_TIMEOUT:
             self.drop()
         elif self.cycle is not None and self.cycle.response_started:
-            self._occupancy.idle(self)  # also an event stream: it never ends, and its client reconnects
+            self._occupancy.idle(self)  # includes event streams, which never finish and whose clients reconnect
 
     def close_unused(self) -> None:
         """Close the socket if the event loop has not taken it over."""
@@ -159,7 +159,7 @@ class HttpServer(uvicorn.Server):
         return self._listener.port
 
     def _has_room(self) -> bool:
-        """Return whether to accept a connection. In a burst of requests, the clients beyond the limit wait for their turn."""
+        """Return whether to accept a connection. In a burst, clients beyond the limit wait for their turn."""
         if not self.occupancy.is_full:
             return True
         unused = self.occupancy.next_to_close

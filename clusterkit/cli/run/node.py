@@ -1,8 +1,7 @@
 """``clusterkit start``: run one node in the foreground, and print what happens to it.
 
-Rules: the first line contains the address (programs read it); the node ends by a signal or
-when its app raises, and leaves the ring first; a second signal ends the process at once; a
-closed stdout does no harm.
+The first line contains the node's address, and programs rely on that. The node stops on a signal or when its app
+raises, and leaves the ring first. A second signal exits immediately. A closed stdout is ignored.
 """
 
 import asyncio
@@ -20,9 +19,9 @@ from typing import Any
 
 from clusterkit.cli.ask.cookie import Cookies
 from clusterkit.cli.ask.failure import ExitCode, Failure, of_start, usage
-from clusterkit.cli.run.metrics import serve_metrics
+from clusterkit.cli.run.packages import check_packages
 from clusterkit.config import Config
-from clusterkit.core.identity import NodeId, format_host_port, is_wildcard
+from clusterkit.core.identity import NodeId, format_host_port, is_wildcard, parse_host_port
 from clusterkit.core.text import one_line, without_controls
 from clusterkit.errors import ClusterError, JoinTimeout
 from clusterkit.gossip.discovery import read_environment
@@ -35,7 +34,7 @@ from clusterkit.transport.tls import TLS
 logger = logging.getLogger("clusterkit.cli")
 
 App = Callable[[Node], Awaitable[object]]
-_APP_GRACE = 2.0  # seconds for a cancelled app to end
+_APP_GRACE = 2.0  # seconds for a cancelled app to finish
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +54,7 @@ class StartPlan:
     metrics: tuple[str, int] | None = None
     tls: TLS | None = None
     config: Config = field(default_factory=Config)
-    ends_within: float | None = None  # seconds after the signal; None: no limit
+    ends_within: float | None = None  # seconds from the signal until the process must exit, or None for no limit
     debug: bool = False
 
 
@@ -67,8 +66,20 @@ def seeds_of(environ: Mapping[str, str]) -> tuple[str, ...]:
         raise of_start(error) from None
 
 
+def read_metrics(text: str | None) -> tuple[str, int] | None:
+    """Read ``HOST:PORT`` of ``--metrics``, and check that its package is installed; raises `Failure`."""
+    if text is None:
+        return None
+    try:
+        address = parse_host_port(text)
+    except ClusterError as error:
+        raise usage(f"--metrics {text}: {error}", "for example 127.0.0.1:9400; port 0 chooses a free one") from None
+    check_packages("--metrics", {"prometheus_client": "prometheus-client"})
+    return address
+
+
 def run_node(plan: StartPlan) -> int:
-    """Run a node until it ends; raises `Failure`."""
+    """Run a node until it stops; raises `Failure`."""
     _check_dialable(plan.address)
     if not plan.debug:
         log_warnings()
@@ -86,7 +97,7 @@ def _check_dialable(address: str) -> None:
         raise of_start(error) from None
     if is_wildcard(node.host):
         hint = f"give an address of this machine, and --listen {node.address}"
-        raise usage(f"{address}: no other node can dial {node.host}", hint)
+        raise usage(f"{address}: other nodes cannot connect to {node.host}", hint)
 
 
 class _OneLine(logging.Formatter):
@@ -98,7 +109,7 @@ class _OneLine(logging.Formatter):
 
 
 def log_warnings() -> None:
-    """Print warnings and errors, a line each."""
+    """Print warnings and errors, one per line."""
     handler = logging.StreamHandler()
     handler.setFormatter(_OneLine())
     logging.basicConfig(level=logging.WARNING, handlers=[handler])
@@ -114,7 +125,7 @@ def say(text: str) -> None:
 
 
 def find_function(option: str, name: str, example: str) -> Any:
-    """Import ``module:function``, from this directory or installed packages; raises `Failure` that names the option."""
+    """Import ``module:function`` from the working directory or an installed package. Raises `Failure`."""
     module_name, colon, function = name.partition(":")
     if not (colon and module_name and function):
         raise usage(f"{option} {name}: it must be MODULE:FUNCTION", f"for example {example}")
@@ -146,7 +157,7 @@ async def _run_app(node: Node, plan: StartPlan) -> None:
     except Failure:
         raise
     except Exception as error:
-        message = f"the app {plan.app_name} ended in {type(error).__name__}: {error}"
+        message = f"the app {plan.app_name} raised {type(error).__name__}: {error}"
         raise Failure(
             ExitCode.REFUSED, "app", message, "the node has left the ring; --debug shows the traceback"
         ) from error
@@ -160,9 +171,11 @@ async def _run(plan: StartPlan, cookies: list[bytes]) -> None:
         with _reloading_cookies(node, plan.cookies):
             say(f"{node.id.name} listens on {node.id.address}")
             if plan.metrics is not None:
-                say(f"serves its metrics at {serve_metrics(node, *plan.metrics)}")
+                from clusterkit.metrics import serve  # an optional extra
+
+                say(f"serves its metrics at {serve(node, host=plan.metrics[0], port=plan.metrics[1]).url}")
             which = await _until_signal(node, plan)
-        say(f"{which}: leaving ring {plan.ring}, once running work has finished (a second signal ends it at once)")
+        say(f"{which}: leaving ring {plan.ring} when running work has finished (a second signal exits immediately)")
         start = now()
     say(f"left after {now() - start:.2f} s")
 
@@ -200,11 +213,11 @@ def _reload_cookies(node: Node, cookies: Cookies) -> None:
         logger.error("cookies not reloaded: %s", failure)
         return
     node.set_cookies(found)
-    say(f"SIGHUP: read {len(found)} {'cookie' if len(found) == 1 else 'cookies'} again; dials with the first")
+    say(f"SIGHUP: reloaded {len(found)} {'cookie' if len(found) == 1 else 'cookies'}; new connections use the first")
 
 
 async def _until_signal(node: Node, plan: StartPlan) -> str:
-    """Run the node until a signal; raises the error that ended it earlier."""
+    """Run the node until a signal arrives, or raise the error that stopped it earlier."""
     tasks = Tasks("start")
     before = signal.getsignal(signal.SIGTERM)
     failed: asyncio.Future[Failure | ClusterError] = asyncio.get_running_loop().create_future()
@@ -232,7 +245,7 @@ async def _until_signal(node: Node, plan: StartPlan) -> str:
 
 
 async def _signal(node: Node, failed: "asyncio.Future[Failure | ClusterError]") -> str:
-    """Wait for a signal, or for the end of an essential actor."""
+    """Wait for a signal, or until an essential actor stops."""
     try:
         return await node.run_until_signal()
     except ClusterError as error:
@@ -242,11 +255,11 @@ async def _signal(node: Node, failed: "asyncio.Future[Failure | ClusterError]") 
 
 
 def _end_within(seconds: float) -> None:
-    """End the process after some seconds, even if a node or a thread hangs."""
+    """Exit the process after ``seconds``, even if a node or a thread hangs."""
 
     def end(waited: Callable[[float], bool]) -> None:
         waited(seconds)
-        say(f"ended after {seconds:g} s with work undone")
+        say(f"exiting after {seconds:g} s with unfinished work")
         os._exit(ExitCode.OK)
 
     Daemon("the end", end)
@@ -286,7 +299,7 @@ async def _join(node: Node, plan: StartPlan) -> None:
 
 
 def _print_joined(node: Node, plan: StartPlan) -> None:
-    names = ", ".join(each.name for each in node.ring.nodes)
+    names = ", ".join(member.name for member in node.ring.nodes)
     me = node.id
     if len(node.ring) > 1:
         say(f"joined ring {plan.ring}: {len(node.ring)} members: {names}")
@@ -311,7 +324,7 @@ def _change_of(before: Member | None, after: Member | None) -> str:
     if before == after:
         return ""
     if before is None or after is None:
-        return "left" if after is None else f"came, from {after.node.address}"
+        return "left" if after is None else f"joined from {after.node.address}"
     if after.state is State.DOWN:
         return "is down" if before.state is not State.DOWN else ""
     if after.node.incarnation != before.node.incarnation:

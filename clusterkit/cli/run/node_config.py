@@ -1,9 +1,10 @@
-"""The `Config` of a node that a command runs, from the file of ``--config``, the environment and the options.
+"""Build a node's `Config` from the ``--config`` file, the environment and the options.
 
-Nothing here names a field. The annotation of a field says how its value is read, and `Config` checks the result. The
-field ``call_timeout`` is ``call-timeout`` in the file and CLUSTERKIT_CALL_TIMEOUT in the environment. A field that holds
-a dataclass is a table in the file, ``[timers]``, and has a variable for each of its own fields,
-CLUSTERKIT_TIMERS_PROBE_INTERVAL. A string in its place names a profile, which is a class method: ``timers = "wan"``.
+No field is named here: a field's annotation determines how its value is parsed, and `Config` validates the result. The
+field ``call_timeout`` is ``call-timeout`` in the file and CLUSTERKIT_CALL_TIMEOUT in the environment. A field that
+holds a dataclass is a table in the file, such as ``[timers]``, and has one variable per inner field, such as
+CLUSTERKIT_TIMERS_PROBE_INTERVAL. A string instead of the table selects a profile, which is a class method:
+``timers = "wan"``.
 """
 
 from collections.abc import Mapping, Sequence
@@ -87,7 +88,7 @@ def read_config(file: SettingsFile | None, environ: Mapping[str, str], options: 
 def _flattened(values: Mapping[str, Any]) -> dict[str, Any]:
     flat: dict[str, Any] = {}
     for name, value in values.items():
-        flat |= {f"{name}.{key}": each for key, each in value.items()} if isinstance(value, dict) else {name: value}
+        flat |= {f"{name}.{key}": item for key, item in value.items()} if isinstance(value, dict) else {name: value}
     return flat
 
 
@@ -101,7 +102,7 @@ def _inner_types(outer: str, inner: str) -> tuple[Any, ...]:
 
 
 def _filled(name: str, base: Any, table: Mapping[str, Any]) -> Any:
-    """Return the value of a field that holds a dataclass. Another value of the field becomes its first argument."""
+    """Build the dataclass of a field from ``table``. A ``base`` of another type becomes its first argument."""
     cls = _table_of(FIELDS[name])
     try:
         return replace(base, **table) if isinstance(base, cls) else cls(*([] if base is None else [base]), **table)
@@ -141,7 +142,7 @@ def _read_number(text: str, *, is_whole: bool) -> float:
 
 def _profile(cls: Any, name: str) -> Any:
     profiles = {"default": cls} | {
-        each: getattr(cls, each) for each, member in vars(cls).items() if isinstance(member, classmethod)
+        attribute: getattr(cls, attribute) for attribute, member in vars(cls).items() if isinstance(member, classmethod)
     }
     if name not in profiles:
         raise ValueError(f"{name!r} is not a profile: write {' or '.join(profiles)}, or set single fields")

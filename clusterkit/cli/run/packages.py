@@ -1,4 +1,4 @@
-"""Whether the packages that a command or an option needs are installed."""
+"""Check that the packages needed by a command or an option are installed."""
 
 from collections.abc import Mapping
 from importlib import import_module
@@ -7,7 +7,7 @@ from clusterkit.cli.ask.failure import ExitCode, Failure
 
 
 def check_packages(what: str, packages: Mapping[str, str]) -> None:
-    """Raise `Failure` if one is missing. ``packages`` has for each module the name that pip knows.
+    """Raise `Failure` if a package is missing. ``packages`` maps each module to its name for pip.
 
     >>> check_packages("--http", {"json": "json"})
     """

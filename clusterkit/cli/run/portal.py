@@ -1,7 +1,7 @@
-"""``clusterkit portal``: servers for the keys of one store, which is a file, memory, a database, or a ring's store.
+"""``clusterkit portal``: serve the keys of one store, which is in a file, in memory, in a database or on a ring.
 
-Rules: the first line contains the address (programs read it); each server is one function, which gets the store, and yields
-the line to print once it serves; all of them close before the store does.
+The first line contains the address, and programs rely on that. Each server is a function that takes the store and
+yields the line to print once it is serving. All servers close before the store does.
 """
 
 import asyncio
@@ -43,12 +43,12 @@ def portal_server(listen: str, tls: TLS | None) -> Server:
 
     @asynccontextmanager
     async def serve(store: LocalStore | Store) -> AsyncIterator[str]:
-        from clusterkit.portal.server import Portal  # noqa: PLC0415 - the extra may be missing
+        from clusterkit.portal.server import Portal
 
         async with Portal(store, listen, tls=tls) as portal:
             line = f"serves keys on {portal.address}{' with TLS' if tls else ''}"
             if tls is None and not is_loopback(portal.address):
-                line += "\n  everybody who can connect can read and change all keys: use --tls, or a firewall"
+                line += "\n  anyone who can connect can read and change all keys: use --tls, or a firewall"
             yield line
 
     return serve
@@ -78,7 +78,7 @@ async def _serve(store: LocalStore | Store, servers: Sequence[Server]) -> None:
 
 
 def run_member(plan: StartPlan, servers: Sequence[Server]) -> int:
-    """Run a node whose store is served, until it ends; raises `Failure`."""
+    """Run a node and serve its store until it stops; raises `Failure`."""
 
     async def serve(node: Node) -> None:
         await _serve(node.store(STORE), servers)
@@ -86,7 +86,7 @@ def run_member(plan: StartPlan, servers: Sequence[Server]) -> int:
     return run_node(replace(plan, app=serve, app_name="of the Portal"))
 
 
-# -- alone
+# -- standalone
 
 
 def run_alone(data: str | None, servers: Sequence[Server], *, debug: bool) -> int:

@@ -10,7 +10,7 @@ from clusterkit.portal.keys import AnyStore, StoreKeys
 from clusterkit.portal.scheduler.transfer import Transfer
 from clusterkit.portal.scheduler.web import transfer_app
 
-_SHARE = 1 / 8  # of the open files: the Portal takes up to a half, and its node a quarter
+_SHARE = 1 / 8  # of the open file limit; the Portal takes up to a half, and its node a quarter
 _GRACE = 0.5  # seconds for running requests to finish
 
 
@@ -25,7 +25,9 @@ def transfer_server(host: str, port: int, names: Collection[str] = ()) -> Server
             address = format_host_port(host, bound)
             line = f"manages workers on http://{address}"
             if not is_loopback(address):
-                line += "\n  everybody who can connect can start and stop workers: use a firewall, or a proxy with passwords"
+                line += (
+                    "\n  anyone who can connect can start and stop workers: use a firewall or an authenticating proxy"
+                )
             try:
                 yield line
             finally:

@@ -1,7 +1,7 @@
-"""The data of `clusterkit top`: a frame is made of two snapshots of a node.
+"""The data of `clusterkit top`. A frame is computed from two snapshots of a node.
 
-Rules: a rate is the difference of two counts over the time between them, and unknown if there is no earlier
-count or it was higher (before a restart); a table that does not fit shows how many rows it has.
+A rate is the difference between two counts divided by the time between them. It is unknown if there is no earlier
+count, or if that count was higher because of a restart. A table that does not fit shows its total number of rows.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -30,7 +30,7 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """The sorted rows of one picture, not yet cut to the screen."""
+    """The sorted rows of one frame, not yet truncated to the screen."""
 
     node: Mapping[str, Any]
     sort: str
@@ -57,7 +57,7 @@ def make_frame(before: Snapshot | None, after: Snapshot, events: Iterable[Event]
     if before is not None and before.ping["incarnation"] != after.ping["incarnation"]:
         before = None
     seconds = after.at - before.at if before is not None else 0.0
-    members = [_member(each) for each in after.members]
+    members = [_member(member) for member in after.members]
     links = _with_rates(before.links if before else (), after.links, "name", _LINK_RATES, seconds)
     actors = _with_rates(before.actors if before else (), after.actors, "serial", _ACTOR_RATES, seconds)
     return Frame(
@@ -85,14 +85,11 @@ def _with_rates(
     rates: Mapping[str, str],
     seconds: float,
 ) -> list[Row]:
-    earlier = {each[key]: each for each in before}
+    earlier = {row[key]: row for row in before}
     return [
-        dict(each)
-        | {
-            shown: rate(earlier.get(each[key], {}).get(count), each.get(count), seconds)
-            for count, shown in rates.items()
-        }
-        for each in after
+        dict(row)
+        | {shown: rate(earlier.get(row[key], {}).get(count), row.get(count), seconds) for count, shown in rates.items()}
+        for row in after
     ]
 
 
@@ -139,16 +136,16 @@ def next_sort(sort: str) -> str:
 
 
 def allot(lines: int, wanted: Sequence[int]) -> list[int]:
-    """Divide lines among tables: small tables get all they need, the others equal parts, the first ones more.
+    """Divide lines among tables. Small tables get all they need, and the others share the rest, earlier ones first.
 
     >>> allot(10, [3, 2, 2]), allot(10, [20, 2, 20]), allot(5, [9, 9]), allot(0, [1])
     ([3, 2, 2], [4, 2, 4], [3, 2], [0])
     """
     given = [0] * len(wanted)
-    while lines > 0 and (hungry := [place for place, want in enumerate(wanted) if given[place] < want]):
-        for place in hungry[:lines]:
+    while lines > 0 and (unfilled := [place for place, want in enumerate(wanted) if given[place] < want]):
+        for place in unfilled[:lines]:
             given[place] += 1
-        lines -= len(hungry[:lines])
+        lines -= len(unfilled[:lines])
     return given
 
 
@@ -158,7 +155,7 @@ def allot(lines: int, wanted: Sequence[int]) -> list[int]:
 def short(value: float | None) -> str:
     """Format a number in at most five characters.
 
-    >>> [short(each) for each in (None, 0.0, 3, 3.25, 42.4, 1234, 12_345, 1_500_000, 2.5e9)]
+    >>> [short(value) for value in (None, 0.0, 3, 3.25, 42.4, 1234, 12_345, 1_500_000, 2.5e9)]
     ['-', '0', '3', '3.2', '42', '1234', '12k', '1.5M', '2.5G']
     """
     if value is None:
@@ -177,7 +174,7 @@ def short(value: float | None) -> str:
 def lasting(seconds: float | None) -> str:
     """Format a duration in at most five characters.
 
-    >>> [lasting(each) for each in (None, 0.0004, 0.25, 3.14, 61, 7300, 90_000 * 4)]
+    >>> [lasting(value) for value in (None, 0.0004, 0.25, 3.14, 61, 7300, 90_000 * 4)]
     ['-', '0.4ms', '250ms', '3.1s', '1m', '2h', '4d']
     """
     if seconds is None or seconds < 1:

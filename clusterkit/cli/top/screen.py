@@ -1,4 +1,4 @@
-"""Draw a frame of `clusterkit top`: tables one below the other, cut to the height of the screen."""
+"""Draw a frame of `clusterkit top` as stacked tables, truncated to the height of the screen."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -12,7 +12,7 @@ from clusterkit.cli.top.frame import Frame, Row, allot, lasting, short
 from clusterkit.core.text import one_line
 
 _STATES = {"alive": "green", "suspect": "yellow", "down": "bold red", "left": "dim"}
-_ALMOST_FULL = 0.85  # of a mailbox; then its depth is marked
+_ALMAX_FULL = 0.85  # the depth of a mailbox is highlighted above this fill level
 _RIGHT = {"SHARE", "RTT", "SINCE", "QUEUE", "OUT/S", "IN/S", "UNACKED", "MSG/S", "DEPTH", "FOR"}
 Cells = Callable[[Row], tuple[Text, ...]]
 
@@ -29,17 +29,17 @@ def draw(frame: Frame, height: int | None, note: str = "") -> Group:
     wanted = [len(rows) for rows, *_ in tables]
     given = wanted if height is None else allot(height - 2 - len(tables), wanted)
     parts: list[RenderableType] = [_head(frame, note)]
-    parts += [_table(*table, most) for table, most in zip(tables, given, strict=True) if most]
+    parts += [_table(*table, limit) for table, limit in zip(tables, given, strict=True) if limit]
     parts.append(_foot(frame) if height is not None else Text(""))
     return Group(*parts)
 
 
-def _table(rows: Sequence[Row], titles: tuple[str, ...], cells: Cells, most: int) -> Table:
+def _table(rows: Sequence[Row], titles: tuple[str, ...], cells: Cells, limit: int) -> Table:
     table = Table(box=None, padding=(0, 2, 0, 0), header_style="bold cyan", pad_edge=False)
-    first = titles[0] if most >= len(rows) else f"{titles[0]} ({most} of {len(rows)})"
+    first = titles[0] if limit >= len(rows) else f"{titles[0]} ({limit} of {len(rows)})"
     for title in (first, *titles[1:]):
         table.add_column(title, no_wrap=True, overflow="ellipsis", justify="right" if title in _RIGHT else "left")
-    shown = rows[-most:] if titles == ("EVENT",) else rows[:most]
+    shown = rows[-limit:] if titles == ("EVENT",) else rows[:limit]
     for row in shown:
         table.add_row(*cells(row))
     return table
@@ -71,7 +71,7 @@ def _state(state: str) -> Text:
 
 
 def _queue(count: int | None, limit: int = 0) -> Text:
-    almost_full = bool(limit and count is not None and count >= limit * _ALMOST_FULL)
+    almost_full = bool(limit and count is not None and count >= limit * _ALMAX_FULL)
     return Text(short(count), "bold red" if almost_full else "yellow" if count else "")
 
 

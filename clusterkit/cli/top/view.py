@@ -1,8 +1,8 @@
-"""``clusterkit top``: a live view of a node: its members, links, busiest actors, last events.
+"""``clusterkit top``: a live view of a node's members, links, busiest actors and latest events.
 
-Rules: the first snapshot is taken before the screen is cleared, so an unreachable node fails as with every
-command; if the connection is lost later, a note appears above the last picture; the terminal is always
-restored. A pipe gets one frame.
+The first snapshot is taken before the screen is cleared, so an unreachable node fails as it does for any other command.
+If the connection is lost later, a note appears above the last frame. The terminal is always restored. A pipe gets a
+single frame.
 """
 
 import asyncio
@@ -30,11 +30,11 @@ from clusterkit.cli.top.screen import draw
 from clusterkit.runtime import Tasks, now
 
 if TYPE_CHECKING:
-    from clusterkit.cli.ask.question import NodeSession
+    from clusterkit.cli.ask.request import NodeSession
 
 _ENDS = [getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)]
 _KEPT = 100  # events
-_TOLD = 10  # of them in a single frame
+_EVENTS_SHOWN = 10  # events shown by --once
 _RTT = 1.5  # seconds for the node to ping its members
 
 
@@ -50,9 +50,9 @@ _RTT = 1.5  # seconds for the node to ping its members
 @click.option("--once", is_flag=True, help="Print one frame and exit; the default in a pipe.")
 @click.pass_obj
 def top(settings: Settings, /, interval: float, *, once: bool) -> int:
-    """Show a live view of a node: members, links, busiest actors, events.
+    """Show a live view of a node's members, links, busiest actors and events.
 
-    q quits, s changes the sort order.
+    Press q to quit, and s to change the sort order.
     """
     settings.speaks_json = wants_json(settings.output)
     if once or settings.speaks_json or not sys.stdout.isatty():
@@ -65,19 +65,19 @@ def top(settings: Settings, /, interval: float, *, once: bool) -> int:
 
 
 def _one_frame(settings: Settings, interval: float) -> int:
-    answer(settings, _question(min(interval, settings.timeout / 4)), _shown)
+    answer(settings, _request(min(interval, settings.timeout / 4)), _shown)
     return ExitCode.OK
 
 
-def _question(between: float) -> Any:
-    async def question(session: "NodeSession") -> dict[str, Any]:
+def _request(between: float) -> Any:
+    async def request(session: "NodeSession") -> dict[str, Any]:
         before = await _take_snapshot(session.call, rtt=False)
         await asyncio.sleep(between)
         after = await _take_snapshot(session.call, rtt=session.left > _RTT)
         events, _ = await recent(session.call)
-        return make_frame(before, after, events[-_TOLD:]).data
+        return make_frame(before, after, events[-_EVENTS_SHOWN:]).data
 
-    return question
+    return request
 
 
 def _shown(data: dict[str, Any]) -> str:
@@ -180,9 +180,9 @@ class _Live:
 
 @contextmanager
 def _signals() -> Iterator["asyncio.Future[int]"]:
-    """Catch the signals that end the process, so that the terminal can be restored; the first is the result.
+    """Catch termination signals so that the terminal can be restored. The future's result is the first signal.
 
-    Ctrl-Z is ignored, because it would leave the terminal in its present mode.
+    Ctrl-Z is ignored, because it would leave the terminal in its current mode.
     """
     loop = asyncio.get_running_loop()
     came: asyncio.Future[int] = loop.create_future()
@@ -191,24 +191,24 @@ def _signals() -> Iterator["asyncio.Future[int]"]:
         if not came.done():
             came.set_result(which)
 
-    before = {each: signal.getsignal(each) for each in (*_ENDS, signal.SIGTSTP)}
+    before = {number: signal.getsignal(number) for number in (*_ENDS, signal.SIGTSTP)}
     signal.signal(signal.SIGTSTP, signal.SIG_IGN)
-    for each in _ENDS:
-        loop.add_signal_handler(each, caught, each)
+    for number in _ENDS:
+        loop.add_signal_handler(number, caught, number)
     try:
         yield came
     finally:
-        for each in _ENDS:
-            loop.remove_signal_handler(each)
-        for each, handler in before.items():
-            signal.signal(each, handler)
+        for number in _ENDS:
+            loop.remove_signal_handler(number)
+        for number, handler in before.items():
+            signal.signal(number, handler)
 
 
 @contextmanager
 def _keys(pressed: Callable[[str], None]) -> Iterator[None]:
     """Call ``pressed`` with each key; does nothing if stdin is not a terminal."""
-    import termios  # noqa: PLC0415 - not on every system; the rest of this file is
-    import tty  # noqa: PLC0415
+    import termios
+    import tty
 
     if not sys.stdin.isatty():
         yield

@@ -54,7 +54,7 @@ def test_a_slip_is_two_lines_and_exit_2(line: str, said: str, capsys: pytest.Cap
         ("start a@127.0.0.1 --ring r", "no port"),
         ("start a@127.0.0.1:x --ring r", "port 'x' is not a number"),
         ("start a@::1:7022 --ring r", "an IPv6 host goes in brackets"),
-        ("start a@0.0.0.0:7022 --ring r", "no other node can dial 0.0.0.0"),
+        ("start a@0.0.0.0:7022 --ring r", "other nodes cannot connect to 0.0.0.0"),
         ("start a@127.0.0.1:0 --ring r --listen nonsense", "no port"),
         ("start a@127.0.0.1:0 --ring r --app nosuch", "must be MODULE:FUNCTION"),
         ("start a@127.0.0.1:0 --ring r --app nosuch:main", "cannot import nosuch"),
@@ -94,7 +94,7 @@ def test_a_failure_of_a_question_is_json_in_a_pipe(
     assert answer["error"] == {
         "code": "cookie",
         "message": "no cookie was given",
-        "hint": "set CLUSTERKIT_COOKIE, or give --cookie-file FILE; `clusterkit keygen FILE` creates one",
+        "hint": "set CLUSTERKIT_COOKIE, or give --cookie-file FILE; use `clusterkit keygen FILE` to create one",
     }
 
 

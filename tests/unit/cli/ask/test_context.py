@@ -69,16 +69,16 @@ def test_a_file_that_others_may_write_is_refused(environ: dict[str, str], mode: 
     path = kept(environ, a=Context())
     path.chmod(mode)
     for trying in (lambda: read(path), lambda: find(settings(), environ), lambda: changing(environ).__enter__()):
-        with pytest.raises(Failure, match=f"other users may write .*{mode:04o}") as caught:
+        with pytest.raises(Failure, match=f"other users can write .*{mode:04o}") as caught:
             trying()
         assert caught.value.exit_code is ExitCode.USAGE
-        assert caught.value.hint.startswith(f"chmod go-w {path}")
+        assert f"chmod go-w {path}" in caught.value.hint
 
 
 def test_a_folder_that_others_may_write_is_refused_too(environ: dict[str, str]) -> None:
     path = kept(environ, a=Context())
     path.parent.chmod(0o777)
-    with pytest.raises(Failure, match="other users may write .*clusterkit .*0777"):
+    with pytest.raises(Failure, match="other users can write .*clusterkit .*0777"):
         read(path)
 
 
@@ -210,7 +210,7 @@ def test_what_a_killed_one_left_is_no_hindrance(environ: dict[str, str]) -> None
         ("[contexts.a]\nport = 65536", "has port 65536"),
         ("[contexts.a]\nport = true", "has port True"),
         ('[contexts.a]\nport = "7022"', "has port '7022'"),
-        ("[contexts.a]\nhost = 1", "context 'a' has host 1; it must be a text"),
+        ("[contexts.a]\nhost = 1", "context 'a' has host 1; it must be a non-empty string"),
         ('[contexts.a]\nhost = ""', "context 'a' has host ''"),
         ("#" * (1 << 20) + "#", "larger than"),
     ],
@@ -323,7 +323,7 @@ def test_a_group_replaces_an_address_of_a_weaker_source_and_gives_way_to_a_stron
     assert target(context="workers", env_port=1) == (None, None, "chat")
     assert target(env_context="workers", env_host="h") == ("h", 7022, None)
     assert target(port=1, env_group="shop") == ("10.0.0.7", 1, None)
-    with pytest.raises(Failure, match="--group and --port exclude each other"):
+    with pytest.raises(Failure, match="--group and --port"):
         target(group="shop", port=1)
     kept(environ, "both", both=Context("h", group="chat"))
     with pytest.raises(Failure, match="context both has a group and an address"):

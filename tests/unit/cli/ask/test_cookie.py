@@ -94,7 +94,7 @@ def test_without_a_cookie_the_hint_names_the_groups_that_run_here(tmp_path: Path
     with pytest.raises(Failure, match="no cookie was given") as caught:
         find_cookie([], environ)
     place.close()
-    assert "`clusterkit --group chat ...` needs none" in caught.value.hint
+    assert "`clusterkit --group chat ...` needs no cookie" in caught.value.hint
 
 
 def test_a_new_cookie_is_32_random_bytes_as_text() -> None:

@@ -4,7 +4,7 @@ import ssl
 
 import pytest
 
-from clusterkit.cli.ask.failure import ExitCode, not_found, of_answer, of_question, of_start
+from clusterkit.cli.ask.failure import ExitCode, not_found, of_answer, of_request, of_start
 from clusterkit.errors import (
     AddressError,
     AlreadyInRing,
@@ -57,7 +57,7 @@ from clusterkit.errors import (
     ],
 )
 def test_what_a_question_can_end_in(error: OSError | ClusterError, exit_code: ExitCode) -> None:
-    failure = of_question(error, "127.0.0.1:7022", 5.0)
+    failure = of_request(error, "127.0.0.1:7022", 5.0)
     assert failure.exit_code is exit_code
     assert "127.0.0.1:7022" in failure.message or exit_code is ExitCode.USAGE
     assert failure.hint or isinstance(error, OSError)
@@ -141,7 +141,7 @@ def test_a_name_that_is_not_known_comes_with_those_that_are() -> None:
     error = UnknownNode("no member is named 'brva'")
     failure = not_found(error, "alpha", ["alpha", "brva"], ["alpha", "bravo"])
     assert (failure.exit_code, failure.code) == (ExitCode.REFUSED, "not-found")
-    assert failure.message == "no member is named 'brva', as alpha sees it"
+    assert failure.message == "no member is named 'brva', according to alpha"
     assert failure.hint == "did you mean 'bravo'? 2 members are known: alpha, bravo"
     assert not_found(error, "alpha", ["x"], ["alpha"]).hint == "1 member is known: alpha"
     many = not_found(error, "alpha", ["x"], [f"n{number}" for number in range(30)]).hint

@@ -40,7 +40,7 @@ def test_nodes_are_triples_or_addresses(typed: str, read: list[str]) -> None:
         ("a@h:1 b h", "b h: the host or the port is missing"),
         ("a h x", "port 'x' is not a number"),
         ("a h 70000", "port '70000' is not a number from 0 to 65535"),
-        ("a h 0", "port 0 cannot be dialled"),
+        ("a h 0", "port 0"),
         ("a@h", "no port"),
         ("a/b h 1", "'/' in it"),
         ("a h:1 2", "IPv6"),

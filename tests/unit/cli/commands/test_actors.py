@@ -68,7 +68,7 @@ def test_actors_are_lines() -> None:
     }
     shown = show_actors([actor, actor | {"name": "x", "handler": None, "since": None, "beside": 0, "suspended": True}])
     lines = shown.splitlines()
-    assert lines[1].split() == ["7", "-", "Account", "3/1000", "withdraw,", "2", "beside", "1.2s", "12", "1m30s"]
+    assert lines[1].split() == ["7", "-", "Account", "3/1000", "withdraw,", "2", "concurrent", "1.2s", "12", "1m30s"]
     assert lines[2].split()[1:6] == ["x", "Account", "3/1000", "suspended", "-"]
     assert lines[-1] == "2 actors"
 

@@ -122,7 +122,7 @@ def test_a_node_in_no_ring_has_nothing_to_check() -> None:
 def test_views_that_are_the_same_have_no_differences() -> None:
     told = compare(view("a"), view("b"))
     assert told == {"here": "a", "there": "b", "same": True, "differences": []}
-    assert show_diff(told) == "a and b see the same"
+    assert show_diff(told) == "a and b have the same view"
 
 
 def test_each_difference_is_a_line() -> None:

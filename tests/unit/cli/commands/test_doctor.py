@@ -158,7 +158,7 @@ def test_a_cookie_of_the_environment(
 
 
 @pytest.mark.parametrize(
-    ("mode", "state", "text"), [(0o600, "ok", "28 bytes in"), (0o640, "fail", "other users may read")]
+    ("mode", "state", "text"), [(0o600, "ok", "28 bytes in"), (0o640, "fail", "other users can read")]
 )
 def test_a_cookie_of_a_file(
     settings: Settings, environ: dict[str, str], tmp_path: Path, mode: int, state: str, text: str

@@ -172,7 +172,7 @@ def test_a_context_for_people(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_what_cannot_be_done_to_contexts(capsys: pytest.CaptureFixture[str]) -> None:
     assert Typed("context add a", capsys).code == 0
-    assert Typed("context add a", capsys).refused == (2, "context 'a' exists already")
+    assert Typed("context add a", capsys).refused == (2, "context 'a' already exists")
     assert Typed("context add a -p 1 --force", capsys).data["port"] == 1
     for line in ("context use b", "context rm b", "context show b", "-c b context show"):
         assert Typed(line, capsys).refused == (2, "unknown context 'b'")

@@ -39,7 +39,7 @@ def shown(told: dict[str, Any]) -> list[str]:
 
 def test_ok_is_said_of_all_or_not_at_all() -> None:
     assert shown(judge("r", "a", [member("a"), member("b")])) == [
-        "ok    members   2 of 2 are up and answer",
+        "ok    members   2 of 2 are up and responding",
         "ok    actors    none crashed",
         "ok    versions  1.0",
         "",
@@ -48,7 +48,7 @@ def test_ok_is_said_of_all_or_not_at_all() -> None:
     told = judge("r", "a", [member("a"), silent("b")])
     assert not told["well"]
     assert shown(told) == [
-        "fail  members   1 of 2 are up and answer",
+        "fail  members   1 of 2 are up and responding",
         "                b: silent: no answer within 2 s",
         "part  actors    none crashed on 1 of 2 members",
         "ok    versions  1.0",
@@ -101,8 +101,12 @@ def test_versions_are_listed_when_they_differ() -> None:
     ("copies", "line", "is_well"),
     [
         ({"can_stop": True}, "ok    stores    any one member may be stopped", True),
-        ({"under_replicated": 3}, "warn  stores    stop no member yet: 3 under-replicated, of 9 partitions", True),
-        ({"moving": 1}, "warn  stores    stop no member yet: 1 still moving, of 9 partitions", True),
+        (
+            {"under_replicated": 3},
+            "warn  stores    not safe to stop a member: 3 of 9 partitions under-replicated",
+            True,
+        ),
+        ({"moving": 1}, "warn  stores    not safe to stop a member: 1 of 9 partitions still moving", True),
         ({}, "warn  stores    with fewer than 3 replicas, keys are unavailable while a member is stopped", True),
         (
             {"unavailable": 1},
@@ -171,6 +175,6 @@ def test_a_ring_in_which_hundreds_hang_is_told_within_the_time_given() -> None:
     told, seconds = simulate(play)
     assert seconds < 5.0
     assert [each["silent"] is None for each in told["members"]] == [True] + [False] * 399
-    assert [each["silent"] for each in told["members"][1:3]] == ["x", "its answer cannot be read"]
-    assert told["rows"][0]["text"] == "1 of 400 are up and answer"
+    assert [each["silent"] for each in told["members"][1:3]] == ["x", "it sent an invalid reply"]
+    assert told["rows"][0]["text"] == "1 of 400 are up and responding"
     assert len(shown(told)) < 20

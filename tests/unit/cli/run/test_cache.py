@@ -68,7 +68,7 @@ def test_without_the_extra_it_says_what_to_install(missing: str, monkeypatch: py
         (f"{NODE} --group {LOADER} --http 127.0.0.1:99999", "not a number from 0 to 65535"),
         (f"{NODE} --group {LOADER} --tls-cert x.pem", "--tls-key and --tls-ca are missing"),
         (f"{NODE} --group {LOADER} --seed nonsense", "no port"),
-        (f"cache serve a@0.0.0.0:7022 --ring r --group {LOADER}", "no other node can dial 0.0.0.0"),
+        (f"cache serve a@0.0.0.0:7022 --ring r --group {LOADER}", "other nodes cannot connect to 0.0.0.0"),
         ("cache", "Usage"),
         ("cache server", "No such command 'server'"),
     ],

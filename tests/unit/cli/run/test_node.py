@@ -19,7 +19,7 @@ DOWN = Member(NodeId("a", "127.0.0.1", 7022, 1), State.DOWN)
 @pytest.mark.parametrize(
     ("before", "after", "news"),
     [
-        (None, ONE, "came, from 127.0.0.1:7022"),
+        (None, ONE, "joined from 127.0.0.1:7022"),
         (ONE, ONE, ""),
         (ONE, Member(ONE.node, meta={"store": 1}), ""),
         (ONE, Member(ONE.node, State.LEFT), ""),

@@ -6,7 +6,7 @@ import pytest
 
 from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.commands.portal import _transfer
-from clusterkit.cli.run.metrics import read_metrics
+from clusterkit.cli.run.node import read_metrics
 from clusterkit.cli.run.packages import check_packages
 
 

@@ -1,4 +1,4 @@
-"""Ask a running node: connect, make one or more calls, and return the answer within the timeout."""
+"""Send a request to a running node: connect, make one or more calls, and return the result within the timeout."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from clusterkit.admin.client import Client
-from clusterkit.cli.ask.failure import Failure, no_answer, not_found, not_in_ring, of_answer, of_question
+from clusterkit.cli.ask.failure import Failure, no_answer, not_found, not_in_ring, of_answer, of_request
 from clusterkit.cli.ask.interrupts import run_work
 from clusterkit.config import Config
 from clusterkit.core.identity import format_host_port
@@ -15,15 +15,15 @@ from clusterkit.errors import ClusterError, RemoteError, UnknownNode, UsageError
 from clusterkit.runtime import Tasks, now, until
 from clusterkit.transport.tls import TLS
 
-_LEAST = 0.05  # seconds for a call, even if the timeout is over
-_THERE = 0.9  # of the time left, for a member behind the addressed node
-_FOR_A_HINT = 0.3  # of the time left, for each call that only improves an error
+_MIN_TIMEOUT = 0.05  # minimum seconds for a call, even after the timeout has expired
+_FORWARDED_SHARE = 0.9  # fraction of the remaining time given to a forwarded call
+_HINT_SHARE = 0.3  # fraction of the remaining time for each call that only improves an error message
 _CLOSING = 0.2  # seconds to close the connection after a timeout
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The node to ask, and the timeout. ``instance`` is its expected name, ``through`` the member to ask through it."""
+    """The node to connect to. ``instance`` is its expected name, and ``through`` the member to forward to."""
 
     host: str
     port: int
@@ -35,19 +35,19 @@ class Target:
 
     @property
     def where(self) -> str:
-        """The address, as people write it."""
+        """The address as ``host:port``."""
         return format_host_port(self.host, self.port)
 
 
 class NodeSession:
-    """A connection to the node that is asked: the addressed one, or another member through it."""
+    """A connection to the node that handles a command: the addressed node, or a member that it forwards to."""
 
     def __init__(self, client: Client, target: Target, end: float) -> None:
         self._client = client
         self._through = target.through
         self._end = end
         self.sought: list[str] = []
-        """The texts of the last call: one of them may be an unknown name."""
+        """The string arguments of the last call. One of them may be the name that an `UnknownNode` is about."""
 
     @property
     def name(self) -> str:
@@ -60,33 +60,33 @@ class NodeSession:
         return max(0.0, self._end - now())
 
     async def call(self, command: str, *args: Any) -> Any:
-        """Call the command server; raises what that raised."""
+        """Call the command server, and raise its error if it fails."""
         self.sought = [
-            each for arg in args for each in (arg if isinstance(arg, list) else [arg]) if isinstance(each, str)
+            item for arg in args for item in (arg if isinstance(arg, list) else [arg]) if isinstance(item, str)
         ]
-        left = max(_LEAST, self.left)
+        left = max(_MIN_TIMEOUT, self.left)
         if self._through is None:
             return await self._ask(command, args, left)
         self.sought.append(self._through)
-        return await self._ask("through", (self._through, command, list(args), left * _THERE), left)
+        return await self._ask("through", (self._through, command, list(args), left * _FORWARDED_SHARE), left)
 
     async def member(self, name: str, command: str, *args: Any, timeout: float) -> Any:
-        """Call the command server of any member, through the addressed node; raises what that raised."""
+        """Call the command server of any member via the addressed node, and raise its error if it fails."""
         if name == self._client.peer.name:
             return await self._ask(command, args, timeout)
-        return await self._ask("through", (name, command, list(args), timeout * _THERE), timeout)
+        return await self._ask("through", (name, command, list(args), timeout * _FORWARDED_SHARE), timeout)
 
     async def _ask(self, command: str, args: Sequence[Any], timeout: float) -> Any:
         try:
             return await self._client.call(command, *args, timeout=timeout)
         except (OSError, ClusterError):
             raise
-        except Exception as error:  # what the other side raised arrives with its type
+        except Exception as error:  # a remote error arrives with its original type
             raised = RemoteError(type(error).__name__, str(error))
             raised.add_note("raised by the node")
             raise raised from error
 
-    # -- for a hint, in a part of the time that is left
+    # -- extra calls for hints, each limited to a fraction of the remaining time
 
     async def known(self) -> tuple[str, list[str]]:
         """Return the name of the node that did not know a member, and the members that it knows."""
@@ -96,7 +96,7 @@ class NodeSession:
         return name, names
 
     async def _names(self, call: Callable[..., Awaitable[Any]]) -> list[str]:
-        return [each["name"] for each in await self._briefly(call("nodes")) or ()]
+        return [node["name"] for node in await self._briefly(call("nodes")) or ()]
 
     async def is_in_ring(self) -> bool:
         """Check whether the node is in a ring; assume so if it does not answer."""
@@ -105,30 +105,31 @@ class NodeSession:
 
     async def _briefly(self, answer: Awaitable[Any]) -> Any:
         with suppress(TimeoutError, OSError, ClusterError):
-            return await until(now() + self.left * _FOR_A_HINT, answer)
+            return await until(now() + self.left * _HINT_SHARE, answer)
         return None
 
 
-Question = Callable[[NodeSession], Awaitable[Any]]
+Request = Callable[[NodeSession], Awaitable[Any]]
+Question = Request  # its former name
 Outcome = tuple[Any, Failure | None]
 
 
 def config_beyond(timeout: float) -> Config:
-    """Make the configuration of a client that never gives up before ``timeout``, which its caller keeps."""
+    """Return a client configuration whose own timeouts are longer than ``timeout``, which the caller enforces."""
     later = timeout + 1.0
     return Config(connect_timeout=later, handshake_timeout=max(later, Config().handshake_timeout))
 
 
-class _TimeIsUp(Exception):
-    """The answer did not come."""
+class _TimedOut(Exception):
+    """No reply arrived within the timeout."""
 
 
-def ask(target: Target, question: Question) -> Any:
-    """Ask a node; raises `Failure`, soon after ``target.timeout`` seconds at the latest."""
+def ask(target: Target, request: Request) -> Any:
+    """Run a request against a node. Raises `Failure`, at the latest shortly after ``target.timeout`` seconds."""
     runner = asyncio.Runner()
     try:
-        answer = run_work(runner, _within(target, question))
-    except _TimeIsUp:  # closing the runner would wait for a host name that resolves in a thread
+        answer = run_work(runner, _within(target, request))
+    except _TimedOut:  # closing the runner would wait for a DNS lookup that is still running in a thread
         loop = runner.get_loop()
         if not asyncio.all_tasks(loop):
             loop.close()
@@ -140,9 +141,9 @@ def ask(target: Target, question: Question) -> Any:
     return answer
 
 
-async def _within(target: Target, question: Question) -> Any:
+async def _within(target: Target, request: Request) -> Any:
     outcomes: list[Outcome] = []
-    task = Tasks("cli", logged=False).spawn(_ask_within(target, question, outcomes), "question")
+    task = Tasks("cli", logged=False).spawn(_ask_within(target, request, outcomes), "request")
     done, _ = await asyncio.wait({task}, timeout=target.timeout)
     if not done:
         task.cancel()
@@ -150,29 +151,29 @@ async def _within(target: Target, question: Question) -> Any:
     if done and not outcomes:
         task.result()
     if not outcomes:
-        raise _TimeIsUp
+        raise _TimedOut
     answer, failure = outcomes[0]
     if failure is not None:
         raise failure
     return answer
 
 
-async def _ask_within(target: Target, question: Question, outcomes: list[Outcome]) -> None:
-    """Ask, and keep the outcome before the connection closes, which takes time if the node hangs."""
+async def _ask_within(target: Target, request: Request, outcomes: list[Outcome]) -> None:
+    """Run the request, and record its outcome before closing the connection, which is slow if the node hangs."""
     end, config = now() + target.timeout, config_beyond(target.timeout)
     try:
         async with Client(
             target.host, target.port, cookie=target.cookie, tls=target.tls, config=config, expect=target.instance
         ) as client:
-            outcomes.append(await _outcome_of(NodeSession(client, target, end), question, target))
+            outcomes.append(await _outcome_of(NodeSession(client, target, end), request, target))
     except (OSError, ClusterError) as error:
-        outcomes.append((None, _from(error, of_question(error, target.where, target.timeout))))
+        outcomes.append((None, _from(error, of_request(error, target.where, target.timeout))))
 
 
-async def _outcome_of(session: NodeSession, question: Question, target: Target) -> Outcome:
-    """Ask over an open connection; return the answer or the failure."""
+async def _outcome_of(session: NodeSession, request: Request, target: Target) -> Outcome:
+    """Run the request over an open connection, and return its result or its failure."""
     try:
-        return await question(session), None
+        return await request(session), None
     except Failure as failure:
         return None, failure
     except UnknownNode as error:
