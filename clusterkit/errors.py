@@ -17,6 +17,7 @@ Errors have a second base class where programs expect one: `CallTimeout` is a `T
     ├─ NoQuorum (TimeoutError)            a majority of a key's replicas did not answer; has .silent .executed
     ├─ LockLost                           this node can no longer prove that it holds a lock
     ├─ LockTimeout (TimeoutError)         a lock could not be acquired in time
+    │  └─ LockQueueFull                   too many requests are waiting for a lock
     ├─ StaleToken                         a later holder of the lock has already written
     ├─ ProtocolError (ConnectionError)    the peer sent bytes that violate docs/wire.md
     │  └─ InvalidChecksum                 a MAC does not match: a wrong cookie, or bytes changed in transit
@@ -29,6 +30,7 @@ Errors have a second base class where programs expect one: `CallTimeout` is a `T
     │  │  └─ WrongDatabase (ConfigError)  the ring uses a different database from this node
     │  ├─ NotInRing                       the seed is not in a ring yet
     │  ├─ NameConflict                    another live node has this name
+    │  │  └─ HostInUse                    another scheduler agent runs under this host name
     │  ├─ VersionMismatch                 the seed uses another version of the wire protocol
     │  ├─ OldIncarnation                  the seed knows a later incarnation of this node
     │  ├─ DialledSelf                     the address is this node's own
@@ -43,6 +45,7 @@ Errors have a second base class where programs expect one: `CallTimeout` is a `T
     │  ├─ NoSuchMethod (LookupError)      the actor has no such handler
     │  ├─ ServerDown                      the actor stopped before it replied
     │  ├─ MailboxFull                     the actor's mailbox is full
+    │  │  └─ TooManyWatches               a node serves no more store watches for clients
     │  ├─ CallCycle                       the actor is itself waiting for this call; has .chain
     │  ├─ NotSaved                        an actor by key could not save a change; has .reason
     │  ├─ StateUnreadable                 the saved state of an actor by key does not match its class
@@ -184,6 +187,10 @@ class LockTimeout(ClusterError, TimeoutError):
     """A lock could not be acquired in time. The message names its holders. The block did not run."""
 
 
+class LockQueueFull(LockTimeout):
+    """A lock already has the maximum of 1,000 holders and waiting requests. The block did not run."""
+
+
 class StaleToken(ClusterError):
     """A `Fence` or a store has seen a higher fencing token, from a later holder of the lock. Nothing was written."""
 
@@ -247,6 +254,10 @@ class NameConflict(JoinError):
 
     `GossipRing.on` also delivers this error as an event, so a program that has to exit can simply raise the event.
     """
+
+
+class HostInUse(NameConflict):
+    """Another scheduler agent is running under this host name. Give each host its own name."""
 
 
 class VersionMismatch(JoinError):
@@ -346,6 +357,10 @@ class ServerDown(CallError):
 
 class MailboxFull(CallError):
     """The actor's mailbox is full. Nothing was executed: try again later, or send less."""
+
+
+class TooManyWatches(MailboxFull):
+    """A node already serves the maximum number of store watches for clients. Close one, or use another node."""
 
 
 class CallCycle(CallError):

@@ -166,6 +166,7 @@ MOVED = {
     "hashring.entries": "hashring.nodes",
     "hashring.replica_walk": "hashring.circle",
     "kernel.faults": "kernel.exceptions",
+    "locks.files": "disk.sqlite",
     "registry.events": "registry.services",
     "ring.discovery": "gossip.discovery",
     "ring.driver": "gossip.driver",

@@ -1,17 +1,17 @@
-"""Nodes of one group on one machine find each other by files in a folder of the user's.
+"""Lets the nodes of a group on one machine find each other through files in a per-user folder.
 
-The folder of a group has mode 0700 and holds
+The folder of a group has mode 0700 and contains:
 
-==========  ======================================================================
-``lock``    locked for a moment by whoever looks at the folder or changes it
-``cookie``  the secret of the group, made by its first node
-``1``, ...  one file for each node, locked while the node runs; it has the address
-==========  ======================================================================
+==========  ===========================================================================
+``lock``    locked briefly by any process that reads or changes the folder
+``cookie``  the secret of the group, created by its first node
+``1``, ...  one file for each node, with its address; locked while the node is running
+==========  ===========================================================================
 
-The system releases the lock of a killed process, so the next node takes over its file, and with it the name of the dead
-node. The folder itself is locked too, shared by all nodes: programs that clean up /tmp skip it then.
+The operating system releases the locks of a killed process, so the next node takes over the dead node's file, and with
+it the dead node's name. All nodes also hold a shared lock on the folder itself, which makes /tmp cleaners skip it.
 
-All functions block, for a few milliseconds.
+All functions block for a few milliseconds.
 """
 
 import os
@@ -29,12 +29,12 @@ from clusterkit.errors import ConfigError, StateError
 from clusterkit.forks import keep_from_children, no_fork
 from clusterkit.runtime import machine_time
 
-_PATIENCE = 5.0  # seconds
-_PAUSE = threading.Event()  # never set: a thread waits for it between two attempts
+_LOCK_TIMEOUT = 5.0  # seconds
+_PAUSE = threading.Event()  # never set: threads sleep on it between two attempts
 
 
 class LockedFile:
-    """An open file or folder that this process has locked. Raises `BlockingIOError` if another one has."""
+    """An open file or folder that this process has locked. Raises `BlockingIOError` if it is already locked."""
 
     def __init__(self, path: Path, *, shared: bool = False) -> None:
         import fcntl  # noqa: PLC0415 - POSIX only
@@ -65,7 +65,7 @@ class LockedFile:
 
 
 class LocalGroup:
-    """One node's place in a group. Create it with `open`, and `close` it when the node ends."""
+    """One node's slot in a group. Create it with `open`, and `close` it when the node stops."""
 
     def __init__(self, folder: Path, number: int, file: LockedFile, held: LockedFile, cookie: bytes) -> None:
         self.folder = folder
@@ -74,23 +74,23 @@ class LocalGroup:
         self.cookie = cookie
         self._file = file
         self._held = held
-        for each in (file, held):
-            keep_from_children(each)
+        for locked in (file, held):
+            keep_from_children(locked)
 
     @classmethod
     def open(cls, name: str, cookie: str, environ: Mapping[str, str] = os.environ) -> Self:
-        """Take a place in a group. ``cookie`` becomes the group's secret if this is its first node.
+        """Take a slot in a group. If this is its first node, ``cookie`` becomes the group's secret.
 
-        Raises `StateError` if the folder cannot be used, or others may enter it.
+        Raises `StateError` if the folder cannot be used, or if other users have access to it.
         """
         check_name(name, "group")
         if os.name != "posix":
-            raise StateError(f"Node({name!r}) needs file locks of POSIX: give Node('name@host:port') here")
+            raise StateError(f"Node({name!r}) needs POSIX file locks: on this system, use Node('name@host:port')")
         base = _base(environ)
         with _reported(base):
             folder = own_folder(own_folder(base) / name)
             with _locked(folder):
-                secret = _cookie(folder / "cookie", cookie)  # first: if it fails, no place is taken
+                secret = _cookie(folder / "cookie", cookie)  # first, so that no slot is taken if this fails
                 number, file = _free_place(folder)
                 return cls(folder, number, file, LockedFile(folder, shared=True), secret)
 
@@ -100,14 +100,14 @@ class LocalGroup:
             self._file.write(address)
 
     def others(self) -> list[str]:
-        """Return the addresses of all other nodes of the group that run. Raises `StateError`."""
+        """Return the addresses of all other running nodes of the group. Raises `StateError`."""
         with _reported(self.folder), _locked(self.folder):
             return [
                 address for path in _places(self.folder) if path.name != str(self.number) and (address := _seen(path))
             ]
 
     def close(self) -> None:
-        """Give the place back."""
+        """Release the slot."""
         if not self._file.closed:
             with suppress(OSError, StateError), _locked(self.folder):
                 (self.folder / str(self.number)).unlink()
@@ -116,10 +116,10 @@ class LocalGroup:
 
 
 def running_nodes(name: str, environ: Mapping[str, str] = os.environ) -> tuple[list[str], bytes]:
-    """Return the addresses of the nodes of a group that run on this machine, and its cookie.
+    """Return the addresses of a group's nodes that are running on this machine, and the group's cookie.
 
-    Takes no place in the group, and creates no folder. Without such a node both are empty. Raises `ConfigError` for an
-    invalid name, and `StateError` if the folder cannot be used, or others may enter it.
+    Both are empty if there is no such node. This takes no slot in the group and creates no folder. Raises `ConfigError`
+    for an invalid name, and `StateError` if the folder cannot be used or other users have access to it.
     """
     check_name(name, "group")
     if os.name != "posix":
@@ -149,24 +149,24 @@ def _base(environ: Mapping[str, str]) -> Path:
 
 
 def default_folder() -> Path:
-    """Return the folder that all processes of this user share: not one that depends on how they were started."""
+    """Return the folder that all processes of this user share, however they were started."""
     base = Path("/tmp")  # noqa: S108 - its owner and mode are checked
     return (base if base.is_dir() else Path(tempfile.gettempdir())) / f"clusterkit-{os.getuid()}"
 
 
 def own_folder(folder: Path) -> Path:
-    """Make a folder if it is missing; raise `StateError` unless it belongs to this user alone."""
+    """Create a folder if it is missing. Raises `StateError` unless only this user has access to it."""
     with suppress(FileExistsError):
         folder.mkdir(mode=0o700)
     return _checked(folder)
 
 
 def _checked(folder: Path) -> Path:
-    """Return a folder; raise `StateError` unless it belongs to this user alone, `FileNotFoundError` if it is missing."""
+    """Return the folder. Raises `FileNotFoundError`, or `StateError` unless only this user has access to it."""
     status = folder.lstat()
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid() or status.st_mode & 0o077:
         raise StateError(
-            f"{folder} must be a folder of this user, and closed to others (mode 0700): remove it, or set"
+            f"{folder} must be a folder that belongs to this user and is closed to others (mode 0700): remove it, or set"
             " CLUSTERKIT_LOCAL_DIR to another folder"
         )
     return folder
@@ -174,7 +174,7 @@ def _checked(folder: Path) -> Path:
 
 @contextmanager
 def _reported(folder: Path) -> Iterator[None]:
-    """Raise `StateError` for an `OSError`, as that of a full or read-only disk. It may not have a path."""
+    """Translate an `OSError` into `StateError`. The error from a full or read-only disk may not name a path."""
     try:
         yield
     except OSError as error:
@@ -186,7 +186,7 @@ def _reported(folder: Path) -> Iterator[None]:
 
 @contextmanager
 def _locked(folder: Path) -> Iterator[None]:
-    """Keep other processes from looking at the folder. Raises `StateError` if one of them does not release the lock."""
+    """Lock the folder against other processes. Raises `StateError` if one of them does not release the lock."""
     with no_fork:  # a child would inherit the lock, and keep it
         lock = _lock(folder / "lock")
         try:
@@ -196,14 +196,14 @@ def _locked(folder: Path) -> Iterator[None]:
 
 
 def _lock(path: Path) -> LockedFile:
-    """Lock a file that others lock for milliseconds, unless they are stopped in between."""
-    until = machine_time() + _PATIENCE
+    """Lock a file. Other processes hold this lock only for milliseconds, unless they are suspended."""
+    until = machine_time() + _LOCK_TIMEOUT
     while True:
         try:
             return LockedFile(path)
         except BlockingIOError:
             if machine_time() > until:
-                raise StateError(f"a stopped process has locked {path}: continue or kill it") from None
+                raise StateError(f"a suspended process has locked {path}: resume or kill it") from None
             _PAUSE.wait(0.002)
 
 
@@ -212,7 +212,7 @@ def _places(folder: Path) -> list[Path]:
 
 
 def _free_place(folder: Path) -> tuple[int, LockedFile]:
-    """Take the lowest number that is free, and clear away what other dead nodes left."""
+    """Take the lowest free number, and remove the files that other dead nodes left behind."""
     found: tuple[int, LockedFile] | None = None
     for number in count(1):
         if found is not None and not (folder / str(number)).exists():
@@ -232,7 +232,7 @@ def _free_place(folder: Path) -> tuple[int, LockedFile]:
 
 
 def _seen(path: Path) -> str:
-    """Return the address of a node that runs; an empty text if it is dead, or does not listen yet."""
+    """Return the address of a running node, or "" if the node is dead or is not listening yet."""
     try:
         LockedFile(path).close()
     except BlockingIOError:

@@ -1,12 +1,12 @@
-"""A state directory that the workers of one group on one machine share. One of them at a time holds it.
+"""A state directory that the workers of one group on one machine share. Only one of them holds it at a time.
 
-The lock of `clusterkit.disk.state_file` decides who that is. The system releases it when its process ends, and never
-while the process is only paused. Two more files tell the workers about each other:
+The holder is the worker that has the lock of `clusterkit.disk.state_file`. The operating system releases that lock when
+the process exits, but never while it is merely suspended. Two more files inform the workers about each other:
 
 ======================  ===================================================================================
 ``clusterkit.group``    a `Note` in JSON, written by the holder. It is only a hint, and is not synced.
-``clusterkit.workers``  locked in shared mode by each worker that intends to stay. It is empty until a worker
-                        has had to wait.
+``clusterkit.workers``  locked in shared mode by each worker that intends to keep running. It is empty
+                        until a worker has had to wait for the directory.
 ======================  ===================================================================================
 
 All functions block. Any thread may call them, one at a time.
@@ -31,11 +31,11 @@ logger = logging.getLogger("clusterkit.ring")
 
 _NOTE, _WORKERS = "clusterkit.group", "clusterkit.workers"
 _NOTE_TIMEOUT = 5.0  # seconds for a worker that has just locked the directory to write its note
-_PAUSE = threading.Event()  # never set: a thread waits for it between two attempts
+_PAUSE = threading.Event()  # never set: threads sleep on it between two attempts
 
 
 class Note(NamedTuple):
-    """The latest holder's message to the workers that wait."""
+    """The latest holder's message to the waiting workers."""
 
     group: str = ""
     key: str = ""
@@ -48,7 +48,7 @@ class Note(NamedTuple):
 
 
 class SharedDirectory:
-    """One worker's access to the directory. ``secret`` is known to all workers of the group that can find each other."""
+    """One worker's access to the directory. All workers of the group that can find each other know ``secret``."""
 
     def __init__(self, directory: str | os.PathLike[str], group: str, worker: str, secret: bytes) -> None:
         self.path = locate(directory)
@@ -57,7 +57,7 @@ class SharedDirectory:
         self.key = ""
         """The same for all workers that share this directory, and for no other member of the ring."""
         self.has_one_user = True
-        """Whether no worker of another name has used the directory, when this worker opened it."""
+        """Whether, at the time this worker opened it, no worker with another name had used the directory."""
         self._worker = worker
         self._secret = secret
         self._staying: LockedFile | None = None
@@ -89,7 +89,7 @@ class SharedDirectory:
 
     def take_over(self) -> StateFile | None:
         """Take the directory if it is free; otherwise read `note` again and return None. Raises `StateError`."""
-        if self._find_key() != self.key:  # a new directory would be empty, while the holder still uses the former one
+        if self._find_key() != self.key:  # a new directory would be empty, while the holder still uses the old one
             raise StateError(f"the state directory {self.path} was replaced while the group was running")
         try:
             return self._take()
@@ -112,7 +112,7 @@ class SharedDirectory:
         return file
 
     def _is_of_group(self, name: str) -> bool:
-        """Return whether a worker of this group has created the directory. Release 0.1 wrote no note."""
+        """Return whether a worker of this group created the directory. Release 0.1 wrote no note."""
         if self.note.name == name:
             return self.note.group == self.group
         return re.fullmatch(rf"{re.escape(self.group[:56])}(-.*|(?<=.{{56}}).*)?-\d+", name) is not None
@@ -129,7 +129,7 @@ class SharedDirectory:
     # -- the note
 
     def note_replica(self, replica: str) -> None:
-        """As the holder, tell the other workers which replica the directory has."""
+        """As the holder, publish the id of the directory's replica to the other workers."""
         if replica != self.note.replica:
             try:
                 self._write_note(self.note._replace(replica=replica))
@@ -151,7 +151,7 @@ class SharedDirectory:
             raise StateError(f"cannot write {self.path / _NOTE}: {error.strerror or error}") from None
         self.note = note
 
-    # -- the workers that stay
+    # -- the workers that keep running
 
     @property
     def is_staying(self) -> bool:
@@ -159,7 +159,10 @@ class SharedDirectory:
         return self._staying is not None
 
     def stay(self) -> None:
-        """Let the other workers count on this one. It fails while one of them runs `others_stay`: see `is_staying`."""
+        """Let the other workers count on this one.
+
+        This has no effect while one of them is in `others_stay`, so check `is_staying` afterwards.
+        """
         with suppress(OSError), no_fork:
             self._staying = self._staying or LockedFile(self.path / _WORKERS, shared=True)
             keep_from_children(self._staying)
@@ -171,7 +174,7 @@ class SharedDirectory:
             staying.close()
 
     def others_stay(self) -> bool:
-        """Withdraw, and return whether another worker stays. If all workers call this, at least one gets False."""
+        """Withdraw, and return whether another worker is staying. If all workers call this, at least one gets False."""
         self.withdraw()
         try:
             with no_fork:

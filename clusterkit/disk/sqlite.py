@@ -1,20 +1,34 @@
-"""What all sqlite files of clusterkit share: how they are opened, what their errors mean, and what a forked child does."""
+"""The one way to open a SQLite file: durability settings, header checks, error messages and behaviour after a fork.
+
+A `FileKind` describes one kind of file, and a `SqliteFile` is an open file of that kind. A file is either *shared* by the
+processes of a machine, which take turns through `clusterkit.disk.writers`, or *exclusive* to one connection, which holds
+the lock of `clusterkit.disk.exclusive`.
+
+All functions block. Any thread may use a file, but only one at a time.
+"""
 
 import ctypes
 import os
 import sqlite3
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, Self, TypeAlias
 
-from clusterkit.runtime import machine_time
+from clusterkit.disk.exclusive import ExclusiveLock
+from clusterkit.errors import ClusterError, Executed, StateError, StoreError
+from clusterkit.forks import give_up_in_children, no_fork
 
 Fault = Literal["in use", "full", "unusable", "damaged"]
+Statement: TypeAlias = tuple[str, Sequence[Any]]
+"""SQL and its parameters."""
 
-_LOCK_TIMEOUT = 0.5  # seconds: long enough for a process that only tries the lock, or is closing
-_FAULTS: dict[int, Fault] = {  # by primary error code; all others are about the file's content
+WRITE_TIMEOUT = 4.0
+"""Seconds that a write to a shared file waits for other processes."""
+_LOCK_TIMEOUT = 0.5  # seconds to wait for an exclusive file: enough for a process that is just probing or closing it
+_FAULTS: dict[int, Fault] = {  # by primary error code; every other code means that the content is damaged
     sqlite3.SQLITE_BUSY: "in use",
     sqlite3.SQLITE_LOCKED: "in use",
     sqlite3.SQLITE_FULL: "full",
@@ -26,70 +40,217 @@ _FAULTS: dict[int, Fault] = {  # by primary error code; all others are about the
 }
 
 
-def connect(file: Path, *, locks: bool = True) -> sqlite3.Connection:
-    """Open a file for any thread, one at a time, with transactions that begin only where the caller begins them.
+def _locked_too_long(path: Path) -> str:
+    return f"a process has locked {path} for over {WRITE_TIMEOUT:g} s: if it is suspended, resume or kill it"
 
-    Without ``locks``, the caller must keep all others out of the file: see `clusterkit.disk.exclusive`.
+
+@dataclass(frozen=True, kw_only=True)
+class FileErrors:
+    """How failures of a file are reported: the error class, and the advice that the messages give.
+
+    ``subject`` and ``when_damaged`` may refer to the file as ``{path}``.
     """
-    name = file if locks else f"{file.absolute().as_uri()}?vfs=unix-none"
-    return sqlite3.connect(name, timeout=_LOCK_TIMEOUT, isolation_level=None, check_same_thread=False, uri=not locks)
+
+    name: str = "one of clusterkit's files"
+    """For example "a store", as in "... is not a store"."""
+    raises: type[StateError | StoreError] = StateError
+    subject: str = "{path}"
+    when_in_use: Callable[[Path], str] = _locked_too_long
+    """Returns the whole message."""
+    when_full: str = "free some space"
+    when_damaged: str = "stop the processes that use it, then restore it from a backup or move it away"
+    when_inaccessible: str = "its folder must exist, and this user must be able to write there"
+
+    def error(self, message: str, reason: str = "unusable", executed: Executed = "no") -> ClusterError:
+        """Return an error of the class that this kind of file raises."""
+        return (
+            StoreError(message, reason=reason, executed=executed) if self.raises is StoreError else StateError(message)
+        )
+
+    def damaged(self, path: Path, evidence: str) -> ClusterError:
+        """Return the error for a file whose content cannot be right."""
+        advice = self.when_damaged.format(path=path)
+        return self.error(f"{path} is damaged, or is not {self.name} ({evidence}): {advice}", "damaged")
+
+    def translate(self, path: Path, error: sqlite3.Error | OSError, executed: Executed = "no") -> ClusterError:
+        """Translate an error from SQLite or the operating system. ``executed`` applies if the outcome is unknown."""
+        subject = self.subject.format(path=path)
+        if isinstance(error, OSError):
+            where = f"{error.filename}: " if error.filename and str(error.filename) != subject else ""
+            message = f"cannot use {subject}: {where}{error.strerror or error}; {self.when_inaccessible}"
+            return self.error(message, executed=executed)
+        match find_fault(error):
+            case "in use":
+                return self.error(self.when_in_use(path), "in use")
+            case "full":
+                return self.error(f"no space left for {subject} ({error}): {self.when_full}", "full")
+            case "damaged":
+                return self.damaged(path, str(error))
+        return self.error(f"cannot use {subject}: {error}; check the disk and the permissions", executed=executed)
+
+    @contextmanager
+    def explained(self, path: Path, executed: Executed = "no") -> Iterator[None]:
+        """Delay forks during a block of file operations, and `translate` its errors. Do not nest it."""
+        try:
+            with no_fork:
+                yield
+        except (sqlite3.Error, OSError) as error:
+            if isinstance(error, TimeoutError) and error.errno is None:  # from `WriterLock`, and names the holder
+                raise self.error(f"{path} was locked for over {WRITE_TIMEOUT:g} s: {error}", "in use") from None
+            raise self.translate(path, error, executed) from error
 
 
-def lock_deadline() -> float:
-    """Return until when a lock that is asked for now is waited for, in `machine_time`."""
-    return machine_time() + _LOCK_TIMEOUT
+@dataclass(frozen=True, kw_only=True)
+class FileKind(FileErrors):
+    """A kind of SQLite file: its header and its tables."""
+
+    application: int
+    """The ``application_id`` in the file's header."""
+    format: int
+    """The latest format, which the header has as ``user_version``. Earlier formats are accepted too."""
+    schema: str
+
+    def create(self, path: Path, first: Statement = ("SELECT 1", ())) -> None:
+        """Create a file in WAL mode, with mode 0600 and the row that ``first`` inserts. An existing file is kept.
+
+        The file is complete when it appears, so several processes may create it concurrently.
+        """
+        descriptor, new = tempfile.mkstemp(".new", f"{path.name}.", path.parent)
+        try:
+            with os.fdopen(descriptor, "r+b") as file:
+                with closing(sqlite3.connect(new, isolation_level=None)) as db:
+                    db.executescript(
+                        "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF;"
+                        f" PRAGMA application_id = {self.application}; PRAGMA user_version = {self.format}; {self.schema}"
+                    )
+                    db.execute(*first)
+                file.seek(18)
+                file.write(b"\2\2")  # marks WAL mode in the header; the pragma would create two more files
+                file.flush()
+                os.fsync(file.fileno())
+            with suppress(FileExistsError):  # another process was faster
+                os.link(new, path)
+        finally:
+            Path(new).unlink(missing_ok=True)
+        sync_directory(path.parent)
 
 
-def create_file(path: Path, application: int, version: int, schema: str, first: tuple[str, Sequence[Any]]) -> None:
-    """Create a file in WAL mode, with mode 0600 and the row that ``first`` inserts. Keep a file that exists.
+class SqliteFile:
+    """An open file. In a forked child it counts as closed. Open and use it inside `FileKind.explained`."""
 
-    The file is complete when it appears, so several processes may create it at once.
-    """
-    descriptor, new = tempfile.mkstemp(".new", f"{path.name}.", path.parent)
-    try:
-        with os.fdopen(descriptor, "r+b") as file:
-            with closing(sqlite3.connect(new, isolation_level=None)) as db:
-                db.executescript(
-                    "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF;"
-                    f" PRAGMA application_id = {application}; PRAGMA user_version = {version}; {schema}"
-                )
-                db.execute(*first)
-            file.seek(18)
-            file.write(b"\2\2")  # the header's mark for WAL mode; the pragma would create two more files
-            file.flush()
-            os.fsync(file.fileno())
-        with suppress(FileExistsError):  # another process was faster
-            os.link(new, path)
-    finally:
-        Path(new).unlink(missing_ok=True)
-    sync_directory(path.parent)
+    def __init__(self, path: Path, kind: FileKind, db: sqlite3.Connection, lock: ExclusiveLock | None = None) -> None:
+        self.path = path
+        self.kind = kind
+        self.db = db
+        self.closed = False
+        self._lock = lock
+        give_up_in_children(self)
+
+    @classmethod
+    def open_shared(cls, path: Path, kind: FileKind, first: Statement = ("SELECT 1", ())) -> Self:
+        """Open or create a file that other processes use too, and check its header. Every commit is synced."""
+        if not path.exists():
+            kind.create(path, first)
+        file = cls(path, kind, connect(path, timeout=WRITE_TIMEOUT))
+        try:
+            sync_commits(file.db)
+            file.check_header()
+        except BaseException:
+            file.close()
+            raise
+        return file
+
+    @classmethod
+    def open_exclusive(cls, path: Path, kind: FileKind, *, wait: bool = True) -> Self:
+        """Lock and open an existing file. With ``wait``, another process first gets a moment to release it.
+
+        Nothing is read yet, because the order of the first statements depends on the journal mode. The caller sets
+        ``PRAGMA locking_mode = EXCLUSIVE``, and calls `sync_commits` and `check_header`.
+        """
+        lock = ExclusiveLock(path, _LOCK_TIMEOUT if wait else 0.0)
+        try:
+            return cls(path, kind, connect(path, "vfs=unix-none" if lock.replaces_sqlite_locks else ""), lock)
+        except BaseException:
+            lock.release()
+            raise
+
+    def check_header(self) -> int:
+        """Return the format of the file. Refuse a file of another kind, or from a later release."""
+        kind, path = self.kind, self.path
+        if (application := self.value("PRAGMA application_id")) != kind.application:
+            raise kind.error(
+                f"{path} is a SQLite database, but not {kind.name} (application {application:#x}): choose another path"
+            )
+        version: int = self.value("PRAGMA user_version")
+        if not 1 <= version <= kind.format:
+            message = f"{path} has format {version}, but this clusterkit reads format {kind.format}: upgrade clusterkit"
+            raise kind.error(message, "format")
+        return version
+
+    def value(self, query: str) -> Any:
+        """Return the first value of the first row that a query finds."""
+        return self.db.execute(query).fetchall()[0][0]
+
+    def close(self) -> None:
+        """Close the connection, then release the lock. May be called twice."""
+        if not self.closed:
+            self.closed = True
+            try:
+                self.db.close()
+            finally:
+                if self._lock is not None:
+                    self._lock.release()
+
+    def give_up(self) -> None:
+        """Mark the file as closed in a forked child, without closing the connection."""
+        if not self.closed:
+            self.closed = True
+            never_close(self.db)
+
+
+def connect(path: Path, options: str = "", *, timeout: float | None = None, **more: Any) -> sqlite3.Connection:
+    """Connect with URI ``options``. Any thread may use the connection, and it never begins a transaction by itself."""
+    return sqlite3.connect(  # type: ignore[no-any-return]
+        f"{path.absolute().as_uri()}?{options}" if options else path,
+        timeout=timeout or _LOCK_TIMEOUT,
+        isolation_level=None,
+        check_same_thread=False,
+        uri=bool(options),
+        **more,
+    )
+
+
+def sync_commits(db: sqlite3.Connection, level: Literal["FULL", "EXTRA"] = "FULL") -> None:
+    """Make every commit durable before it returns. A file with a rollback journal needs "EXTRA", a WAL file "FULL"."""
+    db.execute(f"PRAGMA synchronous = {level}")
+    db.execute("PRAGMA fullfsync = ON")  # on macOS a plain fsync does not flush the drive's cache
 
 
 @contextmanager
 def transaction(db: sqlite3.Connection) -> Iterator[None]:
-    """Keep other processes from writing, and write all that the block does, or nothing."""
+    """Run a block as one atomic write transaction, during which no other process can write."""
     db.execute("BEGIN IMMEDIATE")
     try:
         yield
         db.execute("COMMIT")
     except BaseException:
-        with suppress(sqlite3.Error):  # sqlite has rolled back already if the disk is full
+        with suppress(sqlite3.Error):  # SQLite has already rolled back if the disk is full
             db.execute("ROLLBACK")
         raise
 
 
 def find_fault(error: sqlite3.Error) -> Fault:
-    """Return what an error of sqlite says about the file or the machine."""
+    """Classify a SQLite error by what it says about the file or the machine."""
     return _FAULTS.get(getattr(error, "sqlite_errorcode", 0) & 0xFF, "damaged")
 
 
 def never_close(db: sqlite3.Connection) -> None:
-    """Keep a connection open in a forked child: closing it would remove the journal that the parent needs."""
+    """Keep a connection open in a forked child, because closing it would remove the journal that the parent needs."""
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(db))
 
 
 def sync_directory(directory: Path) -> None:
-    """Write new file names in a directory to disk; sqlite does this for its own files."""
+    """Make new file names in a directory durable. SQLite does this itself for its own files."""
     if os.name != "posix":
         return
     descriptor = os.open(directory, os.O_RDONLY)

@@ -1,9 +1,9 @@
 """Keeps other processes from discarding the write-ahead log of a shared SQLite file while this process uses it.
 
-SQLite marks a database as in use with POSIX locks, and a process loses those when it closes *any* descriptor of the file:
-after a backup job in a web worker has copied the folder, for example. The next process to close the database would
-delete the log, and with it later writes of this one. So the same bytes are locked here once more, with locks that belong
-to one descriptor. Only Linux has such locks; elsewhere a pin does nothing.
+SQLite marks a database as in use with POSIX locks, and a process loses those when it closes *any* descriptor of the
+file, for example after a backup job in a web worker has copied the folder. The next process to close the database would
+then delete the log, including this process's later writes. We therefore lock the same bytes again, with locks that
+belong to one descriptor. Only Linux has such locks; elsewhere a pin does nothing.
 
 The offsets are in https://sqlite.org/fileformat.html ("The Lock-Byte Page") and in SQLite's os_unix.c (UNIX_SHM_DMS).
 """
@@ -23,14 +23,14 @@ _RANGES = {"": (0x40000002, 510), "-shm": (128, 1)}  # the first byte and the le
 
 
 class _Pins:
-    """The descriptors of this process, by device and inode. Closing one would drop the locks of its other connections."""
+    """This process's descriptors, by device and inode. Closing one would drop the locks of its other connections."""
 
     def __init__(self) -> None:
         self.descriptors: dict[tuple[int, int], list[int]] = {}
         self.forget()
 
     def forget(self) -> None:
-        """Start again in a forked child, which must not keep the locks of its parent."""
+        """Reset the state in a forked child, which must not keep its parent's locks."""
         for descriptors in self.descriptors.values():
             for descriptor in descriptors:
                 os.close(descriptor)
@@ -59,7 +59,7 @@ class WalPin:
 
     @contextmanager
     def released(self) -> Iterator[None]:
-        """End the pin. Close the connections in the block: the last one of all processes then removes the log."""
+        """Release the pin. Close the connections in the block, so that the last one anywhere removes the log."""
         with _PINS.guard:
             descriptors = []
             if self._file is not None:

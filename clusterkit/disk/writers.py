@@ -1,11 +1,11 @@
 """The lock that the writers of a shared SQLite file take in turn: ``<file>-lock``.
 
 SQLite before 3.51.3 can corrupt a WAL database when two connections write or checkpoint at the same instant
-(https://sqlite.org/wal.html, "The WAL-Reset Bug"). A checkpoint runs inside the commit that triggers it, so a lock around
-each transaction keeps them all apart. Closing a connection needs no lock: it checkpoints only when it has the database
-to itself.
+(https://sqlite.org/wal.html, "The WAL-Reset Bug"). A checkpoint runs inside the commit that triggers it, so a lock
+around each transaction keeps them all apart. Closing a connection needs no lock, because it checkpoints only when it is
+the last connection to the database.
 
-The system releases the lock when its process ends. All functions block.
+The operating system releases the lock when the process exits. All functions block.
 """
 
 import os
@@ -23,12 +23,12 @@ try:
 except ImportError:  # Windows, where only SQLite's own locks apply
     fcntl = None  # type: ignore[assignment]
 
-_PAUSE = threading.Event()  # never set: a thread waits for it between two attempts
+_PAUSE = threading.Event()  # never set: threads sleep on it between two attempts
 _FIRST_PAUSE, _LAST_PAUSE = 0.0001, 0.002  # seconds
 
 
 class WriterLock:
-    """One connection's handle of the lock of a file. Use it from one thread at a time. Raises `OSError`."""
+    """One connection's handle to the write lock of a file. Use it from one thread at a time. Raises `OSError`."""
 
     def __init__(self, database: Path) -> None:
         self.path = Path(f"{os.path.realpath(database)}-lock")
@@ -70,13 +70,13 @@ class WriterLock:
             pause = min(2 * pause, _LAST_PAUSE)
 
     def describe_holder(self) -> str:
-        """Say who holds the lock, for a process that waits for it. Any thread may call this."""
+        """Describe the holder of the lock, for the error message of a waiting process. Any thread may call this."""
         pid = self._listed_holder() or self._noted_holder()
         who = f"process {pid}" if pid else "another process"
-        return f"{who} holds the write lock {self.path}: if it is stopped, continue or kill it"
+        return f"{who} holds the write lock {self.path}: if it is suspended, resume or kill it"
 
     def _listed_holder(self) -> str:
-        """Ask Linux, which also knows a holder that was stopped before it could note its process id."""
+        """Ask Linux, which knows the holder even if it was suspended before it could record its process id."""
         with suppress(OSError):
             listed = rf"^\d+: FLOCK +ADVISORY +WRITE +([1-9]\d*) \w+:\w+:{self.path.stat().st_ino} "
             if found := re.search(listed, Path("/proc/locks").read_text(), re.MULTILINE):
@@ -99,7 +99,7 @@ class WriterLock:
 
 
 def _mode_of(database: Path) -> int:
-    """Return the permissions of a database: every user who may write to it needs its lock."""
+    """Return the permissions of a database, because every user who may write to it also needs its lock."""
     try:
         return database.stat().st_mode & 0o666
     except FileNotFoundError:

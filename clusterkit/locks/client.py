@@ -1,18 +1,18 @@
-"""`LockClient`: how one node takes locks, waits for them and gives them back.
+"""`LockClient`: how one node acquires locks, waits for them and releases them.
 
-A request is added at the end of the lock's `LockRecord`, and holds the lock as soon as it is among the first. Rules:
+A request is appended to the lock's `LockRecord`, and holds the lock as soon as it is among the first ``size``. Rules:
 
-- **Whoever holds a lock has a valid session.** A node removes the requests of another one only after it has ended that
-  session, and it ends a session only after the whole lease without a renewal: see `clusterkit.locks.lease`.
-- **A request that is given up leaves no trace.** The outcome of a change may be unknown, and it may be made late. So a request
-  is removed by another change of the same register, after which the late one fails. This is repeated until it succeeds or the
-  session ends.
-- **Whoever removes a request notifies the next one.** That only saves time: a node that waits also looks for itself.
-- **Whoever waits for a lock also waits for its place.** An attempt is repeated with the same request, so a change that is made
-  late adds no second one.
-- **The requests of one node take turns at a register**, and each begins with the state that the last one left. So they keep
-  their order, and do not make each other's changes fail. A request that is added also removes those whose blocks have
-  ended, so the next holder does not wait for two changes.
+- **Every holder has a valid session.** A node removes another node's requests only after it has ended that node's
+  session, and it ends a session only after a whole lease without a renewal; see `clusterkit.locks.lease`.
+- **An abandoned request leaves no trace.** The outcome of a change may be unknown, and the change may be applied late.
+  A request is therefore removed by another change to the same register, which makes the late change fail. This is
+  repeated until it succeeds or the session ends.
+- **The node that removes a request notifies the next holder.** This only saves time, because waiting nodes also poll.
+- **A waiting request also waits for an unreachable backend.** Each retry uses the same request, so a change that is
+  applied late cannot add a second one.
+- **The requests of one node take turns at a register**, and each starts from the state that the previous one left. They
+  therefore keep their order and do not make each other's changes fail. Adding a request also removes the requests whose
+  blocks have finished, so the next holder does not wait for two changes.
 """
 
 import asyncio
@@ -30,17 +30,17 @@ from clusterkit.errors import LockTimeout, NoQuorum, StateError, UsageError
 from clusterkit.locks.lease import Observer
 from clusterkit.locks.record import LockRecord, LockRequest, node_of
 from clusterkit.locks.registers import Registers, Versioned
-from clusterkit.locks.session import FAILURES, LockSession, lease_of, register_of
+from clusterkit.locks.session import FAILURES, LockSession, lease_of, register_of, timeout_as_no_quorum, within
 from clusterkit.locks.ticket import Ticket
 from clusterkit.runtime import Tasks, now, until, wall_time
 
 T = TypeVar("T")
-_LOOK = 0.05  # of a lease, between two looks at a lock that is waited for
-_LOOK_MOST = 0.5  # seconds
-_RETRY = 0.02  # of a lease, after a failure
-_END = 1.0  # seconds
-_MOST_FREE = 1_000  # locks of which the version is remembered
-_SILENT = 5.0  # seconds until a warning that the locks cannot be reached
+_POLL = 0.05  # the fraction of a lease between two reads of a lock that a request waits for
+_RETRY = 0.02  # the fraction of a lease to wait after a failure
+_MAX_PAUSE = 0.5  # seconds, for both
+_END = 1.0  # seconds that `aclose` waits for the holders
+_MAX_FREE = 1_000  # free locks whose version is remembered
+_SILENT = 5.0  # seconds before a warning that the backend cannot be reached
 logger = logging.getLogger("clusterkit.locks")
 
 
@@ -51,10 +51,10 @@ class _Outcome(Enum):
 
 
 class LockClient:
-    """The locks of one node. ``notify(node, key, seen)`` sends another node what a register has, for its `look`.
+    """The locks of one node. ``notify(node, key, seen)`` sends a register's state to another node's `look`.
 
-    ``lease`` is in seconds. No operation on a register takes longer than ``timeout`` seconds. ``prepare()`` is awaited before each
-    session, and may refuse it. Background tasks run in the context of ``parent``.
+    ``lease`` is in seconds. No operation on a register takes longer than ``timeout`` seconds. ``prepare()`` is awaited
+    before each session, and may refuse it. Background tasks run in the context of ``parent``.
     """
 
     def __init__(
@@ -78,21 +78,22 @@ class LockClient:
         self._numbers = count(1)
         self._tickets: dict[str, dict[int, Ticket]] = {}  # by key and number
         self._watched: dict[str, asyncio.Task[None]] = {}
-        self._free: OrderedDict[str, Versioned] = OrderedDict()  # locks that nobody used when they were last seen
+        self._free: OrderedDict[str, Versioned] = OrderedDict()  # locks that were free when they were last read
         self._observer = Observer()
         self._session: LockSession | None = None
         self._beginning = asyncio.Lock()
-        self._warn_at: float | None = None  # None while the place of the locks answers
+        self._warn_at: float | None = None  # None while the backend answers
         self._entering: dict[asyncio.Timeout, None] = {}  # one for each `enter`; they expire when the node closes
         self._is_closed = False
 
     # -- one lock
 
     async def enter(self, key: str, size: int, deadline: float, *, once: bool = False) -> Ticket | None:
-        """Wait until a new request holds a lock, with up to ``size`` others at once; ``leave`` it later.
+        """Wait until a new request holds a lock that allows ``size`` holders. Call `leave` afterwards.
 
-        With ``once``, return None if the job of this name is done. Raises `LockTimeout` at the deadline, or `NoQuorum` if
-        the place of the locks does not answer then. When the node closes, raises `UsageError`, or again `NoQuorum`.
+        With ``once``, return None if the job with this name is done. At the deadline, raises `LockTimeout`, or
+        `NoQuorum` if the backend is not answering. If the node closes, raises `UsageError`, or `NoQuorum` if the
+        backend is not answering.
         """
         self._check_open()
         try:
@@ -110,7 +111,7 @@ class LockClient:
         if self._is_closed:
             closed = f"node {self._node} was closed while this task waited for the lock"
             if self._warn_at is not None:
-                raise NoQuorum(f"{closed}, and the voters or the etcd did not answer") from None
+                raise NoQuorum(f"{closed}, and the lock backend did not answer") from None
             raise UsageError(closed) from None
 
     async def _enter(self, key: str, size: int, deadline: float, *, once: bool) -> Ticket | None:
@@ -143,27 +144,27 @@ class LockClient:
         return self._tasks.spawn(self._remove(ticket), "give up")
 
     async def leave(self, ticket: Ticket) -> None:
-        """Give a lock back. If the caller is cancelled, this goes on."""
+        """Release a lock. The release continues even if the caller is cancelled."""
         ticket.is_leaving = True
         timeout = self._lease + self._timeout if ticket.session.is_valid else 0.0  # a simulated node may have crashed
         await asyncio.wait({self._tasks.spawn(self._remove(ticket), "leave")}, timeout=timeout)
 
     def leave_later(self, ticket: Ticket) -> None:
-        """Give a lock back without waiting for it."""
+        """Release a lock without waiting for the release."""
         if not self._is_closed:
             ticket.is_leaving = True
             self._give_up(ticket)
 
     async def finish(self, ticket: Ticket) -> bool:
-        """Remember that the job of this name is done. Return False if the lock was lost before."""
+        """Record that the job with this name is done. Return False if the lock was lost first."""
         while ticket.is_held:
             try:
                 record = LockRecord.unpack(ticket.seen.value)
                 if record.place(ticket.session.id, ticket.number) is None:
-                    return record.done is not None  # by an earlier attempt, whose answer was lost
+                    return record.done is not None  # recorded by an earlier attempt, whose answer was lost
                 done, seen = await self._change(ticket.key, ticket.seen, record.finish(wall_time()), durable=True)
             except FAILURES:
-                await asyncio.sleep(min(self._lease * _RETRY, _LOOK_MOST))
+                await asyncio.sleep(min(self._lease * _RETRY, _MAX_PAUSE))
                 continue
             if done:
                 ticket.is_recorded = False
@@ -174,7 +175,7 @@ class LockClient:
     # -- waiting
 
     async def _repeat(self, attempt: Callable[[], Awaitable[T]], deadline: float) -> T:
-        """Repeat an attempt until the place of the locks answers. Raises `NoQuorum` after the deadline."""
+        """Repeat an attempt until the backend answers. Raises `NoQuorum` after the deadline."""
         while True:
             try:
                 return await attempt()
@@ -185,26 +186,27 @@ class LockClient:
                     self._warn_at = now() + _SILENT
                 elif now() >= self._warn_at:
                     self._warn_at = inf
-                    logger.warning("node %s waits until it can take locks again: %s", self._node, error)
-                await asyncio.sleep(min(self._lease * _LOOK, _LOOK_MOST, deadline - now()))
+                    logger.warning("node %s is waiting until it can take locks again: %s", self._node, error)
+                await asyncio.sleep(min(self._lease * _POLL, _MAX_PAUSE, deadline - now()))
 
     async def _join(self, ticket: Ticket, size: int, deadline: float, *, once: bool) -> bool:
         """Add a request to its record, unless its session ends first. Return False if its job is done."""
         ticket.look(self._free.pop(ticket.key, ticket.seen))
-        may_refuse = once or (ticket.seen.value is not None and now() >= deadline)  # never because of an old state
+        # never refuse because of a stale state
+        may_refuse = once or (ticket.seen.value is not None and now() >= deadline)
         if may_refuse or not ticket.seen.version:
             ticket.look(await self._read(ticket.key))
         while ticket.is_held:
             record = LockRecord.unpack(ticket.seen.value)
             if (place := record.place(ticket.session.id, ticket.number)) is not None:
-                ticket.token = record.entries[place].token  # the change that added it seemed to fail
+                ticket.token = record.entries[place].token  # the change that added it had appeared to fail
                 break
             if once and record.done is not None:
                 return False
             if len(record.entries) >= size and now() >= deadline:
                 if not await self._clear(ticket):
                     raise _timeout(record, ticket)
-                continue  # others have changed it too: the job may be done by now
+                continue  # other nodes may have changed the record too, so the job may be done by now
             ticket.token = record.next_token(ticket.seen.version)
             joined = record.join(LockRequest(ticket.token, ticket.session.id, ticket.number, wall_time()), size)
             ticket.is_recorded = True
@@ -239,26 +241,26 @@ class LockClient:
         ticket.news.clear()
 
     async def _watch(self, key: str) -> None:
-        """Look at a lock while requests of this node wait for it."""
+        """Poll a lock while requests of this node are waiting for it."""
         try:
-            while waiting := [each for each in self._tickets.get(key, {}).values() if each.is_waiting]:
-                ticket = max(waiting, key=lambda each: each.seen.version)
+            while waiting := [ticket for ticket in self._tickets.get(key, {}).values() if ticket.is_waiting]:
+                ticket = max(waiting, key=lambda ticket: ticket.seen.version)
                 try:
                     if not await self._clear(ticket):
-                        await asyncio.sleep(min(self._lease * _LOOK, _LOOK_MOST))
+                        await asyncio.sleep(min(self._lease * _POLL, _MAX_PAUSE))
                         self.look(key, await self._read(key))
                 except FAILURES:
-                    await asyncio.sleep(min(self._lease * _RETRY, _LOOK_MOST))
+                    await asyncio.sleep(min(self._lease * _RETRY, _MAX_PAUSE))
         finally:
             del self._watched[key]
 
     async def _clear(self, ticket: Ticket) -> bool:
-        """Remove the requests of sessions that have ended from a record; return whether there were any."""
+        """Remove the requests of ended sessions from a record. Return whether there were any."""
         seen = ticket.seen
         record = LockRecord.unpack(seen.value)
-        sessions = dict.fromkeys(each.session for each in record.entries)
+        sessions = dict.fromkeys(entry.session for entry in record.entries)
         valid = self._session.id if self._session is not None and self._session.is_valid else ""
-        ended = [each for each in sessions if each != valid and await self._has_ended(each)]
+        ended = [session for session in sessions if session != valid and await self._has_ended(session)]
         if not ended:
             return False
         left = record.drop(ended, wall_time())
@@ -268,7 +270,7 @@ class LockClient:
         return True
 
     async def _has_ended(self, session: str) -> bool:
-        """Return whether a session has ended; end it if it was silent for its lease, or its process is gone."""
+        """Return whether a session has ended. End it if its lease has expired or its process has exited."""
         key = register_of(session)
         seen = await self._read(key)
         if seen.value is not None and (
@@ -281,17 +283,17 @@ class LockClient:
         self._observer.forget(session)
         return True
 
-    # -- giving back
+    # -- releasing
 
     async def _remove(self, ticket: Ticket) -> None:
-        """Remove a request from its record, also one that may be added late."""
+        """Remove a request from its record, even if the change that adds it may still be applied late."""
         try:
             while ticket.is_recorded and ticket.session.is_valid:
                 try:
                     async with self._holding(ticket.turn, self._timeout):
                         await self._erase(ticket)
                 except FAILURES:
-                    await asyncio.sleep(min(self._lease * _RETRY, _LOOK_MOST))
+                    await asyncio.sleep(min(self._lease * _RETRY, _MAX_PAUSE))
         finally:
             same = self._tickets[ticket.key]
             del same[ticket.number]
@@ -306,43 +308,43 @@ class LockClient:
             await self._write_without(ticket, LockRecord.unpack(ticket.seen.value), [ticket])
 
     def _leaving(self, key: str) -> list[Ticket]:
-        return [each for each in self._tickets[key].values() if each.is_leaving and each.is_recorded]
+        return [ticket for ticket in self._tickets[key].values() if ticket.is_leaving and ticket.is_recorded]
 
     async def _write_without(self, ticket: Ticket, record: LockRecord, leaving: list[Ticket]) -> bool:
-        """Write a record without some requests, over what ``ticket`` has seen. Return whether it was written."""
+        """Write a record without the leaving requests, if ``ticket`` saw its latest version. Return success."""
         left = record
-        for each in leaving:
-            left = left.leave(each.session.id, each.number, wall_time())
+        for leaver in leaving:
+            left = left.leave(leaver.session.id, leaver.number, wall_time())
         changed, seen = await self._change(ticket.key, ticket.seen, left, durable=False)
         if changed and leaving:
-            for each in leaving:
-                each.is_recorded = False
+            for leaver in leaving:
+                leaver.is_recorded = False
             self._keep_free(ticket.key, seen)
             self._report(ticket.key, seen, _new_holders(record, left))
         return changed
 
     async def _release(self, session: LockSession) -> None:
-        """Let others know that a session has ended, also when they answer again later: else they wait for its lease."""
+        """Keep trying to announce that a session has ended, so that other nodes need not wait for its lease."""
         while True:
             if await session.release():
                 return
-            await asyncio.sleep(min(self._lease * _LOOK, _LOOK_MOST))
+            await asyncio.sleep(min(self._lease * _POLL, _MAX_PAUSE))
 
     def _keep_free(self, key: str, seen: Versioned) -> None:
-        """Remember the version of a free lock: taking it again needs no look at it."""
+        """Remember the version of a free lock, so that acquiring it again needs no read."""
         if seen.value is None:
             self._free[key] = seen
-            if len(self._free) > _MOST_FREE:
+            if len(self._free) > _MAX_FREE:
                 self._free.popitem(last=False)
 
     def _report(self, key: str, seen: Versioned, entries: tuple[LockRequest, ...]) -> None:
-        """Notify the other nodes that have some requests."""
-        for node in dict.fromkeys(node_of(each.session) for each in entries):
+        """Notify the other nodes that own these requests."""
+        for node in dict.fromkeys(node_of(entry.session) for entry in entries):
             if node != self._node:
                 self._notify(node, key, seen)
 
     def look(self, key: str, seen: Versioned) -> None:
-        """Take in what a register had at some time, from this node or another one."""
+        """Update the requests with a register state, possibly a stale one, that this or another node has seen."""
         queued = _queued(seen)
         for ticket in self._tickets.get(key, {}).values():
             ticket.look(seen, is_queued=(ticket.session.id, ticket.number) in queued)
@@ -362,20 +364,14 @@ class LockClient:
     @asynccontextmanager
     async def _holding(self, turn: asyncio.Lock, timeout: float) -> AsyncIterator[None]:
         acquired = turn.acquire()
-        await (self._within(acquired, timeout) if turn.locked() else acquired)
+        await (within(timeout, acquired) if turn.locked() else acquired)
         try:
             yield
         finally:
             turn.release()
 
-    async def _within(self, operation: Awaitable[T], timeout: float | None = None) -> T:
-        timeout = timeout or self._timeout
-        try:
-            return await until(now() + timeout, operation)
-        except NoQuorum:
-            raise
-        except TimeoutError:
-            raise NoQuorum(f"where the locks are kept, nothing answered within {timeout:g} s") from None
+    def _within(self, operation: Awaitable[T]) -> Awaitable[T]:
+        return within(self._timeout, operation)
 
     async def _begin_session(self) -> LockSession:
         async with self._holding(self._beginning, self._lease + self._timeout):
@@ -385,12 +381,8 @@ class LockClient:
                     await self._prepare()
                 former = self._session.id if self._session is not None and self._session.is_reusable else ""
                 session = LockSession(self._node, self.registers, self._lease, self._session_ended, former)
-                try:
+                with timeout_as_no_quorum(self._lease):
                     await session.begin(self._tasks)
-                except NoQuorum:
-                    raise
-                except TimeoutError:
-                    raise NoQuorum(f"where the locks are kept, nothing answered within {self._lease:g} s") from None
                 self._session = session
                 if self._is_closed:
                     session.end("its node is closing")
@@ -404,7 +396,7 @@ class LockClient:
     def _all(self) -> list[Ticket]:
         return [ticket for same in self._tickets.values() for ticket in same.values()]
 
-    # -- for people
+    # -- for operators
 
     @property
     def held(self) -> int:
@@ -413,18 +405,18 @@ class LockClient:
 
     @property
     def waiting(self) -> int:
-        """How many requests of this node wait."""
+        """How many requests of this node are waiting."""
         return sum(ticket.is_waiting for ticket in self._all())
 
     def free(self, key: str, reason: str) -> int:
-        """Take a lock away from all requests of this node that hold it; return how many there were."""
-        held = [each for each in self._tickets.get(key, {}).values() if not each.is_waiting]
+        """Revoke a lock from all requests of this node that hold it. Return how many there were."""
+        held = [ticket for ticket in self._tickets.get(key, {}).values() if not ticket.is_waiting]
         for ticket in held:
             ticket.lose(reason)
         return len(held)
 
     async def aclose(self) -> None:
-        """Lose all locks, and end the session: at once if the programs that held them end within a second."""
+        """Give up all locks and end the session. If the holders finish within a second, other nodes see it then."""
         if not self._is_closed:
             self._is_closed = True
             for closing in self._entering:
@@ -447,19 +439,19 @@ class LockClient:
 
 
 def _queued(seen: Versioned) -> set[tuple[str, int]]:
-    """Return the session and number of each request that waits."""
+    """Return the session and number of each waiting request."""
     try:
-        return {(each.session, each.number) for each in LockRecord.unpack(seen.value).queue}
+        return {(entry.session, entry.number) for entry in LockRecord.unpack(seen.value).queue}
     except StateError:  # each request raises it in its own task
         return set()
 
 
 def _new_holders(before: LockRecord, after: LockRecord) -> tuple[LockRequest, ...]:
-    had = {(each.session, each.number) for each in before.holders}
-    return tuple(each for each in after.holders if (each.session, each.number) not in had)
+    had = {(entry.session, entry.number) for entry in before.holders}
+    return tuple(entry for entry in after.holders if (entry.session, entry.number) not in had)
 
 
 def _timeout(record: LockRecord, ticket: Ticket) -> LockTimeout:
-    holders = ", ".join(f"{each.node} (token {each.token})" for each in record.holders) or "nobody"
+    holders = ", ".join(f"{entry.node} (token {entry.token})" for entry in record.holders) or "no node"
     others = len(record.queue) - (record.place(ticket.session.id, ticket.number) is not None)
-    return LockTimeout(f"it was not free in time: held by {holders}, and {others} others wait for it")
+    return LockTimeout(f"it was not free in time: held by {holders}, with {others} other requests waiting")

@@ -1,6 +1,7 @@
-"""`DatabaseRegisters`: the registers of the locks in the node's SQLite or PostgreSQL database.
+"""`DatabaseRegisters`: the lock registers in the node's SQLite or PostgreSQL database.
 
-They are rows in the table of the stores, and `clusterkit.store.sql.plan` has their rules. Every change is durable.
+They are rows in the same table as the stores' keys, and `clusterkit.store.sql.plan` has their rules. Every change is
+durable.
 """
 
 from collections.abc import Callable
@@ -8,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from clusterkit.locks.files import explained
+from clusterkit.disk.sqlite import FileErrors
 from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.locks.session import register_of
 from clusterkit.locks.session_files import SessionFiles
@@ -23,7 +24,7 @@ T = TypeVar("T")
 
 
 class DatabaseRegisters:
-    """Registers in a database that the node has opened, and closes."""
+    """Registers in a database that the node opens and closes."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -32,7 +33,7 @@ class DatabaseRegisters:
         self._thread = Threads(1, "clusterkit/locks")
 
     async def read(self, key: str) -> Versioned:
-        """Return what a register has."""
+        """Return the state of a register."""
         _, value, version, *_ = await self._database.submit(KeyOperation(READ_REGISTER, 0, REGISTER + key))
         return Versioned(int(version), value)
 
@@ -42,17 +43,17 @@ class DatabaseRegisters:
         code, value, version, *_ = await self._database.submit(operation)
         return code == OK, Versioned(int(version), value)
 
-    async def keys(self, prefix: str, most: int) -> list[str]:
+    async def keys(self, prefix: str, limit: int) -> list[str]:
         """List the registers that have a value."""
-        rows = await self._database.query(USED_REGISTERS, *key_range(REGISTER + prefix), most)
+        rows = await self._database.query(USED_REGISTERS, *key_range(REGISTER + prefix), limit)
         return [key.decode().removeprefix(REGISTER) for (key,) in rows]
 
     def has_ended(self, session: str) -> bool:
-        """Return whether the process of a session has ended. With PostgreSQL only its lease tells."""
+        """Return whether the process of a session has exited. With PostgreSQL, only its expired lease shows that."""
         return self._files is not None and self._files.has_ended(session)
 
     async def begin(self, session: str) -> None:
-        """Lock a file for a session, and free the registers of those whose process has ended."""
+        """Lock a file for a session, and free the registers of sessions whose process has exited."""
         if (files := self._files) is None:
             return
         await self._run(files, partial(files.folder.mkdir, mode=0o700, exist_ok=True))
@@ -74,7 +75,7 @@ class DatabaseRegisters:
 
     async def _run(self, files: SessionFiles, work: Callable[[], T]) -> T:
         def explain() -> T:
-            with explained(files.folder):
+            with FileErrors().explained(files.folder):
                 return work()
 
         return await self._thread.run(explain)

@@ -1,11 +1,11 @@
-"""`EtcdRegisters`: registers in an etcd that the user runs, over its JSON gateway, with httpx.
+"""`EtcdRegisters`: registers in the user's etcd, accessed through its JSON gateway with httpx.
 
-A register is a key below ``/clusterkit/``, and its version is the revision of etcd. What nobody uses is kept for an hour, so that
-a late change of it fails; then etcd deletes it. Revisions grow for ever, so tokens do.
+A register is a key below ``/clusterkit/``, and its version is the etcd revision. Revisions never decrease, so tokens do
+not either. A free register is kept for an hour, so that a late change to it fails, and then etcd deletes it.
 
-The key ``/clusterkit/id`` has a random identity, which the first node writes. Every operation is a transaction that compares
-it, so a node never uses two etcds, whatever is behind its endpoints. etcd's own cluster ID would not do: it is derived from the
-peer addresses, so every etcd that runs with the default settings has the same one.
+The key ``/clusterkit/id`` holds a random identity, which the first node writes. Every operation is a transaction that
+compares it, so a node never uses two etcd clusters, whatever is behind its endpoints. etcd's own cluster ID would not
+work for this: it is derived from the peer addresses, so every etcd with default settings has the same one.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from clusterkit.runtime import entropy, now
 _PREFIX = "/clusterkit/"
 _ID = "id"  # no register has this key
 _KEPT = 3_600  # seconds
-_MOST_MISSING = 1_000  # keys that are known to be missing
+_MAX_MISSING = 1_000  # keys that are known to be missing
 _PAGE = 500  # keys
 
 
@@ -33,7 +33,8 @@ class EtcdRegisters:
     def __init__(self, config: Config | str) -> None:
         self._gateway = Gateway(Config(etcd=config) if isinstance(config, str) else config)
         self._id = ""  # in base64, as etcd sends it
-        self._missing: OrderedDict[str, Versioned] = OrderedDict()  # what was returned for them
+        # missing keys, with the state that was returned for them
+        self._missing: OrderedDict[str, Versioned] = OrderedDict()
         self._lease = ""
         self._lease_until = 0.0
         self._granting = asyncio.Lock()
@@ -52,22 +53,22 @@ class EtcdRegisters:
             found = new if answer.get("succeeded") else _value_in(answer["responses"][0]["response_range"])
             first = self._gateway.endpoint
             others = [endpoint for endpoint in self._gateway.endpoints if endpoint != first]
-            for other, its in zip(others, await asyncio.gather(*map(self._id_at, others)), strict=True):
-                if its not in {None, found}:
+            for other, other_id in zip(others, await asyncio.gather(*map(self._id_at, others)), strict=True):
+                if other_id not in {None, found}:
                     raise ConfigError(f"{first} and {other} are different etcd clusters: list the endpoints of one")
             self._id = self._id or found
         return self._id
 
     async def _id_at(self, endpoint: str) -> str | None:
-        """Return the identity at an endpoint; None if it does not answer, which failover deals with."""
+        """Return the identity at an endpoint, or None if it does not answer, which failover handles."""
         with suppress(ClusterError):
             return _value_in(await self._gateway.post_to(endpoint, "kv/range", {"key": _pack(_ID)}))
         return None
 
     async def _transact(self, key: str, version: int | None, success: dict[str, Any]) -> Any:
-        """Run an operation if a key has a version (None: any), else read the key. The answer includes what was read.
+        """Run an operation if a key has this version (None: any version); otherwise read the key into the answer.
 
-        Raises `ConfigError`, and writes nothing, if the endpoint belongs to another etcd than this node has used so far.
+        Raises `ConfigError`, and writes nothing, if the endpoint belongs to a different etcd from the one used so far.
         """
         compare = [{"key": _pack(_ID), "result": "EQUAL", "target": "VALUE", "value": await self.identify()}]
         if version is not None:
@@ -78,8 +79,8 @@ class EtcdRegisters:
             endpoint = self._gateway.endpoint
             self._gateway.skip(endpoint)
             raise ConfigError(
-                f"etcd at {endpoint} is not the one in which this node took its locks: it is a different etcd cluster, or it"
-                " has lost its data. List the endpoints of one cluster, and restart all members"
+                f"etcd at {endpoint} is not the one in which this node took its locks: it is a different etcd cluster,"
+                " or it has lost its data. List the endpoints of one cluster, and restart all members"
             )
         return answer | answer["responses"][-1].get("response_range", {}) | {"header": answer["header"]}
 
@@ -87,16 +88,16 @@ class EtcdRegisters:
         return await self._transact(_ID, None, {"request_range": bounds})
 
     async def read(self, key: str) -> Versioned:
-        """Return what a register has."""
+        """Return the state of a register."""
         return self._seen(key, await self._range(key=_pack(key)))
 
     def _seen(self, key: str, answer: Any) -> Versioned:
-        """Read an answer to a range. A missing key has the revision of etcd, which is above all that it ever had."""
+        """Parse a range response. A missing key gets etcd's revision, which is above any version it ever had."""
         if found := answer.get("kvs"):
             return Versioned(int(found[0]["mod_revision"]), b64decode(found[0].get("value", "")) or None)
         seen = Versioned(int(answer["header"]["revision"]), None)
         self._missing[key] = seen
-        if len(self._missing) > _MOST_MISSING:
+        if len(self._missing) > _MAX_MISSING:
             self._missing.popitem(last=False)
         return seen
 
@@ -116,7 +117,7 @@ class EtcdRegisters:
         return False, self._seen(key, answer)
 
     async def _lease_of_free(self) -> str:
-        """Return the lease with which etcd deletes free registers, half an hour later at the earliest."""
+        """Return the etcd lease for free registers. It expires in half an hour at the earliest."""
         async with self._granting:
             if now() >= self._lease_until:
                 asked = now()
@@ -124,21 +125,21 @@ class EtcdRegisters:
                 self._lease, self._lease_until = answer["ID"], asked + _KEPT / 2
             return self._lease
 
-    async def keys(self, prefix: str, most: int) -> list[str]:
+    async def keys(self, prefix: str, limit: int) -> list[str]:
         """List the registers that have a value."""
         found: list[str] = []
         start, end = _pack(prefix), _pack(f"{prefix}\U0010ffff")
-        while len(found) < most:
+        while len(found) < limit:
             answer = await self._range(key=start, range_end=end, limit=str(_PAGE))
             rows = answer.get("kvs", [])
             found += [b64decode(row["key"]).decode().removeprefix(_PREFIX) for row in rows if row.get("value")]
             if not answer.get("more"):
                 break
             start = b64encode(b64decode(rows[-1]["key"]) + b"\0").decode()
-        return found[:most]
+        return found[:limit]
 
     def has_ended(self, session: str) -> bool:  # noqa: ARG002
-        """Return False: etcd does not know the processes."""
+        """Return False, because etcd knows nothing about processes."""
         return False
 
     async def begin(self, session: str) -> None:
@@ -153,7 +154,7 @@ class EtcdRegisters:
 
 
 def _value_in(answer: Any) -> str:
-    """Return the value in the answer to a range, in base64; empty if the key is missing."""
+    """Return the value in a range response, in base64, or "" if the key is missing."""
     return str(answer["kvs"][0].get("value", "")) if answer.get("kvs") else ""
 
 

@@ -1,7 +1,8 @@
-"""`Gateway`: sends requests to the JSON gateway of an etcd, with TLS, authentication and failover between endpoints.
+"""`Gateway`: sends requests to etcd's JSON gateway, with TLS, authentication and failover between endpoints.
 
-A request that gets no answer, or meets an election, is sent again, so it must be one that is safe to repeat. A fault that
-waiting can cure raises `NoQuorum`. One that needs an operator raises `ConfigError` or `StateError`. No message has the password.
+A request that gets no answer or arrives during an election is sent again, so it must be safe to repeat. A temporary
+fault raises `NoQuorum`. A fault that needs an operator raises `ConfigError` or `StateError`. No error message contains
+the password.
 
 Reference: https://etcd.io/docs/v3.5/dev-guide/api_grpc_gateway/
 """
@@ -22,23 +23,21 @@ from clusterkit.runtime import now
 from clusterkit.transport.https import client_context
 
 _PAUSE = 0.1  # seconds between two rounds through the endpoints
-_HEADERS = {
-    "Grpc-Metadata-hasleader": "true"
-}  # a member without a leader refuses immediately instead of waiting for one
+_HEADERS = {"Grpc-Metadata-hasleader": "true"}  # a member without a leader refuses instead of waiting for one
 _LOG_IN_AGAIN = ("invalid auth token", "revision of auth store is old", "user name is empty")
 _NO_CERTIFICATE = ("ALERT_BAD_CERTIFICATE", "ALERT_CERTIFICATE", "ALERT_UNKNOWN_CA", "ALERT_UNSUPPORTED_CERTIFICATE")
 
 
 class _Busy(NoQuorum):
-    """The endpoint runs, but cannot serve the request now, as during an election."""
+    """The endpoint is running but cannot serve the request now, for example during an election."""
 
 
 class _Expired(_Busy):
-    """The endpoint does not accept the token any more."""
+    """The endpoint no longer accepts the authentication token."""
 
 
 class _NoUsers(ConfigError):
-    """The etcd has no authentication enabled."""
+    """Authentication is not enabled in this etcd."""
 
 
 class _ProxyLogin(ConfigError):
@@ -46,12 +45,12 @@ class _ProxyLogin(ConfigError):
 
 
 class Gateway:
-    """The connections to one etcd. Creating it reads certificates, which blocks; raises `ConfigError`."""
+    """The connections to one etcd. The constructor reads certificates, which blocks and may raise `ConfigError`."""
 
     def __init__(self, config: Config) -> None:
         self.endpoints = str(config.etcd).split(",")
         self._config = config
-        # Both a renewal of a session, which has a quarter of the lease, and any other operation can try a second endpoint.
+        # Short enough that a session renewal (a quarter of the lease) or any other operation can try a second endpoint.
         self._attempt_timeout = min(config.lock_lease * 0.22, config.call_timeout * 0.4)
         public = httpx.create_ssl_context(trust_env=False) if "https://" in config.etcd and not config.etcd_ca else None
         tls = client_context("etcd", config.etcd_ca, config.etcd_cert, config.etcd_key, public)
@@ -71,7 +70,7 @@ class Gateway:
             self._current = (self._current + 1) % len(self.endpoints)
 
     async def post(self, method: str, body: Mapping[str, Any]) -> Any:
-        """Return the answer of the first endpoint that serves a request. Waits for an election, but not for a restart."""
+        """Return the answer of the first endpoint that serves a request. Waits out an election, but not a restart."""
         deadline = now() + self._config.call_timeout - self._attempt_timeout
         while True:
             faults: list[ClusterError] = []
@@ -136,7 +135,7 @@ class Gateway:
         raise self._refusal(endpoint, method, response.status_code, text)
 
     def _refusal(self, endpoint: str, method: str, status: int, text: str) -> ClusterError:
-        """Classify an answer that is no result. etcd's messages tell more than its status codes, which differ by release."""
+        """Classify an error response. etcd's messages say more than its status codes, which differ between releases."""
         if not text.startswith("etcdserver: "):  # the error page of a proxy may repeat the request
             for secret in filter(None, (self._config.etcd_password, self._authorization)):
                 text = text.replace(secret, "***")

@@ -5,11 +5,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 from typing import TypeVar
 
-from clusterkit.errors import NoQuorum
 from clusterkit.locks.client import LockClient
 from clusterkit.locks.places import LockPlace
 from clusterkit.locks.record import LockRecord
-from clusterkit.runtime import now, until
+from clusterkit.locks.session import within
 
 T = TypeVar("T")
 _ALL = 2**31 - 1  # registers to list
@@ -17,7 +16,7 @@ _PAGE = 100  # registers that are read concurrently
 
 
 class LockHistory:
-    """Reads and restores the records of one ring's locks. ``key`` returns the register of a lock's name."""
+    """Reads and restores the records of one ring's locks. ``key`` maps a lock's name to its register."""
 
     def __init__(
         self, client: Callable[[], Awaitable[LockClient]], place: LockPlace, key: Callable[[str], str], timeout: float
@@ -28,7 +27,7 @@ class LockHistory:
         self._key = key
 
     async def check(self) -> None:
-        """Raise `ConfigError` unless all members can keep locks, in the same place."""
+        """Raise `ConfigError` unless all members use the same safe lock backend."""
         await self._client()
         await self._place.agree()
 
@@ -48,11 +47,11 @@ class LockHistory:
             ]
 
     async def mark_done(self, name: str, done: float) -> None:
-        """Record that a job is done, unless that is known."""
+        """Record that a job is done, unless that is already recorded."""
         await self._change(name, lambda record, _: record if record.done is not None else replace(record, done=done))
 
     async def raise_tokens(self, name: str, token: int) -> None:
-        """Make all later tokens of a lock higher than this one. Those who hold it or wait for it keep their tokens."""
+        """Make all later tokens of a lock higher than this one. Existing requests keep their tokens."""
         await self._change(name, lambda record, version: record.with_tokens_above(token, version))
 
     async def _change(self, name: str, change: Callable[[LockRecord, int], LockRecord]) -> None:
@@ -64,10 +63,5 @@ class LockHistory:
                 return
             is_changed, seen = await self._within(registers.change(key, seen, changed.pack(), durable=True))
 
-    async def _within(self, operation: Awaitable[T]) -> T:
-        try:
-            return await until(now() + self._timeout, operation)
-        except NoQuorum:
-            raise
-        except TimeoutError:
-            raise NoQuorum(f"the storage of the locks did not answer within {self._timeout:g} s") from None
+    def _within(self, operation: Awaitable[T]) -> Awaitable[T]:
+        return within(self._timeout, operation)

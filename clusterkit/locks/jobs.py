@@ -24,10 +24,10 @@ logger = logging.getLogger("clusterkit.locks")
 
 
 def bind_job(job: Job, lock: Lock) -> Callable[[], object]:
-    """Return a job with its argument: the lock, if it takes one. Raises `UsageError` if it cannot be called."""
+    """Bind the lock to a job that takes an argument. Raises `UsageError` if the job cannot be called."""
     if not callable(job):
         raise UsageError(
-            f"{job!r} is not a function: give the async function itself, or a plain one, not the result of a call"
+            f"{job!r} is not a function: pass the async or plain function itself, not the result of calling it"
         )
     if not _needs_argument(job):
         return partial(job)
@@ -35,7 +35,7 @@ def bind_job(job: Job, lock: Lock) -> Callable[[], object]:
         signature_of(job, follow_wrapped=False).bind(lock)
     except TypeError as error:
         raise UsageError(
-            f"a job gets at most the lock, and {job!r} needs more ({error}): use functools.partial"
+            f"a job may take only the lock as an argument, but {job!r} needs more ({error}): use functools.partial"
         ) from None
     return partial(cast("Callable[[Lock], object]", job), lock)
 
@@ -51,18 +51,18 @@ def _needs_argument(job: Job) -> bool:
 
 
 async def run_job(job: Callable[[], object], lock: Lock, tasks: Tasks) -> None:
-    """Run a job to its end, under a lock that is held."""
+    """Run a job to completion while its lock is held."""
     result = job() if _is_async(job) else await _call_in_thread(job, lock, tasks)
     if inspect.isawaitable(result):
         await result
     elif inspect.isgenerator(result) or inspect.isasyncgen(result):
         raise UsageError(
-            f"job {lock.name!r} is a generator, and calling it runs nothing: give a function without `yield`"
+            f"job {lock.name!r} is a generator, so calling it runs nothing: pass a function without `yield`"
         )
 
 
 def _is_async(job: Callable[[], object]) -> bool:
-    """Return whether a job belongs on the loop. So does ``lambda: asyncio.gather(...)``, but not ``asyncio.run``."""
+    """Return whether a job must run on the loop, like ``lambda: asyncio.gather(...)`` but not ``asyncio.run``."""
     while isinstance(job, partial):
         job = job.func
     if inspect.isfunction(job) and job.__name__ == "<lambda>":
@@ -71,7 +71,7 @@ def _is_async(job: Callable[[], object]) -> bool:
 
 
 async def _call_in_thread(job: Callable[[], object], lock: Lock, tasks: Tasks) -> object:
-    """Call a job in a thread of its own. A thread cannot be cancelled, so it keeps the lock if the caller is."""
+    """Call a job in its own thread. A thread cannot be cancelled, so it keeps the lock if the caller is cancelled."""
     work = partial(contextvars.copy_context().run, _outcome_of, job)
     running = tasks.spawn(Threads(1, "clusterkit/once").run(work), "job")
     try:
@@ -81,7 +81,7 @@ async def _call_in_thread(job: Callable[[], object], lock: Lock, tasks: Tasks) -
             lock.keep_until(tasks.spawn(_finish_alone(running, lock), "cancelled job"))
         raise
     if isinstance(error, RuntimeError) and str(error).startswith(_NEEDS_LOOP):
-        return job()  # a plain function that makes a task or a future
+        return job()  # a plain function that creates a task or a future
     if error is not None:
         raise error
     return result
@@ -90,12 +90,12 @@ async def _call_in_thread(job: Callable[[], object], lock: Lock, tasks: Tasks) -
 def _outcome_of(job: Callable[[], object]) -> _Outcome:
     try:
         return job(), None
-    except BaseException as error:  # noqa: BLE001 - the caller of `once` raises it; in a task, SystemExit would end the loop
+    except BaseException as error:  # noqa: BLE001 - `once` raises it; in a task, SystemExit would stop the loop
         return None, error
 
 
 async def _finish_alone(running: asyncio.Task[_Outcome], lock: Lock) -> None:
-    """Wait for a thread whose caller is gone, and record its job as done if it succeeds."""
+    """Wait for a thread whose caller was cancelled, and record its job as done if it succeeds."""
     result, error = await running
     if error is not None:
         logger.warning("job %r failed after its caller was cancelled", lock.name, exc_info=printable(error))

@@ -1,21 +1,21 @@
-"""When a node stops trusting its own locks, and when others may take them over. Pure.
+"""When a node stops trusting its own locks, and when other nodes may take them over. This module is pure.
 
-Time is only ever a duration on one machine's monotonic clock: no machine compares its clock with another's.
+Time is only ever a duration on one machine's monotonic clock. No machine compares its clock with another's.
 
-- A holder counts from *before* it sent the last renewal that was confirmed, and gives up after `HOLD` of the lease.
-- An observer counts from *after* it first read the version that is still there, and waits for `WATCH` of the lease. What it has
-  seen before a restart, or of an earlier version, does not count.
+- A holder counts from *before* it sent the last confirmed renewal, and gives up after `HOLD` of the lease.
+- An observer counts from *after* it first read the current version, and waits for `WATCH` of the lease. Observations
+  from before a restart, or of an earlier version, do not count.
 
-The observer begins later than the holder and waits longer. So the holder has given up first, even if their clocks differ in
-speed by a quarter. The time in between is for the holder's program, which is being cancelled.
+The observer starts later than the holder and waits longer. The holder has therefore given up first, even if their
+clocks differ in speed by a quarter. The time in between lets the holder's block finish being cancelled.
 """
 
 HOLD = 0.75
-"""The part of a lease after which a holder without a confirmed renewal has lost its locks."""
+"""The fraction of a lease after which a holder without a confirmed renewal has lost its locks."""
 WATCH = 1.02
-"""The part of a lease for which an observer must see the same version before it may end a session."""
+"""The fraction of a lease for which an observer must see the same version before it may end a session."""
 RENEW = 0.2
-"""The part of a lease after which it is renewed."""
+"""The fraction of a lease after which it is renewed."""
 
 
 class Observer:
@@ -32,7 +32,7 @@ class Observer:
         self._first: dict[str, tuple[int, float]] = {}  # by session: the version, and when it was first seen
 
     def is_silent(self, session: str, version: int, lease: float, now: float) -> bool:
-        """Return whether a session has had the same version for its whole lease. ``now`` is after it was read."""
+        """Return whether a session has had the same version for its whole lease. Take ``now`` after the read."""
         seen, since = self._first.get(session, (-1, now))
         if seen != version:
             self._first[session] = version, now

@@ -1,7 +1,7 @@
-"""`Lock`: what ``async with node.lock(...)`` enters.
+"""`Lock`: the context manager that ``node.lock(...)`` returns.
 
-When the lock is lost, the task that runs the block is cancelled, and the cancellation leaves the block as `LockLost`, as
-`asyncio.timeout` turns one into `TimeoutError`.
+When the lock is lost, the task that runs the block is cancelled. The cancellation leaves the block as `LockLost`, in
+the same way that `asyncio.timeout` turns a cancellation into `TimeoutError`.
 """
 
 import asyncio
@@ -17,16 +17,16 @@ from clusterkit.runtime import now
 
 
 class LockOwner(Protocol):
-    """The locks of a node."""
+    """The part of `Locks` that a `Lock` uses. It is a protocol because `Locks` imports this module."""
 
     entered: dict[tuple[asyncio.Task[Any] | None, str], "Lock"]
     """The locks that tasks hold or wait for."""
 
     async def client(self) -> LockClient:
-        """Return what takes locks; raises `ConfigError` if this cluster cannot have any."""
+        """Return the `LockClient`. Raises `ConfigError` if this cluster has no safe lock backend."""
 
     def key(self, name: str) -> str:
-        """Return the register of a lock."""
+        """Return the key of a lock's register."""
 
     counters: Counter[str]
     """How many locks were ``entered`` and ``lost``."""
@@ -35,9 +35,9 @@ class LockOwner(Protocol):
 class Lock:
     """One use of a lock: ``async with node.lock("invoice:7") as lock``.
 
-    While the block runs, no other node is in a block of this name. If this node can no longer prove that, because its process
-    was stopped, its event loop was blocked or it was cut off, the block is cancelled and ends with `LockLost`. Code that does
-    not wait cannot be cancelled: protect what it writes by `token`, see `Fence`.
+    While the block runs, no other node runs a block with this name. If this node can no longer prove that, because its
+    process was suspended, its event loop was blocked or it was cut off, the block is cancelled and raises `LockLost`.
+    Code without an ``await`` cannot be cancelled, so protect its writes with `token`; see `Fence`.
     """
 
     def __init__(self, locks: LockOwner, name: str, size: int = 1, wait: float | None = None) -> None:
@@ -59,22 +59,22 @@ class Lock:
 
     @property
     def token(self) -> int:
-        """The fencing token: a number above those of all earlier holders, for ever."""
+        """The fencing token: a number that is higher than the token of every earlier holder."""
         return self._held().token
 
     def check(self) -> None:
-        """Raise `LockLost` unless this node still holds the lock now. Costs no I/O."""
+        """Raise `LockLost` unless this node still holds the lock. Does no I/O."""
         ticket = self._held()
         if not ticket.is_held:
             raise self._loss(ticket)
 
     def _held(self) -> Ticket:
         if self._ticket is None:
-            raise UsageError(f"lock {self.name!r} is not held: use it inside of `async with`")
+            raise UsageError(f"lock {self.name!r} is not held: use it inside `async with`")
         return self._ticket
 
     def _loss(self, ticket: Ticket) -> LockLost:
-        reason = ticket.lost or ticket.session.lost or "its lease is over"
+        reason = ticket.lost or ticket.session.lost or "its lease has expired"
         return LockLost(f"lock {self.name!r} (token {ticket.token}) was lost: {reason}")
 
     async def __aenter__(self) -> Self:
@@ -82,11 +82,12 @@ class Lock:
         return self
 
     async def enter(self, *, once: bool = False) -> bool:
-        """Wait for the lock; return False if the job of this name was done already, with ``once``."""
+        """Wait for the lock. With ``once``, return False if the job with this name is already done."""
         me = asyncio.current_task()
         if (me, self.name) in self._locks.entered:
             raise UsageError(
-                f"this task holds lock {self.name!r} already, and would wait for itself: pass the lock on, or take another name"
+                f"this task already holds lock {self.name!r} and would wait for itself: pass the held lock to the code"
+                " that needs it, or use another name"
             )
         if self._ticket is not None:
             raise UsageError(f"this {self!r} is in use: call node.lock({self.name!r}) for each block")
@@ -97,9 +98,7 @@ class Lock:
             deadline = inf if self._wait is None else now() + self._wait
             self._client = await self._locks.client()
             ticket = await self._client.enter(self._locks.key(self.name), self._size, deadline, once=once)
-        except LockTimeout as error:
-            raise LockTimeout(f"lock {self.name!r}: {error}") from None
-        except (ConfigError, UsageError) as error:
+        except (LockTimeout, ConfigError, UsageError) as error:
             raise type(error)(f"lock {self.name!r}: {error}") from None
         finally:
             if ticket is None:
@@ -113,14 +112,14 @@ class Lock:
         return True
 
     async def finish(self) -> None:
-        """Remember that the job of this name is done; raises `LockLost` if another node may do it again."""
+        """Record that the job with this name is done. Raises `LockLost` if another node may run it again."""
         ticket = self._held()
         assert self._client is not None
         if not await self._client.finish(ticket):
             raise self._loss(ticket)
 
     def keep_until(self, task: asyncio.Task[None]) -> None:
-        """Keep the lock after the block has ended, until a task has ended too."""
+        """Keep the lock after the block has finished, until this task has finished too."""
         self._keeper = task
 
     def _lost(self) -> None:

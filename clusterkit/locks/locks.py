@@ -1,10 +1,10 @@
-"""`Locks`: what happens once in the whole cluster, for one node.
+"""`Locks`: one node's access to distributed locks, leader election and run-once jobs.
 
-::
+The layers, from the top::
 
     lock, semaphore, elected, once    `Lock`: the task that runs the block
-    `LockClient`                      requests, and taking over from the dead
-    `Registers`                       where the truth is kept: `clusterkit.locks.places` chooses
+    `LockClient`                      requests, and taking over from dead holders
+    `Registers`                       the backend that stores the locks; `clusterkit.locks.places` chooses it
 """
 
 import asyncio
@@ -35,33 +35,33 @@ from clusterkit.store.sql.database import database_of
 
 MAX_NAME = 256  # bytes
 MAX_SIZE = 1_000
-MOST_LISTED = 1_000
-_TELL = 1.0  # seconds to send another node a notice
+MAX_LISTED = 1_000
+_NOTIFY_TIMEOUT = 1.0  # seconds
 
 
 class LockServer(GenServer):
-    """Takes notices of other nodes. It stops after the actors of the program, and their locks end with it."""
+    """Receives notices from other nodes. It stops after the program's actors, and then releases their locks."""
 
     def __init__(self, locks: "Locks") -> None:
         self._locks = locks
 
     @cast
     async def look(self, key: str, version: int, value: bytes | None) -> None:
-        """Take in what the register of a lock had when another node changed it."""
+        """Receive the state of a lock's register after another node has changed it."""
         self._locks.look(key, Versioned(version, value))
 
     @call
     async def free(self, key: str) -> int:
-        """Take a lock away from the programs of this node; return from how many."""
+        """Revoke a lock from its holders on this node. Return how many there were."""
         return self._locks.free_here(key)
 
     @call
     async def place(self) -> dict[str, str]:
-        """Return the identity of the place where this node keeps its locks."""
+        """Return the identity of this node's lock backend."""
         return self._locks.place.describe()
 
-    async def terminate(self, reason: object) -> None:  # noqa: ARG002 - one end is as the other
-        """Give all locks back."""
+    async def terminate(self, reason: object) -> None:  # noqa: ARG002 - the reason makes no difference
+        """Release all locks."""
         await self._locks.end()
 
 
@@ -78,39 +78,42 @@ class LockFactory(ABC):
     def lock(self, name: str, *, wait: float | None = None) -> Lock:
         """Hold a lock while a block runs: ``async with node.lock("invoice:7", wait=10) as lock``.
 
-        Only one block in the cluster holds a name at a time, in the order of asking. `Lock.token` protects what the block
-        writes. After ``wait`` seconds `LockTimeout` is raised, or `NoQuorum` if the voters do not answer; 0 tries once, None
-        waits until it is free.
+        Only one block in the cluster holds a name at a time, and requests are served in order of arrival. Use
+        `Lock.token` to protect the block's writes. After ``wait`` seconds, raises `LockTimeout`, or `NoQuorum` if the
+        backend does not answer. ``wait=0`` tries once, and None waits until the lock is free.
 
-        If the lock is lost, the block is cancelled, and `LockLost` is raised after it. Raises `ConfigError` if this cluster
-        has no place where locks are safe, and `UsageError` if the same task holds the name already or the node closes first.
+        If the lock is lost, the block is cancelled and `LockLost` is raised. Raises `ConfigError` if this cluster has
+        no safe lock backend, and `UsageError` if the same task already holds the name or the node closes first.
         """
         return Lock(self, _check_name(name), 1, _check_wait(wait))
 
     def semaphore(self, name: str, size: int, *, wait: float | None = None) -> Lock:
-        """Hold one of ``size`` places while a block runs: ``async with node.semaphore("gpu", 4)``. Otherwise as `lock`."""
+        """Like `lock`, but up to ``size`` blocks may hold the name: ``async with node.semaphore("gpu", 4)``."""
         if isinstance(size, bool) or not isinstance(size, int) or not 1 <= size <= MAX_SIZE:
             raise ConfigError(f"the size of a semaphore is {size!r:.80}: it must be a number from 1 to {MAX_SIZE:,}")
         return Lock(self, _check_name(name), size, _check_wait(wait))
 
     def elected(self, name: str) -> Lock:
-        """Run a block on one member at a time: ``async with node.elected("scheduler")``. It is a `lock` without a limit.
+        """Run a block on one member at a time: ``async with node.elected("scheduler")``.
 
-        The others wait. When that member dies or is cut off, its block is cancelled with `LockLost`, and the next one is in.
+        This is a `lock` without a timeout, so the other members wait. If the leader dies or is cut off, its block is
+        cancelled with `LockLost` and the next member takes over.
         """
         return self.lock(name)
 
     async def once(self, name: str, job: Job, *, wait: float | None = None) -> bool:
-        """Do a job once in the whole cluster: ``await node.once("nightly:2026-12-19", make_report)``.
+        """Run a job once in the whole cluster: ``await node.once("nightly:2026-12-19", make_report)``.
 
-        Return True if this call did it, and False if it was done before, by any member, in this run or an earlier one. While
-        another member is at it, wait. If that one fails or crashes, do it here. If ``job`` takes an argument, it gets the `Lock`,
-        whose token protects what it writes.
+        Returns True if this call ran the job, and False if any member had already completed it, even before a restart.
+        While another member is running the job, this call waits, and runs the job itself if that member fails or
+        crashes. If ``job`` takes an argument, it receives the `Lock`, whose token can protect its writes.
 
-        An async function runs on the event loop, and a plain function in a thread. A thread cannot be cancelled: if this call
-        is, the thread keeps the lock until it ends, and its job counts as done if it returns.
+        An async function runs on the event loop, and a plain function runs in a thread. A thread cannot be cancelled:
+        if this call is cancelled, the thread keeps the lock until it finishes, and the job counts as done if it
+        returns.
 
-        Raises what the job raised, `LockLost` if another member may do it again, and `LockTimeout` after ``wait`` seconds.
+        Raises any exception from the job, `LockLost` if another member may run it again, and `LockTimeout` after
+        ``wait`` seconds.
         """
         lock = self.lock(name, wait=wait)
         bound = bind_job(job, lock)
@@ -151,7 +154,7 @@ class Locks(LockFactory):
     # -- for locks
 
     async def client(self) -> LockClient:
-        """Return what takes locks; raises `ConfigError` if this cluster cannot have any."""
+        """Return the `LockClient`. Raises `ConfigError` if this cluster has no safe lock backend."""
         self._kernel.check_loop()
         self._check_open()
         self.place.check()
@@ -164,7 +167,7 @@ class Locks(LockFactory):
 
     def _check_open(self) -> None:
         if self._is_closed:
-            raise UsageError(f"node {self._kernel.id.name} is closing or closed: it takes no locks")
+            raise UsageError(f"node {self._kernel.id.name} is closing or closed, so it cannot take locks")
 
     @uninterrupted  # a thread opens the file of the locks, and a thread cannot be cancelled
     async def _open(self) -> None:
@@ -187,7 +190,7 @@ class Locks(LockFactory):
         await self._server.started
 
     def key(self, name: str) -> str:
-        """Return the register of a lock: each ring has its own."""
+        """Return the key of a lock's register. Each ring has its own registers."""
         return f"lock/{self._node.ring.id}/{name}"
 
     # -- between nodes
@@ -198,21 +201,21 @@ class Locks(LockFactory):
             self._tasks.spawn(self._send(Address(member, SERVER), (key, *seen)), "notice")
 
     async def _send(self, address: Address, arguments: tuple[Any, ...]) -> None:
-        with suppress(ClusterError):  # the other node looks for itself
-            await self._kernel.cast(address, "look", arguments, {}, _TELL)
+        with suppress(ClusterError):  # the other node also polls
+            await self._kernel.cast(address, "look", arguments, {}, _NOTIFY_TIMEOUT)
 
     def look(self, key: str, seen: Versioned) -> None:
-        """Take in what a register had when another node changed it."""
+        """Receive the state of a register after another node has changed it."""
         if self._client is not None:
             self._client.look(key, seen)
 
-    # -- for people
+    # -- for operators
 
     async def list(self) -> list[dict[str, Any]]:
-        """Describe the locks that are held and the jobs that are done, by name, up to 1,000."""
+        """Describe the held locks and the completed jobs, sorted by name. At most 1,000 are listed."""
         registers = (await self.client()).registers
         prefix, found = self.key(""), []
-        for key in await registers.keys(prefix, MOST_LISTED):
+        for key in await registers.keys(prefix, MAX_LISTED):
             record = LockRecord.unpack((await registers.read(key)).value)
             if record.entries or record.done is not None:
                 found.append({"name": key.removeprefix(prefix), **record.describe()})
@@ -225,10 +228,10 @@ class Locks(LockFactory):
         return "held" if record.entries else "free" if record.done is None else "done"
 
     async def free(self, name: str) -> int:
-        """Take a lock away from its holders, or forget that a job is done; return how many holders had it.
+        """Revoke a lock from its holders, or forget that a job is done. Return how many holders it had.
 
-        Their blocks are cancelled with `LockLost`, and the next one gets the lock when they have ended. A holder that cannot
-        be reached loses it when its lease is over.
+        Their blocks are cancelled with `LockLost`, and the next request gets the lock once they have finished. A holder
+        that cannot be reached loses the lock when its lease expires.
         """
         registers, key = (await self.client()).registers, self.key(_check_name(name))
         seen = await registers.read(key)
@@ -240,20 +243,21 @@ class Locks(LockFactory):
             if node == self._kernel.id.name:
                 freed += self.free_here(key)
             elif (member := self._node.ring.get(node)) is not None:
-                with suppress(ClusterError):  # it loses the lock when its lease is over
+                with suppress(ClusterError):  # it loses the lock when its lease expires
                     timeout = self._kernel.config.call_timeout
                     freed += await self._kernel.call(Address(member, SERVER), "free", (key,), {}, timeout)
         return freed
 
     async def admit(self, voter: str) -> bool:
-        """Let a voter in that has lost its file, and return whether it was out. It takes what it lacks from the other voters.
+        """Admit a voter that has lost its file, and return whether it had been excluded.
 
-        Safe at any time: see `clusterkit.locks.voter`. Raises `NoQuorum` if too few of the others run.
+        The voter copies the state from the other voters. This is safe at any time; see `clusterkit.locks.voter`. Raises
+        `NoQuorum` if too few of the other voters are running.
         """
         return await self.place.admit(voter)
 
     def free_here(self, key: str) -> int:
-        """Take a lock away from the programs of this node."""
+        """Revoke a lock from its holders on this node."""
         return self._client.free(key, "it was freed by hand") if self._client is not None else 0
 
     @property
@@ -263,18 +267,18 @@ class Locks(LockFactory):
 
     @property
     def waiting(self) -> int:
-        """How many blocks of this node wait for a lock."""
+        """How many blocks on this node are waiting for a lock."""
         return self._client.waiting if self._client is not None else 0
 
-    # -- the end
+    # -- closing
 
     async def aclose(self) -> None:
-        """Leave the locks to the server, which stops after all other actors: they may use some until then."""
+        """Leave the locks to the `LockServer`, which stops after all other actors, because they may still use them."""
         if self._server is None:
             await self.end()
 
     async def end(self) -> None:
-        """Give all locks back, and take none any more."""
+        """Release all locks, and refuse new requests."""
         self._is_closed = True
         try:
             if self._client is not None:
@@ -293,7 +297,7 @@ def _check_name(name: str) -> str:
     else:
         return name
     raise ConfigError(
-        f"invalid name of a lock {name!r:.80}: it must have 1 to {MAX_NAME} bytes of printable text, and {fault}"
+        f"invalid lock name {name!r:.80}: it must have 1 to {MAX_NAME} bytes of printable text, but {fault}"
     )
 
 

@@ -1,4 +1,4 @@
-"""Chooses where the registers of a node's locks are, and refuses a cluster in which no place keeps the promise."""
+"""Chooses the backend for a node's lock registers, and refuses a cluster in which no backend would be safe."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
@@ -27,33 +27,32 @@ if TYPE_CHECKING:
 
 SERVER = "clusterkit.locks"
 META_KEY = "clusterkit.locks"
-ETCD_KEY = (
-    "clusterkit.locks.etcd"  # a key of its own, because members of earlier releases expect "an etcd" in the other
-)
-_ASK = 1.0  # seconds for another member to name its place
-_MEND = """. On several machines, give all members three or five voters, each with a state_dir, or an etcd, or PostgreSQL:
+ETCD_KEY = "clusterkit.locks.etcd"  # a separate key, because members of earlier releases expect "an etcd" in META_KEY
+_ASK = 1.0  # seconds for another member to name its backend
+_REMEDY = """. On several machines, give all members three or five voters, each with a state_dir, or an etcd, or PostgreSQL:
     Config(voters=["a", "b", "c"])
     Config(etcd="http://10.0.0.9:2379")
     Node(..., database="postgresql://app@db.internal/shop")"""
 
 
 class LockPlace:
-    """The place of one node's registers: what `Config` names, else a file of the user's if all members are on this machine.
+    """The backend of one node's registers: the one that `Config` names, or a per-user file on a single machine.
 
-    The check looks at this node's own address first. So a node that others could reach never takes locks in its file, also
-    while it is alone or cut off.
+    The check looks at this node's own address first. A node that other machines could reach therefore never takes locks
+    in its local file, even while it is alone or cut off.
     """
 
     def __init__(self, node: Host) -> None:
         self._node = node
         config = node.kernel.config
         named = f"voters {', '.join(sorted(config.voters))}" if config.voters else "an etcd" if config.etcd else None
-        self._id = named  # of the place: that of a file is known when it is open
+        self._id = named  # the backend's identity; a file's identity is known only once it is open
         self._etcd: EtcdRegisters | None = None
         self._etcd_id: str | None = None
         self._is_agreed = False
         self.default: Callable[[], Awaitable[tuple[Registers, str]]] | None = None
-        """Opens the registers if `Config` names no place, instead of the user's file; returns them and their identity."""
+        """If set, replaces the per-user file when `Config` names no backend. Returns the registers and their
+        identity."""
         if named is not None:
             node.ring.presence.put(META_KEY, named)
         self._voters = VoterNames(node)
@@ -62,22 +61,23 @@ class LockPlace:
             node.spawn(Voter(vote, config.voters, directory, self._ask_voter, self._voters.announce), VOTER)
 
     def check(self) -> None:
-        """Raise `ConfigError` unless all members take their locks in the same place."""
+        """Raise `ConfigError` unless all members use the same lock backend."""
         ring, me, config = self._node.ring, self._node.kernel.id, self._node.kernel.config
         if not ring.id:
             raise ConfigError(
-                f"node {me.name} is not in a ring, so it shares no locks: open Node('chat'), or await node.ring.join('chat')"
+                f"node {me.name} is not in a ring, so it cannot share locks: open Node('chat'),"
+                " or await node.ring.join('chat')"
             )
         for member in sorted(ring.members, key=lambda member: member.name != me.name):
             if not (config.voters or config.etcd or self.default or is_on_this_machine(member.node.host)):
                 raise ConfigError(
-                    f"without a Config for them, locks need all members on one machine, at 127.0.0.1, and {member.node} can be"
-                    f" reached from others{_MEND}"
+                    "without a lock backend, locks need all members on one machine, at 127.0.0.1, but"
+                    f" {member.node} can be reached from other machines{_REMEDY}"
                 )
             self._compare(member.name, member.meta)
 
     def describe(self) -> dict[str, str]:
-        """Return what is known so far of the identity of this place, by its keys in a member's metadata."""
+        """Return the known parts of this backend's identity, under their keys in a member's metadata."""
         return {key: value for key, value in ((META_KEY, self._id), (ETCD_KEY, self._etcd_id)) if value is not None}
 
     def _compare(self, name: str, theirs: Mapping[str, object]) -> None:
@@ -88,8 +88,8 @@ class LockPlace:
             )
         if self._etcd_id is not None and theirs.get(ETCD_KEY, self._etcd_id) != self._etcd_id:
             raise ConfigError(
-                f"{name} keeps its locks in a different etcd cluster than {self._node.kernel.config.etcd}: give all members"
-                f" the endpoints of the same one, or remove {name} from the ring if it has ended"
+                f"{name} keeps its locks in a different etcd cluster than {self._node.kernel.config.etcd}: give all"
+                f" members the endpoints of the same one, or remove {name} from the ring if it has stopped"
             )
 
     async def open(self) -> Registers:
@@ -105,16 +105,16 @@ class LockPlace:
         return registers
 
     async def open_file(self, folder: Path | None = None) -> tuple[Registers, str]:
-        """Open the file of registers in a folder, by default the user's; return it and its identity."""
+        """Open the register file in a folder (by default the user's). Return it and its identity."""
         threads = Threads(1, f"clusterkit/locks/{self._node.kernel.id.name}", idle=1.0)
         registers = await OneMachine.open(threads, folder)
         return registers, registers.id
 
     async def agree(self) -> None:
-        """Before the first lock, compare the open place with the other members' places. Raises `ConfigError` and `NoQuorum`.
+        """Before the first lock, check that all other members use this backend. Raises `ConfigError` and `NoQuorum`.
 
-        Gossip is too slow for two members that take their first locks at the same moment. Each knows its own place before
-        it asks the other, so at least one of them sees the difference.
+        Gossip is too slow for two members that take their first locks at the same moment. Each opens its own backend
+        before it asks the other, so at least one of them sees the difference.
         """
         if self._is_agreed:
             return
@@ -123,14 +123,14 @@ class LockPlace:
             self._etcd_id = await self._etcd.identify()
             ring.presence.put(ETCD_KEY, self._etcd_id)
         self.check()
-        if not self._node.kernel.config.voters:  # these are in a member's metadata before it joins
+        if not self._node.kernel.config.voters:  # the voters are in a member's metadata before it joins
             others = [node for node in ring.alive if node.name != me]
             for node, theirs in zip(others, await asyncio.gather(*map(self._place_of, others)), strict=True):
                 self._compare(node.name, theirs)
         self._is_agreed = True
 
     async def _place_of(self, node: NodeId) -> Mapping[str, object]:
-        with suppress(ClusterError):  # it has taken no lock yet, is silent, or is of an earlier release
+        with suppress(ClusterError):  # it has taken no lock yet, does not answer, or runs an earlier release
             theirs: Mapping[str, object] = await self._node.kernel.call(Address(node, SERVER), "place", (), {}, _ASK)
             return theirs
         return {}
@@ -138,19 +138,19 @@ class LockPlace:
     # -- voters
 
     async def _ask_voter(self, voter: str, handler: str, *arguments: Any) -> Any:
-        """Call the actor of a voter; raises as `VoterNames.find` does."""
+        """Call the actor of a voter. Raises the errors of `VoterNames.find`."""
         kernel, node = self._node.kernel, self._voters.find(voter)
         return await kernel.call(Address(node, VOTER), handler, arguments, {}, kernel.config.call_timeout)
 
     async def _vote(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> Vote:
         return Vote(*answer_of(await self._ask_voter(voter, "vote", kind, key, ballot, *seen)))
 
-    async def _keys(self, voter: str, prefix: str, most: int) -> list[str]:
-        found: list[str] = await self._ask_voter(voter, "keys", prefix, most)
+    async def _keys(self, voter: str, prefix: str, limit: int) -> list[str]:
+        found: list[str] = await self._ask_voter(voter, "keys", prefix, limit)
         return found
 
     async def admit(self, voter: str) -> bool:
-        """Let a voter in that has lost its file; return False if it votes already."""
+        """Admit a voter that has lost its file. Return False if it is already voting."""
         config = self._node.kernel.config
         if voter not in config.voters:
             raise ConfigError(f"{voter} is not a voter; Config.voters has {', '.join(config.voters) or 'none'}")
@@ -169,11 +169,7 @@ def _open_etcd(config: Config) -> "EtcdRegisters":
 
 @lru_cache(1_024)
 def is_on_this_machine(host: str) -> bool:
-    """Return whether an address can only be of this machine.
-
-    >>> [is_on_this_machine(host) for host in ("127.0.0.1", "::1", "localhost", "10.0.0.2", "web-1")]
-    [True, True, True, False, False]
-    """
+    """Return whether an address can only refer to this machine."""
     try:
         return ip_address(host).is_loopback
     except ValueError:

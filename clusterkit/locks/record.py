@@ -1,15 +1,15 @@
-"""What the register of a lock has: a list of those who hold it and those who wait, in the order in which they came.
+"""The content of a lock's register: the requests that hold the lock or wait for it, in order of arrival.
 
 Rules:
 
-- The first ``size`` entries hold the lock. So whoever removes an entry hands the lock over, without another step.
-- An entry's token is above the version of the register that it was added to. Versions only grow, so each holder has a higher
-  token than all before it.
+- The first ``size`` entries hold the lock. Removing an entry therefore hands the lock over, with no further step.
+- An entry's token is higher than the version of the register that it was added to. Versions only grow, so each holder
+  has a higher token than all earlier holders.
 - Importing a backup may add an ``offset`` to the tokens. It only grows, and a record that has one is never removed.
-- Only its own session removes an entry, unless that session has ended.
+- An entry is removed only by its own session, unless that session has ended.
 
-Format 1 is the msgpack of ``[1, size, entries, done]``. Format 2 appends the offset. It is written only for a record that has
-one, so earlier releases, which would issue tokens that are too low, refuse only those locks.
+Format 1 is ``[1, size, entries, done]`` in msgpack. Format 2 appends the offset, and is written only for a record that
+has one. Earlier releases, which would issue tokens that are too low, therefore refuse only those locks.
 """
 
 from collections.abc import Collection
@@ -19,17 +19,17 @@ from typing import Any, NamedTuple, Self
 
 import msgpack
 
-from clusterkit.errors import ConfigError, LockTimeout, StateError
+from clusterkit.errors import ConfigError, LockQueueFull, StateError
 
-MOST_ENTRIES = 1_000
-"""The maximum number of those who hold a lock and wait for it."""
+MAX_ENTRIES = 1_000
+"""The maximum number of requests that hold one lock or wait for it."""
 _FORMAT = 2
 
 
 class LockRequest(NamedTuple):
-    """One who holds a lock or waits for it: the ``number``-th request of a session.
+    """A request that holds a lock or waits for it: the ``number``-th request of a session.
 
-    ``since`` is Unix time in seconds, for people: when it began to wait, or to hold the lock.
+    ``since`` is for display. It is the Unix time at which the request began to wait, or to hold the lock.
     """
 
     token: int
@@ -54,7 +54,7 @@ def node_of(session: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class LockRecord:
-    """The state of one lock. ``done`` is Unix time in seconds: when the job of this name was done.
+    """The state of one lock. ``done`` is the Unix time at which the job with this name was completed.
 
     >>> record = LockRecord().join(LockRequest(1, "a/5f", 1, 0.0), 1).join(LockRequest(2, "b/07", 1, 0.0), 1)
     >>> [entry.node for entry in record.holders], [entry.node for entry in record.queue]
@@ -71,7 +71,7 @@ class LockRecord:
     @classmethod
     @lru_cache(maxsize=8)  # each step of a hand-over looks at the same value
     def unpack(cls, value: bytes | None) -> Self:
-        """Read the value of a register. Raises `StateError` for one of a later release, or damage."""
+        """Parse the value of a register. Raises `StateError` if it is damaged or from a later release."""
         if value is None:
             return cls()
         try:
@@ -80,7 +80,7 @@ class LockRecord:
                 return cls(size, tuple(map(LockRequest._make, entries)), done, *offset)
         except (ValueError, TypeError, msgpack.UnpackException):
             kind = "unknown"
-        raise StateError(f"a lock has format {kind}, and this clusterkit reads format {_FORMAT}: upgrade clusterkit")
+        raise StateError(f"a lock has format {kind}, but this clusterkit reads format {_FORMAT}: upgrade clusterkit")
 
     def pack(self) -> bytes | None:
         """Return the value of the register; None if there is nothing to remember."""
@@ -100,45 +100,45 @@ class LockRecord:
 
     @property
     def holders(self) -> tuple[LockRequest, ...]:
-        """Those who hold the lock."""
+        """The requests that hold the lock."""
         return self.entries[: self.size]
 
     @property
     def queue(self) -> tuple[LockRequest, ...]:
-        """Those who wait, in order."""
+        """The requests that are waiting, in order."""
         return self.entries[self.size :]
 
     def place(self, session: str, number: int) -> int | None:
-        """Return how many came before a request; None if it is not there."""
+        """Return the position of a request, or None if it is not in the record."""
         for place, entry in enumerate(self.entries):
             if entry.number == number and entry.session == session:
                 return place
         return None
 
     def join(self, entry: LockRequest, size: int) -> Self:
-        """Add a request at the end. A lock that nobody uses takes the ``size`` of the first.
+        """Append a request. An unused lock takes the ``size`` of its first request.
 
-        Raises `ConfigError` if it is in use with another size, and `LockTimeout` if too many wait.
+        Raises `ConfigError` if the lock is in use with another size, and `LockQueueFull` if too many are waiting.
         """
         if self.entries and size != self.size:
             raise ConfigError(
-                f"it is in use with {self.size} holders at once, not {size}: give the same number everywhere; it can change"
-                " when nobody holds it or waits for it"
+                f"it is in use with {self.size} holders at a time, not {size}: use the same size everywhere. The size"
+                " can change when no request holds the lock or waits for it"
             )
-        if len(self.entries) >= MOST_ENTRIES:
-            raise LockTimeout(f"{MOST_ENTRIES:,} requests hold it or wait for it already, which is the maximum")
+        if len(self.entries) >= MAX_ENTRIES:
+            raise LockQueueFull(f"{MAX_ENTRIES:,} requests already hold it or wait for it, which is the maximum")
         return type(self)(size, (*self.entries, entry), self.done, self.offset)
 
     def leave(self, session: str, number: int, now: float) -> Self:
-        """Remove a request. ``now`` is Unix time, for those who hold the lock from now on."""
+        """Remove a request. ``now`` is the Unix time from which any new holders hold the lock."""
         return self._keep([entry for entry in self.entries if (entry.session, entry.number) != (session, number)], now)
 
     def drop(self, sessions: Collection[str], now: float) -> Self:
-        """Remove all requests of some sessions, which have ended."""
+        """Remove all requests of these sessions, which have ended."""
         return self._keep([entry for entry in self.entries if entry.session not in sessions], now)
 
     def finish(self, now: float) -> Self:
-        """Remember that the job of this name was done. Whoever waits asks again."""
+        """Record that the job with this name is done. The waiting requests are dropped, and their nodes check again."""
         return replace(self, entries=(), done=now)
 
     def _keep(self, kept: list[LockRequest], now: float) -> Self:
@@ -147,6 +147,6 @@ class LockRecord:
         return type(self)(self.size, (*holders, *kept[self.size :]), self.done, self.offset)
 
     def describe(self) -> dict[str, Any]:
-        """Return the state as plain data, for people."""
-        rows = [{"node": each.node, "since": each.since, "token": each.token} for each in self.entries]
+        """Return the state as plain data, for display."""
+        rows = [{"node": entry.node, "since": entry.since, "token": entry.token} for entry in self.entries]
         return {"size": self.size, "holders": rows[: self.size], "queue": rows[self.size :], "done": self.done}

@@ -1,13 +1,13 @@
-"""The place where the truth about locks is kept: registers that can be read, and changed if nobody else has changed them.
+"""The interface of a lock backend: registers that support read and compare-and-set.
 
-All rules of locks are above this interface, so they are the same wherever the registers are.
+All locking rules are built on this interface, so they are the same for every backend.
 """
 
 from typing import NamedTuple, Protocol
 
 
 class Versioned(NamedTuple):
-    """What a register has: a value, or None if it is free. Each change gives it a higher version, for ever."""
+    """The state of a register. ``value`` is None if it is free. Every change gives it a higher version."""
 
     version: int
     value: bytes | None
@@ -16,31 +16,31 @@ class Versioned(NamedTuple):
 class Registers(Protocol):
     """Registers by key. Any method may raise a `ClusterError`, an `OSError` or a `TimeoutError`.
 
-    A change whose call failed, or was cancelled, may have been made, or may still be made later.
+    A change whose call failed or was cancelled may have been applied, or may still be applied later.
     """
 
     async def read(self, key: str) -> Versioned:
-        """Return what a register has, with every change that has returned."""
+        """Return the state of a register, including every change that has returned."""
 
     async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:
         """Replace the value if the version is still the one that was ``seen``.
 
-        Return whether it was replaced, and what the register has now. False can mean that it was replaced, and perhaps
-        changed again: look at the value. A change that is not ``durable`` may be undone by a power failure, if that ends all
-        nodes. Its version is not used again even then.
+        Return whether it was replaced, and the current state. After False it may still have been replaced, and perhaps
+        changed again, so check the value. A change that is not ``durable`` may be undone by a power failure that stops
+        all nodes. Even then, its version is never reused.
         """
 
-    async def keys(self, prefix: str, most: int) -> list[str]:
-        """List the registers that have a value, by key, up to ``most``."""
+    async def keys(self, prefix: str, limit: int) -> list[str]:
+        """List the keys of the registers that have a value, in order, up to ``limit``."""
 
     def has_ended(self, session: str) -> bool:
-        """Return True if it is certain that the process of a session has ended, False if that is unknown."""
+        """Return True if the process of a session has certainly exited, and False if that is unknown."""
 
     async def begin(self, session: str) -> None:
         """Prepare for a session of this process, so that `has_ended` can be answered for it."""
 
     async def end(self, session: str) -> None:
-        """Forget a session of this process: it holds no locks any more, and nobody uses one."""
+        """Forget a session of this process that no longer holds or uses any locks."""
 
     async def aclose(self) -> None:
-        """Release what is open."""
+        """Release all resources."""

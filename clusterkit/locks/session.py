@@ -1,30 +1,50 @@
-"""`LockSession`: how a node proves that it is alive. All its locks are held, and all its requests wait, through one session.
+"""`LockSession`: how a node proves that it is alive. All of a node's lock requests belong to one session.
 
-A session is a register that its node changes every `RENEW` of the lease. Whoever finds it free knows that the session has
-ended. Only one that nobody used begins again, so a node that takes a lock now and then needs one register. The times are
-explained in `clusterkit.locks.lease`.
+A session is a register that its node rewrites after every `RENEW` of the lease. A node that finds the register free
+knows that the session has ended. A session that ended while it was unused is reused, so a node that takes a lock now
+and then needs only one register. `clusterkit.locks.lease` explains the timing.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from math import inf
+from typing import TypeVar
 
 import msgpack
 
-from clusterkit.errors import ClusterError
+from clusterkit.errors import ClusterError, NoQuorum
 from clusterkit.forks import give_up_in_children
 from clusterkit.locks.lease import HOLD, RENEW
 from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.runtime import Tasks, entropy, is_simulated, now, until, waking_time
 
+T = TypeVar("T")
 logger = logging.getLogger("clusterkit.locks")
 
 FAILURES = (ClusterError, OSError, TimeoutError)
-"""What the methods of `Registers` raise: the change may have been made."""
+"""The errors that the methods of `Registers` raise. After any of them, the change may have been applied."""
 _IDLE = 2.0  # leases without any lock after which a session ends
-_ATTEMPT = 0.25  # of a lease, for one renewal: an answer may be lost
-_RETRY = 0.02  # of a lease, after a failure
+_ATTEMPT = 0.25  # the fraction of a lease for one renewal attempt, because an answer may be lost
+_RETRY = 0.02  # the fraction of a lease to wait after a failure
+
+
+@contextmanager
+def timeout_as_no_quorum(timeout: float) -> Iterator[None]:
+    """Raise `NoQuorum` instead of a `TimeoutError` from a block that waited ``timeout`` seconds for the backend."""
+    try:
+        yield
+    except NoQuorum:
+        raise
+    except TimeoutError:
+        raise NoQuorum(f"the lock backend did not respond within {timeout:g} s") from None
+
+
+async def within(timeout: float, operation: Awaitable[T]) -> T:
+    """Await an operation of the backend. Raises `NoQuorum` after ``timeout`` seconds."""
+    with timeout_as_no_quorum(timeout):
+        return await until(now() + timeout, operation)
 
 
 def register_of(session: str) -> str:
@@ -39,7 +59,7 @@ def lease_of(value: bytes) -> float:
 
 
 class LockSession:
-    """A session of this node. ``on_end`` is called, once, when it can hold no locks any more."""
+    """A session of this node. ``on_end`` is called once, when the session can no longer hold locks."""
 
     def __init__(
         self,
@@ -51,9 +71,9 @@ class LockSession:
     ) -> None:
         self.id = former or f"{node}/{entropy(8).hex()}"
         self.is_reusable = False
-        """Whether it ended unused: no record has a request of it, and no change of its register is on its way."""
+        """Whether it ended unused: no record has any of its requests, and no change to its register is in flight."""
         self.lost = ""
-        """Why it has ended; empty while it has not."""
+        """Why the session has ended; empty until then."""
         self.uses = 0
         """How many requests hold a lock or wait for one through it."""
         self.unused = asyncio.Event()
@@ -67,19 +87,19 @@ class LockSession:
         self._seen = Versioned(0, None)
         self._sent = 0.0  # when the last confirmed renewal was sent
         self._used = 0.0  # when it was last known to be in use
-        # The clock of a loop may stand still while the machine is suspended: the locks go to others in that time.
+        # A loop's clock may stop while the machine is suspended, but other nodes take the locks over in that time.
         self._clock = asyncio.get_running_loop().time if is_simulated() else waking_time
         self._deadline = -inf  # on that clock
         self._timer: asyncio.TimerHandle | None = None
         give_up_in_children(self)
 
     def give_up(self) -> None:
-        """Count as lost in a forked child."""
+        """Mark the session as lost in a forked child."""
         self.lost = "it belongs to the process that forked this one"
 
     @property
     def is_valid(self) -> bool:
-        """Whether no other node can have ended it yet. Can be asked in any thread."""
+        """Whether no other node can have ended the session yet. Any thread may read this."""
         return not self.lost and self._clock() < self._deadline
 
     def use(self) -> None:
@@ -94,7 +114,7 @@ class LockSession:
             self.unused.set()
 
     async def begin(self, tasks: Tasks) -> None:
-        """Begin, and renew it from then on."""
+        """Start the session, and keep renewing it."""
         try:
             await self._enter()
         except BaseException:
@@ -119,7 +139,7 @@ class LockSession:
     async def _renew(self) -> None:
         while not self.lost:
             await asyncio.sleep(self._sent + self._lease * RENEW - now())
-            if not self.is_valid:  # the machine was suspended, and the timer does not know it
+            if not self.is_valid:  # the machine was suspended, which the timer has not noticed
                 self._check()
                 return
             if self.uses:
@@ -136,12 +156,12 @@ class LockSession:
                 await asyncio.sleep(self._lease * _RETRY)
                 continue
             if self._seen.value is None:
-                self.end("another node took its locks over, because it was silent for too long")
-            elif changed and self.is_valid:  # else a renewal that seemed to fail was made late: the next one counts
+                self.end("another node took over its locks, because this node did not renew its lease in time")
+            elif changed and self.is_valid:  # otherwise an earlier renewal was applied late; the next one counts
                 self._sent, self._deadline = sent, began + self._lease * HOLD
 
     def _check(self) -> None:
-        """Give up at the deadline, unless it has moved."""
+        """End the session at its deadline, unless a renewal has moved the deadline."""
         if self.is_valid:
             self._timer = asyncio.get_running_loop().call_later(self._deadline - self._clock(), self._check)
         elif not self.lost:
@@ -150,7 +170,7 @@ class LockSession:
             self.end(f"it could not renew its lease of {self._lease:g} s in time{stopped}")
 
     def end(self, reason: str) -> None:
-        """Hold no locks any more."""
+        """End the session, which loses all its locks."""
         if not self.lost:
             self.lost = reason
             if self._timer is not None:
@@ -158,7 +178,7 @@ class LockSession:
             self._on_end(self)
 
     async def release(self) -> bool:
-        """Let others see at once that the session has ended. If that fails, return False: they see it after its lease."""
+        """Announce that the session has ended. Return False if that fails; other nodes then wait for its lease."""
         try:
             while self._seen.value is not None:
                 _, self._seen = await until(now() + self._lease, self._change(None))

@@ -1,7 +1,8 @@
-"""How the processes of one machine know immediately that a holder of locks has ended.
+"""Lets the processes of one machine notice immediately that a lock holder has exited.
 
-Each session has a file that its process keeps locked. The system releases the lock of a process that ends, so its locks
-are free immediately. A stopped process keeps it: there the lease counts. The methods block, and raise `OSError`.
+Each session has a file that its process keeps locked. The operating system releases that file lock when the process
+exits, so the session's locks can be taken over immediately. A suspended process keeps the file lock, and loses its
+locks only when its lease expires. The methods block, and raise `OSError`.
 """
 
 from pathlib import Path
@@ -13,7 +14,7 @@ _NEW = ".new"
 
 
 class SessionFiles:
-    """The files of all sessions, in a folder that exists."""
+    """The files of all sessions, in an existing folder."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -23,12 +24,12 @@ class SessionFiles:
         return self.folder / session.replace("/", "@")
 
     def begin(self, session: str) -> None:
-        """Lock a file for a session, until it or this process ends."""
+        """Lock a file for a session, until the session ends or this process exits."""
         path = self._path(session)
         new = path.with_name(f"{path.name}{_NEW}")
         file = LockedFile(new)
         keep_from_children(file)
-        new.rename(path)  # so that others only see it locked
+        new.rename(path)  # so that other processes never see it unlocked
         self._own[session] = file
 
     def end(self, session: str) -> None:
@@ -38,7 +39,7 @@ class SessionFiles:
             file.close()
 
     def has_ended(self, session: str) -> bool:
-        """Return whether the process of a session has ended: nobody locks its file."""
+        """Return whether the process of a session has exited, which is the case if its file is not locked."""
         path = self._path(session)
         if not path.exists():
             return False
@@ -49,7 +50,7 @@ class SessionFiles:
         return True
 
     def ended(self) -> list[str]:
-        """List the sessions whose process has ended."""
+        """List the sessions whose process has exited."""
         sessions = (path.name.replace("@", "/") for path in self.folder.iterdir() if path.suffix != _NEW)
         return [session for session in sessions if self.has_ended(session)]
 

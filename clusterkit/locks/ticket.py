@@ -1,4 +1,4 @@
-"""`Ticket`: what a node knows of one of its own requests for a lock."""
+"""`Ticket`: a node's local state for one of its own lock requests."""
 
 import asyncio
 from collections.abc import Callable
@@ -8,7 +8,7 @@ from clusterkit.locks.session import LockSession
 
 
 class Ticket:
-    """One request for a lock, which holds it from when `LockClient.enter` returns it.
+    """One request for a lock. It holds the lock from the moment `LockClient.enter` returns it.
 
     ``earlier`` is another request of this node for the same lock.
     """
@@ -18,7 +18,7 @@ class Ticket:
         self.number = number
         self.session = session
         self.token = 0
-        """Higher than the token of each earlier holder."""
+        """Higher than the token of every earlier holder."""
         self.lost = ""
         """Why the lock was lost; empty while it is held."""
         self.on_loss: Callable[[], object] | None = None
@@ -30,7 +30,7 @@ class Ticket:
         self.news = asyncio.Event()
         self.is_recorded = False  # it may be in the record
         self.is_waiting = True
-        self.is_leaving = False  # its block has ended
+        self.is_leaving = False  # its block has finished
 
     @property
     def is_held(self) -> bool:
@@ -38,7 +38,7 @@ class Ticket:
         return not self.lost and self.session.is_valid
 
     def look(self, seen: Versioned, *, is_queued: bool = False) -> None:
-        """Take in what the register had at some time. Wake the request, unless it is still in the queue."""
+        """Update the known state of the register. Wake the request, unless it is still in the queue."""
         if seen.version > self.seen.version:
             self.seen = seen
             if not is_queued:

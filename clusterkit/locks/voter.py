@@ -1,14 +1,16 @@
-"""`Voter`: a member that `Config.voters` names. It keeps its promises on disk, and answers the others.
+"""`Voter`: a member that `Config.voters` names. It keeps its promises on disk and answers the proposers.
 
-A voter that has lost its file must not vote: it would accept what it had promised to refuse. So each file has an id. When all
-voters meet for the first time, each writes down the ids of all files. Whenever a voter starts, it asks the others, and votes only
-when a majority, with itself, knows its file. A new file is out, until `Voter.admit` lets it in:
+A voter that has lost its file must not vote, because it would accept proposals that it had promised to refuse. Each
+file therefore has an id. When all voters meet for the first time, each records the ids of all files. Whenever a voter
+starts, it asks the others, and votes only if a majority (counting itself) knows its file. A new file is excluded until
+`Voter.admit` admits it:
 
-1. A majority of the others begins a new epoch, in which they refuse all that was proposed before, and know the new file.
-2. They hand over what they have accepted; the new file takes the newest of each register.
+1. A majority of the other voters enter a new epoch, in which they know the new file and refuse all earlier proposals.
+2. They send the states that they have accepted, and the new file takes the newest state of each register.
 3. The new file votes.
 
-What the lost file had promised was proposed in an earlier epoch. What it had accepted was chosen only if another voter has it.
+This is safe because every promise of the lost file belongs to an earlier epoch, and a state that it had accepted was
+chosen only if another voter has it too.
 """
 
 import asyncio
@@ -32,16 +34,16 @@ SERVER = "clusterkit.voter"
 _AGAIN = 0.2  # seconds until the other voters are asked again
 logger = logging.getLogger("clusterkit.locks")
 
-Introduction = tuple[str, int, Mapping[str, str]]  # the id of a file, its epoch, and the ids of all that vote in it
+Introduction = tuple[str, int, Mapping[str, str]]  # a file's id, its epoch, and the ids of all files in that epoch
 AskVoter = Callable[..., Awaitable[Any]]
 """``ask(voter, handler, *arguments)`` calls the actor of another voter."""
 
 
 class Voter(GenServer):
-    """Answers as a voter. It stops after the actors of the program.
+    """The actor that votes. It stops after the program's actors.
 
-    The vote belongs to the state directory. Each worker that shares one runs this actor, and only the holder's has the file
-    open. ``announce`` is called with whether it has.
+    The vote belongs to the state directory. Each worker that shares a directory runs this actor, but only the holder
+    has the file open. ``announce`` is called with whether this worker has it open.
     """
 
     def __init__(
@@ -61,7 +63,7 @@ class Voter(GenServer):
         self._admitting = asyncio.Lock()
         self._announce = announce
         self._votes = self._has_ended = False
-        self._why = f"voter {name} has not met the others yet"  # it does not vote
+        self._why = f"voter {name} has not met the others yet"  # why it does not vote
         self._is_elsewhere = False  # whether another worker holds the directory
         self._is_opened = asyncio.Event()
 
@@ -86,7 +88,7 @@ class Voter(GenServer):
             raise StateError(self._why)
 
     async def take_over(self) -> None:
-        """Cast the vote of the directory, which another worker has held until now."""
+        """Take over the directory's vote from the worker that held it until now."""
         if self._has_ended:
             return
         try:
@@ -122,8 +124,9 @@ class Voter(GenServer):
         if not await self._directory.is_latest(f"{FILE} {file.id}", file.opened):
             await self._run(file.close)
             raise StateError(
-                f"{file.path} is an older copy of the file that this voter used last: it lacks promises on which others"
-                f" rely. Move it away, start the node, and let it in again: clusterkit locks --admit {self._name}"
+                f"{file.path} is an older copy of the file that this voter last used, so it lacks promises that other"
+                " voters rely on. Move it away, start the node, and admit it again:"
+                f" clusterkit locks --admit {self._name}"
             )
         return file
 
@@ -133,7 +136,7 @@ class Voter(GenServer):
     # -- meeting the others
 
     async def meet(self) -> None:
-        """Find out whether this file votes."""
+        """Find out whether this file may vote."""
         while not (self._votes or self._is_elsewhere):
             answers = {voter: found for voter in self._others if (found := await self._introduction_of(voter))}
             if (files := self._decide(answers)) is not None:
@@ -149,36 +152,36 @@ class Voter(GenServer):
                 missing = ", ".join(voter for voter in self._others if voter not in answers)
                 has_voted = any((self._file.epoch, *(epoch for _, epoch, _ in answers.values())))
                 if answers and not has_voted:
-                    self._why = f"the voters start for the first time: waiting for {missing}"
+                    self._why = f"the voters are starting for the first time: waiting for {missing}"
                 else:
                     self._why = f"voter {self._name} has not met the others yet: waiting for {missing}"
                 await asyncio.sleep(_AGAIN)
 
     def _find_obstacle(self, files: Mapping[str, str]) -> str:
-        """Return why this voter must not vote among these files; empty if it may."""
+        """Return why this voter must not vote among these files, or "" if it may."""
         if len(files) > len(self._others) + 1:
             return (
-                f"the voters were {', '.join(sorted(files))}, and a majority of fewer could miss what they agreed on:"
-                " name as many in Config(voters=...) again"
+                f"the voters were {', '.join(sorted(files))}, and a majority of fewer voters could miss what they agreed"
+                " on: list the same number of voters in Config(voters=...) again"
             )
         if files.get(self._name) != self._file.id:
-            return f"voter {self._name} has lost its file, or is new: clusterkit locks --admit {self._name}"
+            return f"voter {self._name} has lost its file, or is new: run `clusterkit locks --admit {self._name}`"
         return ""
 
     def _decide(self, answers: Mapping[str, Introduction]) -> tuple[int, Mapping[str, str]] | None:
-        """Return the epoch, and the ids of the files that vote in it; None if too few have answered."""
+        """Return the epoch and the ids of the files that vote in it, or None if too few voters have answered."""
         has_all = len(answers) == len(self._others)
         known = [(epoch, files) for _, epoch, files in answers.values() if epoch]
-        epoch, files = max([*known, (self._file.epoch, self._file.files)], key=lambda each: each[0])
-        if not epoch:  # nobody has voted yet
+        epoch, files = max([*known, (self._file.epoch, self._file.files)], key=lambda pair: pair[0])
+        if not epoch:  # no voter has voted yet
             ids = {voter: answer[0] for voter, answer in answers.items()}
             return (1, {**ids, self._name: self._file.id}) if has_all else None
         if not has_all and len(known) + 1 < self._majority:
             return None
         if not self._file.epoch:  # it has never voted
-            if epoch > 1 or any(each.get(self._name) != self._file.id for _, each in known):
-                return epoch, {}  # `admit` has not ended, or another file voted before
-            if not has_all:  # the one that is missing may know another file
+            if epoch > 1 or any(ids_known.get(self._name) != self._file.id for _, ids_known in known):
+                return epoch, {}  # `admit` has not finished, or another file voted before
+            if not has_all:  # the missing voter may know another file
                 return None
         return epoch, files
 
@@ -199,7 +202,7 @@ class Voter(GenServer):
 
     @call(concurrent=True)
     async def vote(self, kind: str, key: str, ballot: list[Any], version: int, value: bytes | None) -> list[Any]:
-        """Answer a question of `VoterRegisters`."""
+        """Answer a request from `VoterRegisters`."""
         if not self._votes:
             raise StateError(self._why)
         agrees, slot = await self._run(
@@ -208,26 +211,29 @@ class Voter(GenServer):
         return [agrees, *slot]
 
     @call(concurrent=True)
-    async def keys(self, prefix: str, most: int) -> list[str]:
+    async def keys(self, prefix: str, limit: int) -> list[str]:
         """List registers that have a value."""
         self._check_file()
-        return await self._run(partial(self._file.keys, prefix, most))
+        return await self._run(partial(self._file.keys, prefix, limit))
 
     # -- a new file
 
     @call(timeout=60.0, concurrent=True)
     async def admit(self) -> bool:
-        """Let this voter's new file vote; return False if it does already. Raises `NoQuorum` without a majority of others."""
+        """Admit this voter's new file. Return False if it already votes.
+
+        Raises `NoQuorum` unless enough other voters answer to form a majority.
+        """
         async with self._admitting:
             if self._votes:
                 return False
             self._check_file()
             answers = [found for voter in self._others if (found := await self._introduction_of(voter))]
-            if len(answers) < self._majority:  # an epoch that has begun would be missed
-                raise NoQuorum(f"{len(answers)} other voters answer, and {self._majority} are needed: try again")
+            if len(answers) < self._majority:  # otherwise a newer epoch could be missed
+                raise NoQuorum(f"{len(answers)} other voters answered, but {self._majority} are needed: try again")
             _, last, known = max(answers, key=lambda answer: answer[1])
             if not last:
-                raise NoQuorum(f"no other voter votes, so {self._name} cannot be let in: start all of them")
+                raise NoQuorum(f"no other voter is voting, so {self._name} cannot be admitted: start all of them")
             kept = {voter: known[voter] for voter in self._others if voter in known}  # a replaced voter misses changes
             epoch, files = max(last, self._file.epoch) + 1, {**kept, self._name: self._file.id}
             rows: list[Row] = []
@@ -237,11 +243,9 @@ class Voter(GenServer):
                     rows += await self._fetch(voter, epoch, files)
                     handed += 1
                 except FAILURES as error:
-                    logger.warning("voter %s hands nothing over to %s: %s", voter, self._name, error)
+                    logger.warning("voter %s did not send its state to %s: %s", voter, self._name, error)
             if handed < self._majority:
-                raise NoQuorum(
-                    f"{handed} voters have handed over what they have, and {self._majority} are needed: try again"
-                )
+                raise NoQuorum(f"{handed} voters have sent their state, but {self._majority} are needed: try again")
             await self._run(partial(self._file.enter, epoch, files, rows))
             self._votes = not self._is_elsewhere
             return True
@@ -254,16 +258,16 @@ class Voter(GenServer):
 
     @call(concurrent=True)
     async def hand_over(self, epoch: int, files: dict[str, str], after: str) -> list[Any]:
-        """Begin an epoch, and return the next slots."""
+        """Enter an epoch, and return the next page of slots."""
         if not self._votes:
-            raise StateError(f"voter {self._name} does not vote itself")
+            raise StateError(f"voter {self._name} is not voting itself")
         if epoch > self._file.epoch:
             await self._run(partial(self._file.enter, epoch, files))
-        if epoch != self._file.epoch or files != self._file.files:  # each epoch lets one file in
-            raise ClusterError(f"voter {self._name} is in epoch {self._file.epoch} already: try again")
+        if epoch != self._file.epoch or files != self._file.files:  # each epoch admits one file
+            raise ClusterError(f"voter {self._name} is already in epoch {self._file.epoch}: try again")
         return await self._run(partial(self._file.rows, after))
 
-    async def terminate(self, reason: object) -> None:  # noqa: ARG002 - one end is as the other
+    async def terminate(self, reason: object) -> None:  # noqa: ARG002 - the reason makes no difference
         """Close the file."""
         self._has_ended = True
         await self.let_go()
@@ -271,6 +275,6 @@ class Voter(GenServer):
 
 
 def answer_of(packed: Sequence[Any]) -> tuple[bool, Slot]:
-    """Read what `Voter.vote` returned."""
+    """Parse the result of `Voter.vote`."""
     agrees, promised, accepted, seen = packed
     return agrees, Slot(Ballot(*promised), Ballot(*accepted), Versioned(*seen))

@@ -1,72 +1,67 @@
-"""`VoterFile`: what one voter has promised and accepted, in ``locks-voter.sqlite`` in its state directory.
+"""`VoterFile`: what one voter has promised and accepted, kept in ``locks-voter.sqlite`` in its state directory.
 
 Rules:
 
-- All is on disk before a method returns.
-- The file has an id, and knows the ids of all voters' files. So a voter whose file was lost is known to the others as another one:
-  see `clusterkit.locks.voter`.
+- Every change is on disk before its method returns.
+- The file has an id, and records the ids of all voters' files. The others therefore recognise a voter that has lost its
+  file; see `clusterkit.locks.voter`.
 
 All functions block. Any thread may call them, one at a time.
 """
 
 import json
-import sqlite3
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
 
-from clusterkit.disk.sqlite import never_close, transaction
+from clusterkit.disk.sqlite import FileKind, SqliteFile, transaction
 from clusterkit.errors import StateError
-from clusterkit.forks import give_up_in_children
-from clusterkit.locks.files import SharedFileKind, explained, open_file
 from clusterkit.locks.registers import Versioned
 from clusterkit.locks.voting import Ballot, Slot, accept, promise
 
 FILE = "locks-voter.sqlite"
-KIND = SharedFileKind(
-    "a voter",
-    0x636B766F,  # "ckvo"
-    1,
-    "CREATE TABLE slot (key TEXT PRIMARY KEY, promised TEXT NOT NULL, accepted TEXT NOT NULL, version INTEGER NOT NULL,"
-    " value BLOB) WITHOUT ROWID;"
+KIND = FileKind(
+    name="the file of a voter",
+    application=0x636B766F,  # "ckvo"
+    format=1,
+    schema="CREATE TABLE slot (key TEXT PRIMARY KEY, promised TEXT NOT NULL, accepted TEXT NOT NULL,"
+    " version INTEGER NOT NULL, value BLOB) WITHOUT ROWID;"
     "CREATE TABLE voter (id TEXT NOT NULL, opened INTEGER NOT NULL, epoch INTEGER NOT NULL, files TEXT NOT NULL);",
 )
 _FIRST = "INSERT INTO voter VALUES (?, 0, 0, '{}')"
-_PAGE = 256 << 10  # bytes of values, about
+_PAGE = 256 << 10  # approximate bytes in a page of `rows`
 Row = tuple[str, str, str, int, bytes | None]
 
 
 class VoterFile:
     """The open file of one voter. Create it with `open`."""
 
-    def __init__(self, path: Path, db: sqlite3.Connection) -> None:
-        self.path = path
-        self._db = db
-        self.closed = False
+    def __init__(self, file: SqliteFile) -> None:
+        self.path = file.path
+        self._file = file
+        self._db = db = file.db
         self.id: str
         self.opened: int
-        """How often the file was opened."""
+        """How many times the file has been opened."""
         self.epoch: int
-        """What was proposed in an earlier one is refused."""
+        """Proposals from an earlier epoch are refused."""
         self.files: Mapping[str, str]
-        """The ids of the files of all voters, by name; empty until all have met."""
+        """The ids of all voters' files, by voter name. Empty until all voters have met."""
         self.id, self.opened, self.epoch, files = db.execute("SELECT id, opened, epoch, files FROM voter").fetchone()
         self.files = json.loads(files)
-        give_up_in_children(self)
 
     @classmethod
     def open(cls, folder: Path, new_id: str) -> Self:
         """Open the file of a state directory, or create it. Raises `StateError`."""
         path = folder / FILE
-        with explained(path):
-            db = open_file(path, replace(KIND, first=(_FIRST, (new_id,))))
-            db.execute("UPDATE voter SET opened = opened + 1")
-            return cls(path, db)
+        with KIND.explained(path):
+            file = SqliteFile.open_shared(path, KIND, (_FIRST, (new_id,)))
+            file.db.execute("UPDATE voter SET opened = opened + 1")
+            return cls(file)
 
     def answer(self, kind: str, key: str, ballot: Ballot, seen: Versioned) -> tuple[bool, Slot]:
-        """Peek at a register, promise a ballot or accept a state; return whether it agrees, and what it has."""
-        with explained(self.path):
+        """Peek at a register, promise a ballot or accept a state. Return whether the voter agrees, and its slot."""
+        with KIND.explained(self.path):
             self._check()
             if kind == "peek":
                 return True, self._load(key)
@@ -83,23 +78,24 @@ class VoterFile:
         slot = slot_of(row) if row else Slot()
         return slot._replace(promised=max(slot.promised, Ballot(self.epoch)))
 
-    def keys(self, prefix: str, most: int) -> list[str]:
+    def keys(self, prefix: str, limit: int) -> list[str]:
         """List the registers that have a value."""
-        question = "SELECT key FROM slot WHERE key >= ? AND key < ? AND value IS NOT NULL ORDER BY key LIMIT ?"
-        with explained(self.path):
+        query = "SELECT key FROM slot WHERE key >= ? AND key < ? AND value IS NOT NULL ORDER BY key LIMIT ?"
+        with KIND.explained(self.path):
             self._check()
-            return [key for (key,) in self._db.execute(question, (prefix, f"{prefix}\U0010ffff", most))]
+            return [key for (key,) in self._db.execute(query, (prefix, f"{prefix}\U0010ffff", limit))]
 
     # -- voters
 
     def enter(self, epoch: int, files: Mapping[str, str], rows: Iterable[Row] = ()) -> None:
-        """Vote among these files from now on, and refuse earlier epochs; take in the slots of other voters.
+        """Enter an epoch in which these files vote, refuse earlier epochs, and merge in the slots of other voters.
 
-        Do nothing in this epoch or a later one: another voter may have been let in at the same time.
+        Does nothing if the file is already in this epoch or a later one, because another voter may have been admitted
+        concurrently.
         """
         if epoch <= self.epoch:
             return
-        with explained(self.path), transaction(self._db):
+        with KIND.explained(self.path), transaction(self._db):
             self._check()
             for row in rows:
                 known = self._db.execute("SELECT * FROM slot WHERE key = ?", (row[0],)).fetchone()
@@ -109,10 +105,10 @@ class VoterFile:
         self.epoch, self.files = epoch, dict(files)
 
     def rows(self, after: str) -> list[Row]:
-        """Return the slots of the next keys, as many as fit into a message; none at the end."""
+        """Return the slots of the next keys, as many as fit into a message. The list is empty at the end."""
         found: list[Row] = []
         room = _PAGE
-        with explained(self.path):
+        with KIND.explained(self.path):
             self._check()
             for row in self._db.execute("SELECT * FROM slot WHERE key > ? ORDER BY key", (after,)):
                 found.append(row)
@@ -121,35 +117,28 @@ class VoterFile:
                     break
         return found
 
-    # -- the end
+    # -- closing
 
     def _check(self) -> None:
-        if self.closed:
+        if self._file.closed:
             raise StateError(f"{self.path} is closed")
 
     def close(self) -> None:
         """Close the file. May be called twice."""
-        if not self.closed:
-            self.closed = True
-            self._db.close()
-
-    def give_up(self) -> None:
-        """Become closed in a forked child, without closing sqlite."""
-        if not self.closed:
-            self.closed = True
-            never_close(self._db)
+        self._file.close()
 
 
 def row_of(key: str, slot: Slot) -> Row:
-    """Write a slot as a row."""
+    """Convert a slot to a row."""
     return key, json.dumps(slot.promised), json.dumps(slot.accepted), *slot.seen
 
 
 def slot_of(row: Any) -> Slot:
-    """Read a row.
+    """Convert a row to a slot.
 
-    >>> slot_of(row_of("x", Slot(Ballot(1, 2, "a"), Ballot(1, 1, "b"), Versioned(4, b"v"))))
-    Slot(promised=Ballot(epoch=1, number=2, proposer='a'), accepted=Ballot(epoch=1, number=1, proposer='b'), seen=Versioned(version=4, value=b'v'))
+    >>> slot = Slot(Ballot(1, 2, "a"), Ballot(1, 1, "b"), Versioned(4, b"v"))
+    >>> slot_of(row_of("x", slot)) == slot
+    True
     """
     _, promised, accepted, version, value = row
     return Slot(Ballot(*json.loads(promised)), Ballot(*json.loads(accepted)), Versioned(version, value))

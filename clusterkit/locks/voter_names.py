@@ -1,8 +1,8 @@
-"""Which member answers for each name in `Config.voters`.
+"""Finds the member that answers for each name in `Config.voters`.
 
-Outside a group a voter is the member of that name. In a group a vote belongs to a state directory, which is named by its
-machine or by the worker that created it. Each of its workers publishes the vote, the directory's key, and whether
-it has the voter's file open.
+Outside a group, a voter is the member with that name. In a group, a vote belongs to a state directory, which is named
+after its machine or after the worker that created it. Each of its workers publishes the voter's name, the directory's
+key, and whether it has the voter's file open.
 """
 
 from clusterkit.actors.host import Host
@@ -13,7 +13,7 @@ META_KEY = "clusterkit.voter"
 
 
 class VoterNames:
-    """The voters as one node finds them. Raises `ConfigError` if the node is named as a voter and cannot be one."""
+    """One node's view of the voters. Raises `ConfigError` if the node is named as a voter but cannot be one."""
 
     def __init__(self, node: Host) -> None:
         self._kernel = node.kernel
@@ -22,33 +22,33 @@ class VoterNames:
         me, voters, directory = node.kernel.id.name, node.kernel.config.voters, node.ring.state_directory
         names = [me] if directory.shared is None else [directory.shared.note.name, *directory.machine_names]
         self.own = next((name for name in names if name in voters), None)
-        """The voter that this node is, or becomes when it takes its directory over."""
+        """The voter that this node is, or will be when it takes over its directory."""
         if me in voters and directory.path is None:
-            raise ConfigError(f"{me} is one of the voters, and must keep its promises: give Node(..., state_dir=...)")
+            raise ConfigError(f"{me} is one of the voters, and must save its votes: use Node(..., state_dir=...)")
         if me in voters and self.own != me and (self.own is None or not directory.keeps):
             raise ConfigError(
-                f"{me} is one of the voters, but its state_dir is that of {names[0]}, and a directory has one vote. In a"
-                " group, let Config(voters=...) name machines by their host names or addresses; on one machine, remove it"
+                f"{me} is one of the voters, but its state_dir belongs to {names[0]}, and a directory has only one vote."
+                " In a group, list machines in Config(voters=...) by host name or address. On one machine, remove voters"
             )
         if voters:
             node.ring.presence.follow(self._forget)
 
     def announce(self, is_open: bool) -> None:
-        """Tell the members whether this worker has the file of its directory's voter open."""
+        """Publish whether this worker has the file of its directory's voter open."""
         if (shared := self._ring.state_directory.shared) is not None:
             self._ring.presence.put(META_KEY, [self.own, shared.key, is_open])
 
     def find(self, voter: str) -> NodeId | None:
-        """Return the member that answers for a voter; None for this node.
+        """Return the member that answers for a voter, or None if that is this node.
 
-        Raises `NodeDown` if there is none. Raises `StateError` while two directories claim any one vote: at the voters' first
-        meeting, both could come to believe that they have it.
+        Raises `NodeDown` if there is none. Raises `StateError` while two directories claim the same vote, because at
+        the voters' first meeting both could come to believe that they have it.
         """
         claims = self._claims = self._read_claims() if self._claims is None else self._claims
         for name, nodes in claims.items():
             if len(nodes) > 1:
                 raise StateError(
-                    f"voter {name} has several state directories, those of {', '.join(n.name for n in nodes.values())}:"
+                    f"voter {name} has several state directories, held by {', '.join(n.name for n in nodes.values())}:"
                     " give the workers of a machine the same state_dir"
                 )
         node = next(iter(claims[voter].values())) if voter in claims else self._named(voter)
@@ -57,7 +57,7 @@ class VoterNames:
         return None if node.name == self._kernel.id.name else node
 
     def _named(self, voter: str) -> NodeId | None:
-        """Return the member of that name, unless it has published which vote it has."""
+        """Return the member with that name, unless it has published which vote it has."""
         member = self._ring.member(voter)
         return None if member is None or META_KEY in member.meta else member.node
 

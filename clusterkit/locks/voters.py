@@ -1,10 +1,10 @@
-"""`VoterRegisters`: registers on which a majority of some named members agrees; the rules are in `clusterkit.locks.voting`."""
+"""`VoterRegisters`: registers that a majority of the voters agree on. `clusterkit.locks.voting` has the rules."""
 
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import count
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from clusterkit.errors import NoQuorum, StateError
 from clusterkit.locks.registers import Versioned
@@ -13,35 +13,32 @@ from clusterkit.locks.voting import Ballot, Slot, is_chosen, newest
 from clusterkit.runtime import Tasks, entropy, now, rng
 
 _PAUSE = 0.001  # seconds; the longest pause doubles with each refusal
-_ROUNDS = 8  # the longest pause is at least as long as so many questions
+_ROUNDS = 8  # the longest pause lasts at least this many round trips
 _LEAD = 1_000  # ballots
-_MOST_PAUSE = 0.2
-_PATIENCE = 0.05  # seconds to wait for a majority before all are asked
-_MOST_PROMISED = 1_000  # registers whose next ballot is remembered
+_MAX_PAUSE = 0.2
+_ASK_ALL_AFTER = 0.05  # seconds to wait for the preferred majority before the other voters are asked too
+_MAX_PROMISED = 1_000  # registers whose next ballot is remembered
 
 
 class Vote(NamedTuple):
-    """What a voter answers: whether it agrees, and its slot."""
+    """A voter's answer: whether it agrees, and its slot."""
 
     agrees: bool
     slot: Slot
 
 
-class AskForVote(Protocol):
-    """Sends a question to a voter; raises what `FAILURES` lists if it does not vote."""
-
-    def __call__(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> Awaitable[Vote]:
-        """Ask to ``peek``, ``promise`` or ``accept``."""
+AskForVote = Callable[[str, str, str, Ballot, Versioned], Awaitable[Vote]]
+"""``ask(voter, kind, key, ballot, seen)`` sends "peek", "promise" or "accept". It raises one of `FAILURES` on failure."""
 
 
 class VoterRegisters:
-    """Registers that work while a majority of the voters does. ``keys`` lists those that a voter has."""
+    """Registers that are available while a majority of the voters is. ``keys`` lists one voter's registers."""
 
     def __init__(
         self, node: str, voters: Sequence[str], ask: AskForVote, keys: Callable[[str, str, int], Awaitable[list[str]]]
     ) -> None:
         self._voters = voters
-        self._order = sorted(voters, key=lambda voter: voter != node)  # in which they are asked
+        self._order = sorted(voters, key=lambda voter: voter != node)  # the order in which they are asked
         self._majority = len(voters) // 2 + 1
         self._ask = ask
         self._keys = keys
@@ -49,13 +46,14 @@ class VoterRegisters:
         self._numbers = count(1)
         self._tasks = Tasks(f"voters/{node}")
         self._chance = rng(f"voters:{node}")
-        self._promised: OrderedDict[str, tuple[Ballot, Versioned]] = OrderedDict()  # to this node, with its last change
-        self._highest = Ballot()  # that a voter has promised for any register: a lower one might be refused
-        self._reasons: dict[str, str] = {}  # why a voter that answered last did not vote
+        # ballots promised to this node, and the state
+        self._promised: OrderedDict[str, tuple[Ballot, Versioned]] = OrderedDict()
+        self._highest = Ballot()  # the highest that a voter has promised for any register; a lower one might be refused
+        self._reasons: dict[str, str] = {}  # by voter: why it refused to vote in its last answer
 
     async def read(self, key: str) -> Versioned:
-        """Return what a register has."""
-        agreed, slots = await self._question("peek", key, Ballot(), Versioned(0, None))
+        """Return the state of a register."""
+        agreed, slots = await self._request("peek", key, Ballot(), Versioned(0, None))
         if agreed and is_chosen(slots):
             return slots[0].seen
         return (await self._propose(key, None, None))[1]
@@ -65,10 +63,11 @@ class VoterRegisters:
         return await self._propose(key, seen, value)
 
     async def _propose(self, key: str, expected: Versioned | None, value: bytes | None) -> tuple[bool, Versioned]:
-        """Change a register, or only make sure that a majority has what it has.
+        """Change a register, or only make sure that a majority has its current state.
 
-        A node that changes a register all the time must not keep others out. So a new ballot leads by more than that node can
-        catch up, a promise is kept for the caller's next attempt, and the node whose state is refused pauses for some rounds.
+        A node that changes a register constantly must not starve the others. A new ballot therefore leads by more than
+        that node can catch up, a promise is kept for the caller's next attempt, and a node whose state is refused
+        pauses for a few round trips.
         """
         ballot, current = self._promised.pop(key, (None, Versioned(0, None)))
         if expected is None or current.version != expected.version:
@@ -83,11 +82,11 @@ class VoterRegisters:
                     return False, current
             is_expected = expected is not None and current.version == expected.version
             new, sent = Versioned(current.version + 1, value) if is_expected else current, now()
-            agreed, _ = await self._question("accept", key, ballot, new)
+            agreed, _ = await self._request("accept", key, ballot, new)
             if agreed:
                 self._remember(key, ballot.above(ballot.proposer), new)
                 return is_expected, new
-            ballot, pause = None, min(max(2 * pause, _ROUNDS * (now() - sent)), _MOST_PAUSE)
+            ballot, pause = None, min(max(2 * pause, _ROUNDS * (now() - sent)), _MAX_PAUSE)
             await asyncio.sleep(self._chance.uniform(0, pause))
 
     async def _prepare(self, key: str) -> tuple[Ballot, list[Slot]]:
@@ -95,20 +94,20 @@ class VoterRegisters:
         lead = _LEAD
         while True:
             ballot = self._highest.above(f"{self._name}/{next(self._numbers)}", self._chance.randint(1, lead))
-            agreed, slots = await self._question("promise", key, ballot, Versioned(0, None))
+            agreed, slots = await self._request("promise", key, ballot, Versioned(0, None))
             if agreed:
                 return ballot, slots
             lead += _LEAD
 
     def _remember(self, key: str, ballot: Ballot, seen: Versioned) -> None:
         self._promised[key] = ballot, seen
-        if len(self._promised) > _MOST_PROMISED:
+        if len(self._promised) > _MAX_PROMISED:
             self._promised.popitem(last=False)
 
-    async def _question(self, kind: str, key: str, ballot: Ballot, seen: Versioned) -> tuple[bool, list[Slot]]:
-        """Ask a majority, and soon the others if it does not answer. Return whether a majority agrees, with their slots.
+    async def _request(self, kind: str, key: str, ballot: Ballot, seen: Versioned) -> tuple[bool, list[Slot]]:
+        """Ask a majority, and the other voters too if it is slow. Return whether a majority agrees, and their slots.
 
-        If one refuses, return the slots of those that do. Raises `NoQuorum` if too many do not vote.
+        If any voter refuses, return the slots of the refusing voters. Raises `NoQuorum` if too many do not vote.
         """
         asked = {voter: self._begin(voter, kind, key, ballot, seen) for voter in self._order[: self._majority]}
         agreeing: list[Slot] = []
@@ -119,16 +118,14 @@ class VoterRegisters:
                 raise self._no_quorum([voter for voter, task in asked.items() if not _has_answered(task)])
             done: set[asyncio.Task[Vote | None]] = set()
             if waiting:
-                limit = None if is_complete else _PATIENCE
+                limit = None if is_complete else _ASK_ALL_AFTER
                 done, waiting = await asyncio.wait(waiting, timeout=limit, return_when=asyncio.FIRST_COMPLETED)
             answers = [answer for task in done if (answer := task.result()) is not None]
             if refusing := [answer.slot for answer in answers if not answer.agrees]:
                 return False, refusing
             agreeing += [answer.slot for answer in answers]
             if not is_complete and len(answers) < max(1, len(done)):
-                self._order.sort(
-                    key=lambda voter: voter in asked and not _has_answered(asked[voter])
-                )  # the slow ones last
+                self._order.sort(key=lambda voter: voter in asked and not _has_answered(asked[voter]))  # slow ones last
                 for voter in self._voters:
                     if voter not in asked:
                         asked[voter] = self._begin(voter, kind, key, ballot, seen)
@@ -156,26 +153,26 @@ class VoterRegisters:
         reasons = sorted({self._reasons[voter] for voter in missing if voter in self._reasons})
         if silent:
             reasons.append(f"no answer from {', '.join(silent)}")
-        message = f"fewer than {self._majority} of the voters {', '.join(self._voters)} vote: {'; '.join(reasons)}"
+        message = f"fewer than {self._majority} of the voters {', '.join(self._voters)} can vote: {'; '.join(reasons)}"
         return NoQuorum(message, silent=silent, executed="maybe")
 
-    async def keys(self, prefix: str, most: int) -> list[str]:
+    async def keys(self, prefix: str, limit: int) -> list[str]:
         """List the registers that have a value."""
 
         async def ask(voter: str) -> list[str] | None:
             try:
-                return await self._keys(voter, prefix, most)
+                return await self._keys(voter, prefix, limit)
             except FAILURES:
                 return None
 
         lists = await asyncio.gather(*(ask(voter) for voter in self._voters))
-        answers = [each for each in lists if each is not None]
+        answers = [keys for keys in lists if keys is not None]
         if len(answers) < self._majority:
-            raise self._no_quorum([voter for voter, each in zip(self._voters, lists, strict=True) if each is None])
-        return sorted({key for each in answers for key in each})[:most]
+            raise self._no_quorum([voter for voter, keys in zip(self._voters, lists, strict=True) if keys is None])
+        return sorted({key for keys in answers for key in keys})[:limit]
 
     def has_ended(self, session: str) -> bool:  # noqa: ARG002
-        """Return False: no voter knows the processes of other machines."""
+        """Return False, because no voter knows about the processes of other machines."""
         return False
 
     async def begin(self, session: str) -> None:
@@ -185,7 +182,7 @@ class VoterRegisters:
         """Do nothing."""
 
     async def aclose(self) -> None:
-        """End the questions that are still on their way."""
+        """Cancel the requests that are still in flight."""
         await self._tasks.aclose()
 
 

@@ -1,17 +1,17 @@
-"""How some voters agree on one register, without a log and without a leader: prepare and accept, for each key. Pure.
+"""How the voters agree on one register, without a log or a leader: prepare and accept, for each key. This is pure.
 
-A proposal has a `Ballot`, which no other proposal has. A voter promises a ballot, and then accepts nothing below it. A change asks
-a majority for promises, takes the newest state that any of them has accepted, changes it, and has it accepted by a majority.
-Any two majorities share a voter, so no change can miss an earlier one.
+Each proposal has a unique `Ballot`. A voter that has promised a ballot accepts nothing below it. To make a change, a
+proposer asks a majority for promises, takes the newest state that any of them has accepted, changes it, and has a
+majority accept the result. Any two majorities share a voter, so no change can miss an earlier one.
 
-With what it accepts, a voter promises the next ballot to the same proposer. So a node that changes a register again, as it
-does to give a lock back, needs one question and not two.
+When a voter accepts a state, it also promises the next ballot to the same proposer. A node that changes a register
+again, for example to release a lock, therefore needs one round trip instead of two.
 
 Rules:
 
-- A voter has its slot on disk before it answers.
-- Only the owner of a ballot uses it, for one value.
-- A ballot begins with the epoch of the voters: what was proposed to earlier voters is older than anything that is proposed now.
+- A voter writes its slot to disk before it answers.
+- A ballot is used only by its owner, and for only one value.
+- A ballot begins with the epoch of the voters, so every proposal to an earlier set of voters ranks below all new ones.
 
 Reference: Rystsov, "CASPaxos: Replicated State Machines without logs" (2018).
 """
@@ -39,7 +39,7 @@ class Ballot(NamedTuple):
 
 
 class Slot(NamedTuple):
-    """What one voter has of a register."""
+    """One voter's state for a register."""
 
     promised: Ballot = Ballot()
     accepted: Ballot = Ballot()
@@ -57,7 +57,7 @@ def promise(slot: Slot, ballot: Ballot) -> Slot | None:
 
 
 def accept(slot: Slot, ballot: Ballot, seen: Versioned) -> Slot | None:
-    """Accept a state, and promise the next ballot to the same proposer; None if a higher one is promised."""
+    """Accept a state and promise the next ballot to the same proposer. Return None if a higher one is promised."""
     return Slot(ballot.above(ballot.proposer), ballot, seen) if ballot >= slot.promised else None
 
 
@@ -67,5 +67,5 @@ def newest(slots: Sequence[Slot]) -> Slot:
 
 
 def is_chosen(slots: Sequence[Slot]) -> bool:
-    """Return whether a majority that answered has one state: then no later one can have been chosen before the question."""
+    """Return whether the answering majority has one state. If so, no later state was chosen before the request."""
     return len({slot.accepted for slot in slots}) == 1

@@ -3,12 +3,15 @@
 Rules:
 
 - Each row has a checksum.
-- After an error other than a full disk, it is unknown what is on disk: `LocalStore` writes nothing more until it is reopened.
-- The file has a clock, which runs only while the file is open. Values expire by this clock, so changing the machine's has no effect.
+- After any error other than a full disk, the content of the file is unknown, so `LocalStore` refuses further writes
+  until it is reopened.
+- The file has its own clock, which runs only while the file is open. Values expire by this clock, so changing the
+  system time has no effect.
 
-Format 2: ``application_id`` is 0x636B7376 ("cksv"), ``user_version`` the format. Table ``item`` has the records, with the
-key in UTF-8 and the value as a payload (docs/wire.md); table ``store`` has one row with the last revision and the clock;
-table ``fence`` has the highest token of each lock. Format 1 lacks that table, and gets it when it is opened.
+In format 2, ``application_id`` is 0x636B7376 ("cksv") and ``user_version`` is the format. Table ``item`` holds the
+records, with the key in UTF-8 and the value as a payload (docs/wire.md). Table ``store`` has one row with the last
+revision and the clock. Table ``fence`` holds the highest token of each lock. Format 1 lacks that table, which is added
+when the file is opened.
 """
 
 import os
@@ -31,7 +34,7 @@ CREATE TABLE store (one INTEGER PRIMARY KEY, revision INTEGER NOT NULL, clock RE
 {_FENCE};
 """,
     when_full="free some space, and write again",
-    when_damaged="replace it and {wal}, if there is one, by a copy, or move both away to start without",
+    when_damaged="restore it (and {path.name}-wal, if that exists) from a backup, or move both away to start empty",
 )
 _PUT = "INSERT OR REPLACE INTO item VALUES (?, ?, ?, ?, ?)"
 _DELETE = "DELETE FROM item WHERE key = ?"
@@ -44,44 +47,44 @@ class StoreFile:
 
     def __init__(self, database: Database) -> None:
         self.records: list[tuple[str, Record]] = []
-        """What the file had when it was opened, in the order of the keys."""
+        """The records that the file held when it was opened, sorted by key."""
         self._database = database
-        [(self.revision, self.clock, its)] = database.rows("SELECT revision, clock, checksum FROM store")
-        if its != checksum(self.revision, self.clock):
+        [(self.revision, self.clock, stored)] = database.rows("SELECT revision, clock, checksum FROM store")
+        if stored != checksum(self.revision, self.clock):
             raise database.damaged("its clock does not match its checksum")
-        for key, *record, its in database.rows("SELECT * FROM item ORDER BY key"):
-            if its != checksum(key, *record):
+        for key, *record, stored in database.rows("SELECT * FROM item ORDER BY key"):
+            if stored != checksum(key, *record):
                 raise database.damaged(f"the value of {key!r:.80} does not match its checksum")
             self.records.append((key.decode(), Record(*record)))
         if database.format == 1:
             database.upgrade((_FENCE, ()))
         self.marks: list[tuple[str, int]] = []
         """The highest token of each lock when the file was opened."""
-        for name, token, its in database.rows("SELECT * FROM fence"):
-            if its != checksum(name, token):
+        for name, token, stored in database.rows("SELECT * FROM fence"):
+            if stored != checksum(name, token):
                 raise database.damaged(f"the token of {name!r:.80} does not match its checksum")
             self.marks.append((name.decode(), token))
-        self.write({}, self.revision, self.clock)  # so that a read-only file or a full disk is known now
+        self.write({}, self.revision, self.clock)  # detects a read-only file or a full disk now
 
     @classmethod
     def open(cls, path: str | os.PathLike[str]) -> Self:
-        """Open and lock a file and read all of it; create it (mode 0600) if only its folder exists. Raises `StoreError`."""
+        """Open, lock and read a file. If only its folder exists, create it with mode 0600. Raises `StoreError`."""
         return open_database(path, _KIND, ("INSERT INTO store VALUES (1, 0, 0.0, ?)", [checksum(0, 0.0)]), cls)
 
     @property
     def path(self) -> Path:
-        """Where the file is, links resolved."""
+        """The path of the file, with symbolic links resolved."""
         return self._database.path
 
     @property
     def closed(self) -> bool:
-        """Whether the file is closed, or open only in the process from which this one was forked."""
+        """Whether the file is closed, or open only in the process that forked this one."""
         return self._database.closed
 
     def write(
         self, records: Mapping[str, Record | None], revision: int, clock: float, marks: Iterable[tuple[str, int]] = ()
     ) -> None:
-        """Write records, and delete the keys that have None. All of it is on disk when this returns."""
+        """Write records, and delete the keys that map to None. The changes are on disk when this returns."""
         self._database.write(
             (_DELETE, [(key.encode(),) for key, record in records.items() if record is None]),
             (_PUT, [_row(key, *record) for key, record in records.items() if record is not None]),
@@ -90,7 +93,7 @@ class StoreFile:
         )
 
     def close(self) -> None:
-        """Release the file. Writes nothing new. May be called twice."""
+        """Release the file. Nothing new is written. May be called twice."""
         self._database.close()
 
 

@@ -1,12 +1,12 @@
 """Detects a damaged or missing write-ahead log (WAL), which SQLite does not report.
 
-SQLite reads a WAL up to its first invalid frame and ignores the rest, because that is what a write torn by a crash looks like.
-So one flipped bit silently drops every later commit. Two checks tell damage from a crash:
+SQLite reads a WAL up to its first invalid frame and ignores the rest, because that is what a write torn by a crash
+looks like. So one flipped bit silently drops every later commit. Two checks distinguish damage from a crash:
 
-- `has_lost_commits` looks for a complete transaction behind the invalid one. Each commit is synced before the next one begins,
-  so a crash can only tear the last.
-- A `Witness` records outside the database how many commits it has. This also finds damage in the last transaction, and a WAL
-  that is truncated or missing.
+- `has_lost_commits` looks for a complete transaction after the invalid one. Each commit is synced before the next one
+  begins, so a crash can only tear the last.
+- A `Witness` records outside the database how many commits it has. This also detects damage in the last transaction,
+  and a WAL that is truncated or missing.
 
 The layout of a WAL is described in section 4 of https://www.sqlite.org/fileformat2.html.
 """
@@ -38,7 +38,7 @@ class _Frame(NamedTuple):
 
 
 def has_lost_commits(wal: Path, page_size: int) -> bool:
-    """Return whether SQLite would ignore committed transactions in a WAL. Nobody may write to it meanwhile."""
+    """Return whether SQLite would ignore committed transactions in a WAL, which must not be written meanwhile."""
     with wal.open("rb") as file:
         is_broken = False
         commit: _Frame | None = None  # the end of the broken transaction, while valid frames follow it
@@ -77,10 +77,10 @@ def _checksum(data: bytes, order: str, previous: _Sum) -> _Sum:
 
 
 class Witness:
-    """A 16-byte file next to an open database that says how many commits the database has at least.
+    """A 16-byte file next to an open database that records a lower bound for its number of commits.
 
-    It is written after each commit and rarely synced. It may therefore lag after a power cut, but it never leads. Like the WAL,
-    it is removed when the database is closed cleanly.
+    It is written after each commit but rarely synced, so it may lag after a power failure, but it is never ahead. Like
+    the WAL, it is removed when the database is closed cleanly.
     """
 
     def __init__(self, database: Path, identity: str) -> None:
@@ -99,7 +99,7 @@ class Witness:
         self._recorded += 1
 
     def close(self, *, keep: bool) -> None:
-        """Release the file. ``keep`` syncs it instead of removing it: the database still depends on its WAL."""
+        """Release the file. ``keep`` syncs it instead of removing it, for a database that still depends on its WAL."""
         with suppress(OSError):
             if keep:
                 os.fsync(self._descriptor)
@@ -109,7 +109,7 @@ class Witness:
 
 
 def witness_path(database: Path) -> Path:
-    """Return where the witness of a database is."""
+    """Return the path of a database's witness."""
     return Path(f"{database}-commits")
 
 

@@ -63,7 +63,7 @@ MISTAKES = {
         OneFile,
     ),
     "count tokens on each node": Mistake(
-        LockClient._join, "ticket.seen.version + 1", "ticket.number", "went back", OneFile
+        LockClient._join, "record.next_token(ticket.seen.version)", "ticket.number", "went back", OneFile
     ),
     "let any token through the fence": Mistake(
         fence._compare, "token < highest", "False", "the fence", OneFile, seed=11

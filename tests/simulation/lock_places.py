@@ -11,6 +11,7 @@ from typing import Any
 from unittest.mock import patch
 
 from clusterkit.config import Config
+from clusterkit.disk.sqlite import SqliteFile
 from clusterkit.locks.etcd import EtcdRegisters
 from clusterkit.locks.one_machine import KIND, OneMachine
 from clusterkit.locks.registers import Registers, Versioned
@@ -39,7 +40,7 @@ class OneFile:
         db.execute(f"PRAGMA synchronous = {FULL}")
         writers = SimpleNamespace(held=nullcontext, close=lambda: None)  # there is one connection, and no real file
         with patch("clusterkit.locks.one_machine.WriterLock", lambda _: writers):
-            file = OneMachine(Path("simulated"), db, Threads(1, "simulated"))
+            file = OneMachine(SqliteFile(Path("simulated"), KIND, db), Threads(1, "simulated"))
         file._boot = b"start %d" % len(self._files)
         file._skip_lost_versions()
         self._files.append(file)

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
+from clusterkit.disk.sqlite import SqliteFile
 from clusterkit.errors import ClusterError, NodeDown
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.locks import voter_file
@@ -53,11 +54,13 @@ class Voters:
         db = sqlite3.connect(":memory:", isolation_level=None)
         db.executescript(voter_file.KIND.schema)
         db.execute("INSERT INTO voter VALUES (?, 0, 0, '{}')", (f"{name}{number}",))
-        return VoterFile(Path(name), db)
+        return VoterFile(SqliteFile(Path(name), voter_file.KIND, db))
 
     def _start(self, name: str) -> None:
         former = self._files[name]
-        self._files[name] = VoterFile(former.path, former._db)  # what it knows is read again
+        self._files[name] = VoterFile(
+            SqliteFile(former.path, voter_file.KIND, former._db)
+        )  # what it knows is read again
         voter = self._running[name] = MemoryVoter(name, self._files[name], self._ask)
         self._meetings[name] = self.loop.create_task(voter.meet(), context=self.loop.wire)
 

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from math import inf
 
-from clusterkit.errors import ClusterError, Conflict, NameConflict
+from clusterkit.errors import ClusterError, Conflict, HostInUse
 from clusterkit.portal.items import PortalItem
 from clusterkit.portal.keys import PortalKeys
 from clusterkit.portal.scheduler.records import HOSTS, AgentHost
@@ -58,7 +58,7 @@ class Lease:
     async def renew(self, describe: Callable[[str], AgentHost], duration: float | None = None) -> bool:
         """Write what ``describe`` returns for the id of this agent. Return False if it must be tried again at once or soon.
 
-        Raises `NameConflict` if another agent holds the name, and what the Portal raises.
+        Raises `HostInUse` if another agent holds the name, and what the Portal raises.
         """
         if self.end != -inf and not self.is_held:
             await self._kill()
@@ -94,7 +94,7 @@ class Lease:
         elif self._rival in ("", current.version):
             self._version, self._rival = "", current.version
         else:
-            raise NameConflict(f"another agent runs as host {self._host!r}: give each host a name of its own")
+            raise HostInUse(f"another agent runs as host {self._host!r}: give each host a name of its own")
 
     async def release(self) -> None:
         """Delete the value, so that others get the workers at once."""

@@ -71,7 +71,8 @@ CREATE TABLE log (number INTEGER PRIMARY KEY, changes BLOB NOT NULL, checksum IN
 {_STORE};
 """,
     when_full="free some space, and start the node again",
-    when_damaged="move it and {wal}, if there is one, away, and start the node again: it gets its copies from the other members",
+    when_damaged="move it away, with {path.name}-wal if that exists, and start the node again."
+    " It then fetches its replicas from the other members",
     count_commits="SELECT id, (SELECT coalesce(max(number), 0) FROM log) FROM store",
 )
 _PUT = "INSERT OR REPLACE INTO entry VALUES (?, ?, ?, ?, ?, ?, ?, ?)"

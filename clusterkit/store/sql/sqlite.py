@@ -1,11 +1,11 @@
 """The SQLite dialect: one WAL database that all workers of a machine open.
 
-One thread writes, under the lock of `clusterkit.disk.writers`, and syncs before it answers. Two more read. A thread
-has to get the interpreter's lock back after every step of a statement, which takes milliseconds while the event loop
-computes. So a commit is a single INSERT into the change log, and a trigger updates the other tables.
+One thread writes, under the lock of `clusterkit.disk.writers`, and syncs before it answers. Two more threads read. A
+thread has to reacquire the GIL after every step of a statement, which takes milliseconds while the event loop is busy.
+A commit is therefore a single INSERT into the change log, and a trigger updates the other tables.
 
-Reading a few keys from the system's cache is several times quicker than a switch to a thread, so the event loop does that
-itself. After reads that were slow, because they needed the disk or had large values, the threads take over for a while.
+Reading a few keys from the page cache is several times faster than switching to a thread, so the event loop does that
+itself. After slow reads, which needed the disk or had large values, the threads take over for a while.
 """
 
 import os
@@ -20,7 +20,15 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
-from clusterkit.disk.sqlite import find_fault, never_close, sync_directory, transaction
+from clusterkit.disk.sqlite import (
+    FileErrors,
+    connect,
+    find_fault,
+    never_close,
+    sync_commits,
+    sync_directory,
+    transaction,
+)
 from clusterkit.disk.wal_pin import WalPin
 from clusterkit.disk.writers import WriterLock
 from clusterkit.errors import StoreError
@@ -34,7 +42,7 @@ T = TypeVar("T")
 
 _APPLICATION = 0x636B6462  # "ckdb"
 _READERS = 2
-_IDLE = 5.0  # seconds after which an unused thread ends
+_IDLE = 5.0  # seconds after which an unused thread exits
 _BUSY = 1.0  # seconds to wait for a program that does not take the writers' lock, such as the sqlite3 shell
 _SLOW_READ, _VERY_SLOW_READ = 0.001, 0.05  # seconds
 _MAX_SLOW_READS = 3  # in a row: a single one may only have waited for a processor
@@ -59,11 +67,9 @@ _SCHEMA = (
             ON CONFLICT (key) DO UPDATE SET version = excluded.version, expires = excluded.expires, value = excluded.value;
     END""",
 )
-_ADVICE = {
-    "full": "free some space",
-    "damaged": "stop all workers and restore a backup",
-    "unusable": "check the disk, and that this user may write the file and its folder",
-}
+_ERRORS = FileErrors(
+    name="a clusterkit database", raises=StoreError, when_damaged="stop all workers and restore a backup"
+)
 
 
 class SqliteDialect:
@@ -77,7 +83,7 @@ class SqliteDialect:
         self._readers = Threads(_READERS, "clusterkit/database reader", idle=_IDLE)
         self._connections: list[sqlite3.Connection] = []  # all that are open
         self._idle: list[sqlite3.Connection] = []  # those that no thread uses
-        self._guard = threading.Lock()  # of the two lists and `_is_closed`
+        self._guard = threading.Lock()  # guards the two lists and `_is_closed`
         self._lock: WriterLock | None = None
         self._pin: WalPin | None = None
         self._db: sqlite3.Connection | None = None  # the writer's
@@ -121,17 +127,10 @@ class SqliteDialect:
         self.identity = f"sqlite-{_digest(f'{database_id} {self._inode}')[:12]}-{_digest(_boot_id())[:4]}"
 
     def _connect(self) -> sqlite3.Connection:
-        db = sqlite3.connect(
-            f"{self._path.as_uri()}?mode=rw",
-            timeout=_BUSY,
-            isolation_level=None,
-            check_same_thread=False,
-            cached_statements=2 * MAX_BATCH,  # the text of a statement depends on the size of its batch
-            uri=True,
-        )
+        # The text of a statement depends on the size of its batch, so there are many to cache.
+        db = connect(self._path, "mode=rw", timeout=_BUSY, cached_statements=2 * MAX_BATCH)
         try:
-            db.execute("PRAGMA synchronous = FULL")
-            db.execute("PRAGMA fullfsync = ON")
+            sync_commits(db)
             db.execute("PRAGMA temp_store = MEMORY")
             db.execute(f"PRAGMA journal_size_limit = {64 << 20}")
         except BaseException:
@@ -149,13 +148,13 @@ class SqliteDialect:
         if application != _APPLICATION and (application or tables):
             raise StoreError(
                 f"{self._path} is the database of another program, whose writes would not take clusterkit's write lock:"
-                " give clusterkit a file of its own"
+                " give clusterkit its own file"
             )
         return bool(application)
 
     def _prepare(self, db: sqlite3.Connection, new_id: str) -> None:
         if db.execute("PRAGMA journal_mode = WAL").fetchone()[0] != "wal":
-            raise StoreError(f"{self._path} cannot have a write-ahead log: put it on a local disk")
+            raise StoreError(f"{self._path} cannot use a write-ahead log: put it on a local disk")
         with transaction(db):
             if not self._has_tables(db):
                 for statement in _SCHEMA:
@@ -168,7 +167,7 @@ class SqliteDialect:
     async def query(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
         """Run a statement that reads."""
         if sql is LOAD and not self._is_closed and machine_time() >= self._quick_after:
-            with suppress(sqlite3.Error):  # a thread waits for a lock, or reports the error
+            with suppress(sqlite3.Error):  # a thread retries it, and either waits for the lock or reports the error
                 return self._query_on_loop(sql, arguments)
         return await self._readers.run(partial(self._explained, partial(self._query, sql, arguments)))
 
@@ -251,7 +250,7 @@ class SqliteDialect:
         return True
 
     def _check_file(self) -> None:
-        """Refuse to continue with a file that has lost its name: the next start would not find what is written to it."""
+        """Refuse to use a file that was removed or replaced, because the next start would not find what is written."""
         with suppress(FileNotFoundError):
             if self._path.stat().st_ino == self._inode:
                 return
@@ -264,22 +263,17 @@ class SqliteDialect:
     def _explained(self, work: Callable[[], T]) -> T:
         try:
             return work()
-        except sqlite3.Error as error:
-            if (fault := find_fault(error)) == "in use":
-                raise Unavailable(f"another program has locked {self._path}") from None
-            raise StoreError(f"cannot use {self._path}: {error}; {_ADVICE[fault]}", reason=fault) from error
         except TimeoutError as error:
             raise Unavailable(str(error)) from None
-        except OSError as error:
-            raise StoreError(
-                f"cannot use {error.filename or self._path}: {error.strerror or error}; its folder must exist, and this"
-                " user must be able to write there"
-            ) from error
+        except (sqlite3.Error, OSError) as error:
+            if isinstance(error, sqlite3.Error) and find_fault(error) == "in use":
+                raise Unavailable(f"another program has locked {self._path}") from None
+            raise _ERRORS.translate(self._path, error) from error
 
-    # -- the end
+    # -- closing
 
     async def aclose(self) -> None:
-        """Close the database. A thread that still waits for a stopped process does it when that continues or ends."""
+        """Close the database. If the writer is waiting for a suspended process, it closes the file after that wait."""
         with self._guard:
             self._is_closed = True
         try:
@@ -308,7 +302,7 @@ class SqliteDialect:
                     db.close()
 
     def give_up(self) -> None:
-        """Become closed in a forked child, without closing sqlite."""
+        """Mark the database as closed in a forked child, without closing the connections."""
         self._is_closed = True
         for db in self._connections:
             never_close(db)
@@ -353,7 +347,7 @@ def _digest(text: str) -> str:
 
 
 def _boot_id() -> str:
-    """Return what the containers of one machine have in common, and other machines do not; empty outside Linux."""
+    """Return an ID that all containers of this machine share, and no other machine. It is empty outside Linux."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text()
     except OSError:

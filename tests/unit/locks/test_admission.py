@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from clusterkit.disk.sqlite import SqliteFile
 from clusterkit.errors import ClusterError, NodeDown
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.locks import voter_file
@@ -34,7 +35,7 @@ class Cluster:
         db.executescript(voter_file.KIND.schema)
         db.execute("INSERT INTO voter VALUES (?, 0, 0, '{}')", (file_id,))
         self.voters[name] = Voter(name, self.names, StateDirectory(None), self.ask)
-        self.voters[name]._file = VoterFile(Path(name), db)
+        self.voters[name]._file = VoterFile(SqliteFile(Path(name), voter_file.KIND, db))
 
     async def ask(self, voter: str, handler: str, *arguments: Any) -> Any:
         if voter in self.down or (handler == "introduce" and voter in self.silent):

@@ -56,7 +56,7 @@ def test_a_token_counts_though_the_block_failed(tmp_path: Path) -> None:
 
 
 def test_other_processes_are_kept_out_while_one_is_inside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("clusterkit.locks.files._PATIENCE", 10)
+    monkeypatch.setattr("clusterkit.locks.fence.WRITE_TIMEOUT", 0.01)
     one, other = Fence(tmp_path / "fence"), Fence(tmp_path / "fence")
     with one.admit("report", 1), pytest.raises(StateError, match=r"process \d+ holds"):
         enter(other, 2)

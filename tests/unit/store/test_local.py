@@ -211,7 +211,7 @@ async def test_after_a_full_disk_writes_go_on(tmp_path: Path) -> None:
     async with LocalStore(tmp_path / "carts.sqlite") as carts:
         await carts.put("ada", 1)
         assert carts._file is not None
-        pages = carts._file._database._one("PRAGMA page_count")
+        pages = carts._file._database._file.value("PRAGMA page_count")
         carts._file._database._db.execute(f"PRAGMA max_page_count = {pages}")
         results = await asyncio.gather(
             carts.put("ada", bytes(1 << 19)), carts.update("ada", lambda value: value + b"1"), return_exceptions=True
