@@ -59,6 +59,7 @@ if TYPE_CHECKING:
     from clusterkit.errors import DialledSelf as DialledSelf
     from clusterkit.errors import EmptyRing as EmptyRing
     from clusterkit.errors import GivenUp as GivenUp
+    from clusterkit.errors import HostInUse as HostInUse
     from clusterkit.errors import InvalidChecksum as InvalidChecksum
     from clusterkit.errors import JoinError as JoinError
     from clusterkit.errors import JoinTimeout as JoinTimeout
@@ -66,6 +67,7 @@ if TYPE_CHECKING:
     from clusterkit.errors import ListenError as ListenError
     from clusterkit.errors import LoadFailed as LoadFailed
     from clusterkit.errors import LockLost as LockLost
+    from clusterkit.errors import LockQueueFull as LockQueueFull
     from clusterkit.errors import LockTimeout as LockTimeout
     from clusterkit.errors import MailboxFull as MailboxFull
     from clusterkit.errors import MessageTooLarge as MessageTooLarge
@@ -93,6 +95,7 @@ if TYPE_CHECKING:
     from clusterkit.errors import StoreError as StoreError
     from clusterkit.errors import SubscriberTooSlow as SubscriberTooSlow
     from clusterkit.errors import TooManyActors as TooManyActors
+    from clusterkit.errors import TooManyWatches as TooManyWatches
     from clusterkit.errors import UnknownKey as UnknownKey
     from clusterkit.errors import UnknownNode as UnknownNode
     from clusterkit.errors import UnsupportedPayload as UnsupportedPayload

@@ -15,7 +15,7 @@ from typing import Any, Final, cast
 
 from clusterkit.admin import backups
 from clusterkit.admin.arguments import checked_text, checked_wait, show
-from clusterkit.errors import ConfigError, MailboxFull, NodeDown, UsageError
+from clusterkit.errors import ConfigError, NodeDown, TooManyWatches, UsageError
 from clusterkit.runtime import Tasks, entropy, now
 from clusterkit.store.changes import Resynced, StoreEvent, Synced
 from clusterkit.store.client.watch import RingWatch
@@ -147,7 +147,7 @@ class StoreCommands:
 
     async def _begin(self, changes: RingWatch) -> int:
         if len(self._watches) >= _MAX_WATCHES:
-            raise MailboxFull(f"this node already has {_MAX_WATCHES} watches open for clients: close one first")
+            raise TooManyWatches(f"this node already has {_MAX_WATCHES} watches open for clients: close one first")
         watch = _Watch(changes)
         await watch.stack.enter_async_context(changes)
         number = int.from_bytes(entropy(6))  # random, so that it differs from the numbers of an earlier incarnation

@@ -86,7 +86,9 @@ class FileErrors:
                 return self.error(f"no space left for {subject} ({error}): {self.when_full}", "full")
             case "damaged":
                 return self.damaged(path, str(error))
-        return self.error(f"cannot use {subject}: {error}; check the disk and the permissions", executed=executed)
+        return self.error(
+            f"cannot use {subject}: {error}; check the disk and the permissions, then open it again", executed=executed
+        )
 
     @contextmanager
     def explained(self, path: Path, executed: Executed = "no") -> Iterator[None]:

@@ -1,8 +1,11 @@
-"""One run of the actor of a key: it loads the state, handles messages as any actor does, saves, and ends.
+"""One activation of a key's actor: it loads the state, handles messages like any actor, saves the state and stops.
 
-Rules: once a run has refused a message, it refuses all later ones, so senders can repeat theirs in order
-(`clusterkit.keyed.sender`). After a crash or a failed alarm nothing is saved that the failed handler has changed. What
-was answered is saved before ``terminate`` runs, which may hang.
+Rules:
+
+- Once an activation has refused a message, it refuses all later ones, so that senders can resend theirs in order
+  (`clusterkit.keyed.sender`).
+- After a crash or a failed alarm, none of the failed handler's changes are saved.
+- The changes of answered calls are saved before ``terminate`` runs, because ``terminate`` may hang.
 """
 
 import asyncio
@@ -31,13 +34,13 @@ from clusterkit.runtime import now, until, wall_time
 logger = logging.getLogger("clusterkit.actors")
 
 _SAVE_AFTER = 0.5  # seconds from a change to its write, with save="after"
-_CAPTURE_BUDGET = 64 << 10  # bytes that are packed between two such writes: a busy, large state is not packed each time
-_GRACE = 2.0  # seconds for concurrent handlers and deferred replies to finish, when the actor is to end
-_HEAD_START = 1.0  # seconds that ``terminate`` waits for the write of what was answered
+_CAPTURE_BUDGET = 64 << 10  # bytes packed between two such writes; a large, busy state is not packed every time
+_GRACE = 2.0  # seconds that concurrent handlers and deferred replies get to finish when the actor is stopping
+_HEAD_START = 1.0  # seconds that ``terminate`` waits until the changes of answered calls are written
 
 
 class ClassContext(NamedTuple):
-    """What the activations of one class share."""
+    """The objects that the activations of one class share."""
 
     options: ActorOptions
     persistence: Persistence
@@ -48,7 +51,7 @@ class ClassContext(NamedTuple):
 
 
 class Activation(Process):
-    """The process of an actor by key. Further arguments are those of `Process`."""
+    """The process of an actor by key. The remaining arguments are passed to `Process`."""
 
     dispatcher = KeyedDispatcher
 
@@ -58,18 +61,18 @@ class Activation(Process):
         self.state = ActorState(context.persistence, self.actor, key, shown, self._written)
         self.start_error: Exception | None = None
         self.alarm_error: BaseException | None = None
-        """The error of a failed alarm, if that ends this run."""
+        """The error of a failed alarm, if it has stopped this activation."""
         self._context = context
         self._shown = shown
-        self._epoch = -1  # in which the state was last compared with the store
+        self._epoch = -1  # the epoch in which the state was last compared with the store
         self._save_timer: asyncio.TimerHandle | None = None
         self._grace_timer: asyncio.TimerHandle | None = None
-        self._is_alarm_queued = self._is_save_overdue = self._has_gone_on = False
+        self._is_alarm_queued = self._is_save_overdue = self._has_continued = False
         self._captured_bytes = 0  # since the last write, with save="after"
-        self._has_uncaptured = False  # whether a handler has ended since the state was last packed
-        self._is_interrupted = False  # whether it ends for a reason that the actor has not chosen
+        self._has_uncaptured = False  # whether a handler has finished since the state was last packed
+        self._is_interrupted = False  # whether it is stopping for a reason that the actor did not choose
 
-    # -- start and end
+    # -- starting and stopping
 
     async def _init(self) -> None:
         try:
@@ -98,8 +101,8 @@ class Activation(Process):
 
     async def _go_on(self) -> None:
         await super()._go_on()
-        if not self._has_gone_on:
-            self._has_gone_on = True
+        if not self._has_continued:
+            self._has_continued = True
             self._keep_due_alarms()
         self.commit()
 
@@ -128,14 +131,14 @@ class Activation(Process):
         await super()._end_tasks()
 
     def _report_cancelled(self, task: str) -> None:
-        text = "the task was cancelled, because its key moves or restarts: use an alarm for work that must be finished"
+        text = "the task was cancelled because its key is moving or restarting: use an alarm for work that must finish"
         self.kernel.dead(self.kernel.id, f"{self._shown}.{task}", text, "maybe", "task_cancelled")
         if task not in self._context.cancelled_tasks:  # thousands of keys may move together
             self._context.cancelled_tasks.add(task)
             logger.warning("%s.%s: %s", self._shown, one_line(task), text)
 
     def retire(self, reason: str = SHUTDOWN) -> None:
-        """End after the handlers that are running. Queued messages go back to their senders."""
+        """Stop after the running handlers. Queued messages go back to their senders."""
         if self.mailbox.closing:
             return
         self._is_interrupted = reason == SHUTDOWN
@@ -150,7 +153,7 @@ class Activation(Process):
 
     def _close(self, reason: object) -> None:
         if self._has_uncaptured and self.state.failure is None:
-            text = 'the last changes of %s may be lost: it ended (%s) before they were saved, and has save="after"'
+            text = 'the last changes of %s may be lost: it has save="after", and stopped (%s) before they were saved'
             logger.warning(text, self._shown, one_line(reason_text(reason)))
         if self.state.is_saving:
             text = (
@@ -182,7 +185,7 @@ class Activation(Process):
         return self._epoch == self._context.handover.epoch
 
     async def verify(self) -> bool:
-        """Compare the state with the store, and return whether the actor may go on; else it ends. Raises `NoQuorum`."""
+        """Compare the state with the store. Return True if it is current, or stop the actor. Raises `NoQuorum`."""
         epoch = await self._wait_for_handover()
         is_current = False
         try:
@@ -196,7 +199,7 @@ class Activation(Process):
         return True
 
     def commit(self) -> bool:
-        """Save what has changed, as the option ``save`` says; return whether a reply may leave at once."""
+        """Save any changes as the ``save`` option requires. Return whether a reply may be sent immediately."""
         save = self._context.options.save
         if save == "before":
             return self.state.save()
@@ -233,7 +236,7 @@ class Activation(Process):
             self.retire()
 
     def delete_state(self) -> None:
-        """Delete the snapshot with the next save, and end."""
+        """Delete the snapshot with the next save, and stop."""
         self.state.is_deleted = True
         self.state.alarms.clear()
         self.retire(NORMAL)
@@ -254,35 +257,35 @@ class Activation(Process):
         cls = type(self.actor)
         check_alarm(cls, tag)
         if self._context.options.save == "never":
-            raise UsageError(f'alarms are saved with the state, and {cls.__name__} has save="never": use send_after')
+            raise UsageError(f'alarms are saved with the state, but {cls.__name__} has save="never": use send_after')
         if self.state.is_deleted:
             raise UsageError("an actor cannot set an alarm after delete_state()")
         set_alarm(self.alarms, tag, when, period)
 
     def _keep_due_alarms(self) -> None:
-        """Undo what ``init`` did to the times of due alarms: one of them may be the very reason for this start."""
+        """Undo changes that ``init`` made to the times of due alarms, because one of them may have caused this start."""
         for tag, saved in self.state.saved.alarms.items():
             if tag in self.alarms and (saved.failures or saved.at <= wall_time()):
                 self.alarms[tag] = saved._replace(period=self.alarms[tag].period)
 
     def set_alarm_clock(self) -> None:
-        """Let the clock wake this key for the first of its saved alarms."""
+        """Schedule a wake-up of this key for the earliest of its saved alarms."""
         self._context.alarm_clock.set(self.key, first_due(self.state.saved.alarms))
 
     def wake(self) -> None:
-        """Let the actor look for a due alarm, after the messages that are queued."""
+        """Make the actor check for a due alarm after its queued messages."""
         if not self._is_alarm_queued:
             self._is_alarm_queued = True
             self.mailbox.put_signal(Request(SIGNAL, ALARM, (), None, self.kernel.id))
 
     async def handle_alarm(self) -> None:
-        """Handle the alarm that has been due for the longest time. It stays set until its handler has ended."""
+        """Handle the most overdue alarm. It stays set until its handler has finished."""
         self._is_alarm_queued = False
         if (tag := due_alarm(self.alarms)) is None:
-            if self.alarms == self.state.saved.alarms:  # else the next write sets the clock
+            if self.alarms == self.state.saved.alarms:  # otherwise the next write sets the clock
                 self.set_alarm_clock()
             return
-        self._save_now()  # what a failed handler falls back to
+        self._save_now()  # the state that is kept if the handler fails
         if self.state.failure is not None:
             return
         alarm = self.alarms[tag]
@@ -297,7 +300,7 @@ class Activation(Process):
                 raise
             return
         end_alarm(self.alarms, tag, alarm)
-        self._save_now()  # also with save="after": only a write sets the clock for the next alarm
+        self._save_now()  # even with save="after", because only a write sets the clock for the next alarm
         if stop is not None:
             raise stop
 
@@ -311,18 +314,18 @@ class Activation(Process):
         return None
 
     def _retry_later(self, tag: str, alarm: Alarm, error: BaseException) -> bool:
-        """Schedule the next attempt of a failed alarm, or give it up. Return whether this run may continue."""
+        """Schedule the next attempt of a failed alarm, or give up on it. Return whether the actor may continue."""
         options, attempts = self._context.options, alarm.failures + 1
         following: Alarm | None = alarm.retried(wall_time(), options.alarm_backoff)
         outcome = "it will be tried again"
         if attempts >= options.alarm_attempts:
-            following, outcome = alarm.after(wall_time()), "it is given up"
+            following, outcome = alarm.after(wall_time()), "it will not be tried again"
             reason = f"the alarm {tag!r:.80} has failed {attempts} times: {reason_text(error)}"
             self.kernel.dead(self.kernel.id, f"{self._shown}.handle_info", reason, "maybe", "alarm_failed")
-        goes_on = self.state.replace_alarm(tag, alarm, following) and not issubclass(type(error), self.actor.crash_on)
+        continues = self.state.replace_alarm(tag, alarm, following) and not issubclass(type(error), self.actor.crash_on)
         logger.error(
             "the alarm %.80r of %s failed (attempt %d of %d), and %s: %s",
             *(tag, self._shown, attempts, options.alarm_attempts, outcome, one_line(reason_text(error))),
-            exc_info=printable(error) if goes_on else None,  # else the crash is logged with it
+            exc_info=printable(error) if continues else None,  # otherwise the crash is logged with the traceback
         )
-        return goes_on
+        return continues

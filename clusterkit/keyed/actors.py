@@ -26,7 +26,7 @@ class Owners(Protocol):
 
 
 class KeyProxy:
-    """Stands for the actor of one key. `proxy_class` derives a class with the exported methods from it."""
+    """Represents the actor of one key. `proxy_class` derives a subclass that has the exported methods."""
 
     __slots__ = ("_key", "_timeout")
 
@@ -46,7 +46,7 @@ class KeyProxy:
 
 
 def proxy_class(cls: type[GenServer], name: str, call: Send, cast: Send, timeout: float) -> type[KeyProxy]:
-    """Make the class of the proxies for ``cls``. Real methods cost a fifth of what ``__getattr__`` does."""
+    """Create the proxy class for ``cls``. Real methods cost a fifth as much as ``__getattr__``."""
     methods: dict[str, Any] = {"__slots__": ()}
     for event, handler in cls.__handlers__.items():
         send = cast if handler.kind == "cast" else call
@@ -55,16 +55,17 @@ def proxy_class(cls: type[GenServer], name: str, call: Send, cast: Send, timeout
 
 
 class Actors(Generic[A]):
-    """One actor of class ``A`` for each key, in the whole ring: ``await node.actors(Cart)["ada"].add("pear")``.
+    """One actor of class ``A`` for each key in the whole ring: ``await node.actors(Cart)["ada"].add("pear")``.
 
-    A call returns when its handler has ended and a majority of the key's copies has the state, unless ``save`` says
-    otherwise. A cast returns when this node has queued it; if it fails later, it is a `DeadLetter` of this node.
-    Messages of one node to one key are handled in order, and at most once.
+    A call returns when its handler has finished and a majority of the key's replicas has the new state, unless the
+    ``save`` option says otherwise. A cast returns when this node has queued it. If it fails later, this node reports a
+    `DeadLetter`. Messages from one node to one key are handled in order and at most once.
 
-    Calls raise as `Ref.call` does, and also `NotSaved`, `NoQuorum`, `StateUnreadable`, `GivenUp` and `TooManyActors`.
+    Calls raise the same errors as `Ref.call`, and also `NotSaved`, `NoQuorum`, `StateUnreadable`, `GivenUp` and
+    `TooManyActors`.
     """
 
-    __iter__ = None  # every key has an actor: Python would try 0, 1, 2, ...
+    __iter__ = None  # every key has an actor, so Python's fallback would try 0, 1, 2, ...
 
     def __init__(
         self, proxy: Callable[..., Any], owners: Owners, store: SnapshotStore, timeout: float | None = None
@@ -77,7 +78,7 @@ class Actors(Generic[A]):
     def __getitem__(self, key: str) -> A:
         """Return an object with the exported methods of a key's actor. Nothing is sent or started.
 
-        A key is a text of 1 byte to 1 KiB. Raises `ConfigError` for anything else.
+        A key is a string of 1 byte to 1 KiB. Anything else raises `ConfigError`.
         """
         actor: A = self._proxy(check_key(key), self._timeout)
         return actor
@@ -87,7 +88,7 @@ class Actors(Generic[A]):
         return Actors(self._proxy, self._owners, self._store, check_timeout(timeout))
 
     def owner(self, key: str) -> NodeId | None:
-        """Return the member on which the actor of a key runs, or would start; None if no member holds the class."""
+        """Return the member on which a key's actor runs or would start, or None if no member holds the class."""
         return self._owners.find(key)
 
     def keys(self, prefix: str = "", *, after: str = "") -> AsyncIterator[str]:
@@ -98,7 +99,7 @@ class Actors(Generic[A]):
         return self._store.keys(prefix, after)
 
     async def alarms(self, key: str) -> dict[str, AlarmInfo]:
-        """Return the saved alarms of a key by their tags, the next one first. Its actor is not started.
+        """Return the saved alarms of a key by tag, earliest first. The actor is not started.
 
         Raises `NoQuorum` and `StateUnreadable`.
         """

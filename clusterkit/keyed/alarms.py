@@ -1,7 +1,7 @@
-"""The alarms of one actor, and the clock that wakes this node's keys when theirs are due, whether they run or not.
+"""The alarms of one actor, and the clock that wakes this node's keys when an alarm is due, even if they are stopped.
 
-An actor that runs sets its own time here, after each save. The times of the others are read from the store whenever the
-holders change. A key is woken again each second until a snapshot with a later time is saved.
+A running actor sets its own wake-up time after each save. The times of the other keys are read from the store whenever
+the holders change. A due key is woken again every second until a snapshot with a later time is saved.
 """
 
 import asyncio
@@ -21,8 +21,8 @@ from clusterkit.runtime import now, until, wall_time
 logger = logging.getLogger("clusterkit.actors")
 
 _RETRY = 1.0  # seconds
-_RECHECK = 60.0  # seconds after which a jump of the clock is noticed, or an alarm that a dying member has saved
-_BATCH = 256  # snapshots that are read at once
+_RECHECK = 60.0  # seconds within which a clock jump is noticed, or an alarm that a dying member saved
+_BATCH = 256  # snapshots that are read concurrently
 _LAST_TIME = datetime(9999, 12, 31, tzinfo=UTC).timestamp()
 
 
@@ -32,11 +32,11 @@ def takes_alarms(cls: type[GenServer]) -> bool:
 
 
 def check_alarm(cls: type[GenServer], tag: str) -> None:
-    """Raise an error unless an actor of ``cls`` can get an alarm with this tag."""
+    """Raise an error unless an actor of class ``cls`` can receive an alarm with this tag."""
     if not isinstance(tag, str):
-        raise ConfigError(f"the tag of an alarm is a str, not {tag!r:.80}")
+        raise ConfigError(f"the tag of an alarm must be a str, not {tag!r:.80}")
     if not takes_alarms(cls):
-        raise UsageError(f"{cls.__name__} needs a method handle_info, which gets TimerFired({tag!r})")
+        raise UsageError(f"{cls.__name__} needs a method handle_info to receive TimerFired({tag!r})")
 
 
 def set_alarm(alarms: dict[str, Alarm], tag: str, when: datetime | timedelta | float, period: float | None) -> None:
@@ -47,21 +47,21 @@ def set_alarm(alarms: dict[str, Alarm], tag: str, when: datetime | timedelta | f
 
 
 def due_alarm(alarms: Mapping[str, Alarm]) -> str | None:
-    """Return the tag of the alarm that has been due for the longest time; None if none is due."""
+    """Return the tag of the most overdue alarm, or None if none is due."""
     tag = min(alarms, key=lambda tag: alarms[tag].at, default=None)
     return tag if tag is not None and alarms[tag].at <= wall_time() else None
 
 
 def end_alarm(alarms: dict[str, Alarm], tag: str, alarm: Alarm) -> None:
     """Remove an alarm that was handled, or set its next time."""
-    if alarms.get(tag) is alarm:  # else its handler has set it again, or cancelled it
+    if alarms.get(tag) is alarm:  # otherwise its handler has set it again or cancelled it
         del alarms[tag]
         if (following := alarm.after(wall_time())) is not None:
             alarms[tag] = following
 
 
 def describe_alarms(alarms: Mapping[str, Alarm]) -> dict[str, AlarmInfo]:
-    """Return alarms as users see them, the next one first."""
+    """Return alarms as users see them, earliest first."""
     return {
         tag: AlarmInfo(datetime.fromtimestamp(min(max(alarm.at, 0), _LAST_TIME), UTC), alarm.period, alarm.failures)
         for tag, alarm in sorted(alarms.items(), key=lambda item: item[1].at)
@@ -69,7 +69,7 @@ def describe_alarms(alarms: Mapping[str, Alarm]) -> dict[str, AlarmInfo]:
 
 
 class AlarmClock:
-    """The next alarm of each key of one class. ``wake`` is called with a key when that is due."""
+    """The next alarm of each key of one class. ``wake`` is called with a key when its alarm is due."""
 
     def __init__(self, store: SnapshotStore, owners: ActorOwners, wake: Callable[[str], object]) -> None:
         self._store = store
@@ -79,7 +79,7 @@ class AlarmClock:
         self._outdated = asyncio.Event()
 
     def set(self, key: str, at: float | None) -> None:
-        """Wake a key at a Unix time, and at no other; with None never."""
+        """Set a key's only wake-up to a Unix time, or cancel it with None."""
         if (former := self._timers.pop(key, None)) is not None:
             former[1].cancel()
         if at is not None and self._owners.is_mine(key):
@@ -97,7 +97,7 @@ class AlarmClock:
         self._outdated.set()
 
     async def run(self) -> None:
-        """Follow the store, until cancelled."""
+        """Keep the times in step with the store, until cancelled."""
         while True:
             with suppress(TimeoutError):
                 await until(now() + _RECHECK, self._outdated.wait())
@@ -107,7 +107,7 @@ class AlarmClock:
                 await asyncio.sleep(_RETRY)
 
     async def _load(self, *, known_too: bool) -> bool:
-        """Read the times of this node's keys, and return whether that has succeeded."""
+        """Read the times of this node's keys, and return whether that succeeded."""
         if not self._store.is_used:
             return False
         try:
@@ -127,9 +127,9 @@ class AlarmClock:
         except (ClusterError, ValueError):
             at = wall_time()  # the actor tries to read it, and reports the error
         if at is not None and (key not in self._timers or at < self._timers[key][0]):
-            self.set(key, at)  # never later than before: the actor may have saved during the read
+            self.set(key, at)  # never postpone it: the actor may have saved during the read
 
     def close(self) -> None:
-        """Wake nobody any more."""
+        """Cancel all wake-ups."""
         for key in list(self._timers):
             self.set(key, None)

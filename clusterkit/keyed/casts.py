@@ -1,7 +1,7 @@
-"""Casts to actors by key. Each is a call that this node makes in the background.
+"""Casts to actors by key. Each cast is a call that this node makes in the background.
 
-So the sender keeps a cast until it is handled and saved: the cast follows its actor to another member, keeps its place
-among the calls, and is a dead letter here if it fails.
+The sender therefore keeps a cast until it is handled and saved. The cast follows its actor to another member, keeps its
+order relative to calls, and becomes a dead letter on the sender if it fails.
 """
 
 import asyncio
@@ -20,12 +20,12 @@ from clusterkit.runtime import Tasks, now, until
 from clusterkit.wire.messages import Code
 from clusterkit.wire.signatures import Signature
 
-_MAX_PER_KEY, _MAX_CASTS = 100, 10_000  # under way; ten senders fit into a mailbox of the usual size
+_MAX_PER_KEY, _MAX_CASTS = 100, 10_000  # in flight; ten senders fit into a mailbox of the default size
 _LIFETIME = 3_600.0  # seconds in which a cast must be handled
 
 
 class CastOutbox:
-    """The casts of this node to one class that are not handled yet."""
+    """This node's casts to one class that have not been handled yet."""
 
     def __init__(self, kernel: Kernel, sender: KeySender, tasks: Tasks) -> None:
         self._kernel = kernel
@@ -51,10 +51,10 @@ class CastOutbox:
         while self._open[key] >= _MAX_PER_KEY or len(self._tasks) >= _MAX_CASTS:
             if not await self._wait_for_progress(deadline):
                 raise MailboxFull(
-                    f"earlier casts of this node are not handled yet: no room for {target}", target=target
+                    f"no room for a cast to {target}: earlier casts of this node are not handled yet", target=target
                 )
         is_large = size_of(args, kwargs, signature) > self._kernel.config.message_limit // 2
-        if is_large or sender.is_closing:  # the sender's next message would pass the pieces of a large one
+        if is_large or sender.is_closing:  # the sender's next message would overtake the pieces of a large one
             await sender.call(key, handler, args, kwargs, timeout, signature)
             return
         call = sender.call(key, handler, args, kwargs, _LIFETIME, signature, sender.reserve(key))
@@ -81,11 +81,11 @@ class CastOutbox:
             kernel.dead(kernel.id, target, text_of(error), getattr(error, "executed", "maybe"), code)
 
     async def drain(self, deadline: float) -> None:
-        """Wait until all casts are handled, or the deadline."""
+        """Wait until all casts are handled, or until the deadline."""
         while self._open and now() < deadline:
             await self._wait_for_progress(deadline)
 
     async def aclose(self) -> None:
-        """Give up the casts that are not handled."""
+        """Abandon the casts that have not been handled."""
         self._sender.is_closing = True
         await self._tasks.aclose()

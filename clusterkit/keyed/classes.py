@@ -1,4 +1,4 @@
-"""``node.actors(Cart)``: the classes of actors by key that a node holds or calls. It connects their parts."""
+"""``node.actors(Cart)``: the classes of actors by key that a node holds or calls. This module wires their parts."""
 
 import asyncio
 import inspect
@@ -29,7 +29,7 @@ from clusterkit.store.stores import Stores
 logger = logging.getLogger("clusterkit.actors")
 
 A = TypeVar("A", bound=GenServer)
-_MAX_ROUTED = 1_000  # classes; clients may make up names
+_MAX_ROUTED = 1_000  # classes; a client can send any name
 NOT_STATE = frozenset((*dir(GenServer), "key"))
 """The attributes of an actor that are never saved."""
 
@@ -41,7 +41,7 @@ class StoreHost(Host, Protocol):
 
 
 class ClassRoutes(NamedTuple):
-    """What a node needs to send to the actors of one class. It needs only the name of the class."""
+    """The parts that a node needs to send to the actors of one class. They depend only on the name of the class."""
 
     store: SnapshotStore
     owners: ActorOwners
@@ -50,7 +50,7 @@ class ClassRoutes(NamedTuple):
 
 
 class ClassParts(NamedTuple):
-    """What a node has for one class."""
+    """All of a node's parts for one class."""
 
     cls: type[GenServer]
     options: ActorOptions
@@ -62,10 +62,10 @@ class ClassParts(NamedTuple):
 
 
 class ActorClasses:
-    """Actors by key: call it with a class to get its `Actors`.
+    """Actors by key: call this object with a class to get its `Actors`.
 
-    A node that has left its ring, or was removed from it, runs none until it is back: alone it would find no saved
-    state, and begin each key anew.
+    A node that has left its ring, or was removed from it, runs no actors by key until it is back. On its own it would
+    find no saved state, and would start every key from scratch.
     """
 
     def __init__(self, node: Host) -> None:
@@ -96,18 +96,18 @@ class ActorClasses:
     ) -> Actors[A]:
         """Return the actors of a class by key, and let this member run its share of them.
 
-        - ``name``: under which members know the class and its state is saved; by default the name of the class.
-        - ``hold=False``: this member only calls them.
-        - ``save``: a changed state is saved "before" the reply leaves (the default), half a second "after" it, or
+        - ``name``: the name under which members know the class and save its state. The default is the class's name.
+        - ``hold=False``: this member calls the actors but runs none.
+        - ``save``: a changed state is saved "before" the reply is sent (the default), half a second "after" it, or
           "never".
-        - ``idle_timeout``: the seconds without a message after which an actor ends (120).
-        - ``max_actors`` (100,000) and ``max_memory`` (bytes, no limit): above these, idle actors end earlier.
-        - ``factory``: makes an actor, for a class that takes arguments.
-        - ``alarm_attempts`` (10): how often a failing alarm is tried before it is reported as a `DeadLetter`.
-        - ``alarm_backoff`` (1): the seconds before the second attempt. They double each time, up to five minutes.
+        - ``idle_timeout`` (120): an actor stops after this many seconds without a message.
+        - ``max_actors`` (100,000) and ``max_memory`` (bytes, no limit): above these limits, idle actors stop earlier.
+        - ``factory``: a function that creates an actor, for a class that takes arguments.
+        - ``alarm_attempts`` (10): how many times a failing alarm is tried before it is reported as a `DeadLetter`.
+        - ``alarm_backoff`` (1): the seconds before the second attempt. The delay doubles each time, up to five minutes.
 
-        The first call on a node sets the options; later ones return the same actors. Raises `ConfigError` for invalid
-        or other options, and for a class whose fields cannot be saved.
+        The first call on a node sets the options, and later calls return the same actors. Raises `ConfigError` if an
+        option is invalid or differs from the first call, or if the fields of the class cannot be saved.
         """
         if not isinstance(cls, type) or not issubclass(cls, GenServer):
             raise ConfigError(f"node.actors takes a class that is derived from GenServer, not {cls!r:.80}")
@@ -120,22 +120,22 @@ class ActorClasses:
         if (parts := self._classes.get(check_class_name(name))) is None:
             parts = self._classes[name] = self._add(cls, name, ActorOptions(**given))
         if parts.cls is not cls:
-            raise ConfigError(f"another class has the name {name!r} on this node: give this one a name=...")
+            raise ConfigError(f"another class has the name {name!r} on this node: pass name=... for this one")
         if changed := [option for option, value in given.items() if value != getattr(parts.options, option)]:
             raise ConfigError(
-                f"node.actors({name}) was called with another {changed[0]} before: the first call sets it"
+                f"node.actors({name}) was called with another {changed[0]} before: only the first call sets options"
             )
         return parts.actors
 
     def parts_of(self, cls: type[GenServer]) -> ClassParts:
-        """Return what this node has for a class that it was called with. For the testing tools."""
+        """Return this node's parts for a class that it has been called with. For the testing tools."""
         return next(parts for parts in self._classes.values() if parts.cls is cls)
 
     def routes_to(self, name: str) -> ClassRoutes:
-        """Return what sends to the actors of a class, which this node need not have. For the gateway of clients."""
+        """Return the routes to the actors of a class, which this node need not have. For the client gateway."""
         if name not in self._routes and len(self._routes) >= _MAX_ROUTED:
             raise ConfigError(
-                f"this member already sends to {_MAX_ROUTED:,} classes of actors, and {name!r} is not one"
+                f"this member already sends to the maximum of {_MAX_ROUTED:,} actor classes, and cannot add {name!r}"
             )
         return self._routes_to(check_class_name(name))
 
@@ -152,7 +152,7 @@ class ActorClasses:
     def _add(self, cls: type[GenServer], name: str, options: ActorOptions) -> ClassParts:
         node, kernel = self._node, self._node.kernel
         if self._is_closing:
-            raise UsageError(f"node {kernel.id.name} is closing or closed: it takes no new class of actors")
+            raise UsageError(f"node {kernel.id.name} is closing or closed, so it accepts no new actor class")
         kernel.check_loop()
         store, owners, sender, casts = self._routes_to(name)
         persistence = self._persistence(cls, options, store) if options.hold else None
@@ -194,10 +194,10 @@ class ActorClasses:
 
     async def _leave(self, deadline: float) -> None:
         self._is_leaving = True
-        await asyncio.gather(*(each.holder.hand_over(deadline) for each in self._classes.values() if each.holder))
+        await asyncio.gather(*(parts.holder.hand_over(deadline) for parts in self._classes.values() if parts.holder))
 
     async def aclose(self) -> None:
-        """Deliver the casts of this node, and let its actors save and move, in half of the time that it has to close."""
+        """Deliver this node's casts, and let its actors save and move, within half of the node's closing time."""
         self._is_closing = True
         if not self._routes:
             return
@@ -214,11 +214,9 @@ class ActorClasses:
 
 
 def check_class_name(name: str) -> str:
-    """Return the name of a class of actors by key. Raises `ConfigError`."""
+    """Validate and return the name of a class of actors by key. Raises `ConfigError`."""
     if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= MAX_CLASS_NAME:
-        raise ConfigError(
-            f"invalid name of a class of actors {name!r:.80}: give a name= of 1 to {MAX_CLASS_NAME} bytes"
-        )
+        raise ConfigError(f"invalid name for an actor class {name!r:.80}: pass a name= of 1 to {MAX_CLASS_NAME} bytes")
     return name
 
 
@@ -226,8 +224,8 @@ def _check_class(cls: type[GenServer], factory: Callable[[], Any]) -> None:
     try:
         signature_of(factory).bind()
     except TypeError as error:
-        text = f"{cls.__name__} cannot be made without arguments ({error})"
-        raise ConfigError(f"{text}: give factory=lambda: {cls.__name__}(...); the key is self.key") from None
+        text = f"{cls.__name__} cannot be created without arguments ({error})"
+        raise ConfigError(f"{text}: pass factory=lambda: {cls.__name__}(...); the key is self.key") from None
     if inspect.isroutine(key := getattr(cls, "key", None)) or isinstance(key, property):
         raise ConfigError(f"{cls.__name__}.key is set to the key of each actor: give the method another name")
     if inspect.iscoroutinefunction(getattr(cls, "migrate", None)):

@@ -1,4 +1,4 @@
-"""Copies of arguments and results: a program must not depend on whether a key happens to run on its own node."""
+"""Copies arguments and results, so that a program behaves the same whether a key runs on its own node or another."""
 
 from typing import Any
 
@@ -8,17 +8,17 @@ from clusterkit.wire.signatures import LazyCodec, Signature
 
 
 def as_received(value: Any, root: str, codec: LazyCodec) -> Any:
-    """Return a value as another node would get it. Raises `UnsupportedPayload`."""
+    """Return a value as another node would receive it. Raises `UnsupportedPayload`."""
     return value if type(value) in SCALARS else decode(encode(value, root, codec), root, codec)
 
 
 def copied(args: Any, kwargs: dict[str, Any], signature: Signature) -> tuple[Any, dict[str, Any]]:
-    """Return arguments as another node would get them. Raises `UnsupportedPayload`."""
+    """Return arguments as another node would receive them. Raises `UnsupportedPayload`."""
     if type(args) is Packed:
         return args, kwargs
     return as_received(args, "args", signature.arguments), kwargs and as_received(kwargs, "kwargs", signature.named)
 
 
 def size_of(args: Any, kwargs: dict[str, Any], signature: Signature) -> int:
-    """Return the bytes of arguments when they are packed."""
+    """Return the size of the packed arguments in bytes."""
     return len(encode(args, "args", signature.arguments)) + len(kwargs and encode(kwargs, "kwargs", signature.named))

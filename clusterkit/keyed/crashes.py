@@ -1,12 +1,12 @@
-"""Which keys keep crashing, and when each of them may start again. Pure.
+"""Tracks which keys keep crashing, and when each of them may start again. This module is pure.
 
-Two crashes cost nothing. After the third a key is given up for a second, and after each further one for twice as long,
-up to a minute. A key that has not crashed for two minutes is forgotten.
+After its first two crashes a key restarts immediately. After the third it is blocked for a second, and after each
+further crash for twice as long, up to a minute. A key that has not crashed for two minutes is forgotten.
 """
 
 from typing import NamedTuple
 
-_FREE = 2  # crashes after which a key starts again at once
+_FREE = 2  # crashes after which a key restarts immediately
 _FIRST_PAUSE, _LONGEST_PAUSE = 1.0, 60.0  # seconds
 _FORGET_AFTER = 120.0  # seconds
 
@@ -42,7 +42,7 @@ class CrashHistory:
         return crash
 
     def blocking(self, key: str, now: float) -> LastCrash | None:
-        """Return the crash because of which a key may not start now."""
+        """Return the crash that keeps a key from starting now, if there is one."""
         crash = self._last.get(key)
         return crash if crash is not None and now < crash.at + crash.pause else None
 

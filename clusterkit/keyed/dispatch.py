@@ -1,7 +1,8 @@
-"""Runs the handlers of an actor by key, and holds each reply back until the state that it stands on is saved.
+"""Runs the handlers of an actor by key, and holds back each reply until the state that it depends on is saved.
 
-The next handler does not wait for that. Its reply is held too, even if it has changed nothing, so no caller ever sees a
-state that can still be lost. A cast comes as a call (`clusterkit.keyed.casts`), and is answered in the same way.
+The next handler does not wait for the save. Its reply is held back too, even if it changed nothing, so no caller ever
+sees a state that can still be lost. A cast arrives as a call (`clusterkit.keyed.casts`) and is answered in the same
+way.
 """
 
 from collections.abc import Callable, Coroutine
@@ -22,11 +23,11 @@ from clusterkit.wire.messages import Code
 from clusterkit.wire.signatures import UNTYPED
 
 ALARM = "clusterkit.alarm"
-"""The handler that the signal of a due alarm names."""
+"""The handler name in the signal for a due alarm."""
 
 
 class KeyedLife(Life, Protocol):
-    """A `clusterkit.keyed.activation.Activation`, for its dispatcher."""
+    """The part of `clusterkit.keyed.activation.Activation` that its dispatcher uses. That module imports this one."""
 
     state: ActorState
 
@@ -35,17 +36,17 @@ class KeyedLife(Life, Protocol):
         """Whether the holders are the same as when the state was last compared with the store."""
 
     async def verify(self) -> bool:
-        """Compare the state with the store, and return whether the actor may go on."""
+        """Compare the state with the store, and return whether the actor may continue."""
 
     def commit(self) -> bool:
-        """Save what has changed, and return whether a reply may leave at once."""
+        """Save any changes, and return whether a reply may be sent immediately."""
 
     async def handle_alarm(self) -> None:
-        """Handle the alarm that has been due for the longest time."""
+        """Handle the most overdue alarm."""
 
 
 class ReplyGate:
-    """Sends the replies of one actor when its state is saved."""
+    """Sends the replies of one actor once its state is saved."""
 
     def __init__(self, process: KeyedLife) -> None:
         self._process = process
@@ -60,11 +61,11 @@ class ReplyGate:
         if may_leave:
             process.kernel.reply(request, value)
         elif request.expects_reply:
-            request.expects_reply = False  # nothing else answers it meanwhile
+            request.expects_reply = False  # so that nothing else answers it meanwhile
             process.state.when_saved(partial(self._release, process.kernel.reply, request, value))
 
     def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
-        """Answer a call with an error. What a handler has changed before a crash is not saved."""
+        """Answer a call with an error. Changes that a handler made before a crash are not saved."""
         process = self._process
         send = partial(process.kernel.fail, error=error, maybe=maybe)
         if issubclass(type(error), type(process.actor).crash_on) or process.commit():
@@ -81,12 +82,12 @@ class ReplyGate:
             if failure is not None:
                 raise copy(failure)  # each caller adds its own traceback
             send(request, answer)
-        except Exception as error:  # noqa: BLE001 - the code of the user's types runs in it
+        except Exception as error:  # noqa: BLE001 - packing runs the code of the user's types
             self._process.kernel.fail(request, Code.RAISED, error, maybe=True)
 
 
 class KeyedDispatcher(Dispatcher):
-    """Gives one request to its handler, if the actor's state is still that of the store."""
+    """Passes a request to its handler, provided that the actor's state still matches the store."""
 
     _process: KeyedLife
 
@@ -94,8 +95,8 @@ class KeyedDispatcher(Dispatcher):
         super().__init__(process)
         self._replies = ReplyGate(process)
 
-    def call(self, request: Request) -> Coroutine[Any, Any, Outcome]:  # not `async`: that spares a coroutine
-        """Answer a call, or handle a cast that came as one."""
+    def call(self, request: Request) -> Coroutine[Any, Any, Outcome]:  # not `async`, which saves a coroutine
+        """Answer a call, or handle a cast that arrived as a call."""
         if not self._process.is_verified:
             return self._verify_and_call(request)
         if (handler := self._actor.__handlers__.get(request.handler)) is not None and handler.kind == "cast":
@@ -121,20 +122,20 @@ class KeyedDispatcher(Dispatcher):
         return "ok", None
 
     async def other(self, request: Request) -> None:
-        """Handle an alarm, a signal, or a message to this run of the actor."""
+        """Handle an alarm, a signal, or a message to this activation."""
         if self._process.is_verified or await self._admit(request):
             is_alarm = request.kind == SIGNAL and request.handler == ALARM
             await (self._process.handle_alarm() if is_alarm else Dispatcher.other(self, request))
             self._process.commit()
 
     async def _admit(self, request: Request) -> bool:
-        """Return whether a request may be handled; else refuse it."""
+        """Return True if a request may be handled. Otherwise refuse it."""
         kernel, shown = self._process.kernel, self._process.mailbox.shown
-        text = f"{shown} stopped before it took {request.handler!r}"
+        text = f"{shown} stopped before it handled {request.handler!r}"
         try:
             if await self._process.verify():
                 return True
-            kernel.fail(request, Code.SERVER_DOWN, text, maybe=False)  # its sender finds the next run
+            kernel.fail(request, Code.SERVER_DOWN, text, maybe=False)  # its sender finds the next activation
         except ClusterError as error:
             kernel.fail(request, Code.RAISED, error, maybe=False)
         if request.kind not in (CALL, SIGNAL):

@@ -1,12 +1,13 @@
-"""How the new owner of a key waits until the former one has saved it and ended its actor.
+"""Makes the new owner of a key wait until the previous owner has saved the key and stopped its actor.
 
-When the holders change, a new *epoch* begins, in which every other member is *unsettled*: it may still run keys of this
-node. Before an actor starts here, or goes on, each unsettled member is asked whether it has released that key. A member
-that sees the same holders and runs only its own keys is settled, and is asked no more.
+When the holders change, a new *epoch* begins. In it, every other member is at first *unsettled*: it may still be
+running keys that this node now owns. Before an actor starts or continues here, each unsettled member is asked whether
+it has released that key. A member that sees the same holders and runs only its own keys is settled, and is not asked
+again.
 
-The questions are about single keys, so that a handler which is finishing on the former owner can call another actor that
-moves with it. A member that cannot be reached is not waited for: safety rests on the versions of
-`clusterkit.keyed.state`, and waiting only spares callers the error.
+The requests are about single keys, so that a handler that is finishing on the previous owner can call another actor
+that is moving with it. An unreachable member is not waited for. Safety rests on the versions in
+`clusterkit.keyed.state`; waiting only spares callers an error.
 """
 
 import asyncio
@@ -20,11 +21,11 @@ from clusterkit.keyed.owners import ActorOwners
 from clusterkit.keyed.pauses import pauses
 from clusterkit.runtime import Tasks
 
-_PATIENCE = 2.0  # seconds for an answer
+_TIMEOUT = 2.0  # seconds for an answer
 
 
 class KeyHandover:
-    """What one holder knows of the others. ``settled`` is called when the last of them has settled."""
+    """One holder's view of the other members. ``settled`` is called when the last of them has settled."""
 
     def __init__(self, node: Host, owners: ActorOwners, tasks: Tasks, settled: Callable[[], object]) -> None:
         self.epoch = 0
@@ -33,7 +34,7 @@ class KeyHandover:
         self._tasks = tasks
         self._settled = settled
         self._unsettled: dict[NodeId, asyncio.Task[None]] = {}
-        self._absences: dict[str, int] = {}  # of this node, as each member has counted them
+        self._absences: dict[str, int] = {}  # this node's absences, as each member has counted them
 
     def begin_epoch(self) -> None:
         """Assume that any member may run, or may have changed, any key of this node."""
@@ -42,16 +43,16 @@ class KeyHandover:
             task.cancel()
         me = self._node.kernel.id.name
         others = [member.node for member in self._node.ring.members if member.name != me and not member.is_out]
-        self._unsettled = {each: self._tasks.spawn(self._settle(each), f"settle {each.name}") for each in others}
+        self._unsettled = {node: self._tasks.spawn(self._settle(node), f"settle {node.name}") for node in others}
 
     def note_absences(self, member: str, absences: int) -> None:
-        """Begin an epoch if a member has taken this node for down: a process that was paused sees no change itself."""
+        """Begin an epoch if a member has considered this node down. A paused process sees no change by itself."""
         if self._absences.get(member, 0) != absences:
             self._absences[member] = absences
             self.begin_epoch()
 
     async def wait_for(self, key: str, is_wanted: Callable[[], bool]) -> None:
-        """Wait until no member that can be reached runs the actor of a key."""
+        """Wait until no reachable member is running the actor of a key."""
         for member in list(self._unsettled):
             for pause in pauses():
                 if not is_wanted() or await self._ask(member, "has_released", key) is not False:
@@ -67,14 +68,14 @@ class KeyHandover:
         if not self._unsettled:
             self._settled()
 
-    async def _ask(self, member: NodeId, question: str, *arguments: Any) -> bool | None:
-        """Return the answer of a member; True if it is gone or has never held the class, None if it is silent."""
+    async def _ask(self, member: NodeId, handler: str, *arguments: Any) -> bool | None:
+        """Return a member's answer: True if it is gone or never held the class, and None if it does not answer."""
         kernel, known = self._node.kernel, self._node.ring.member(member.name)
         if known is None or known.is_out or known.node.incarnation != member.incarnation:
             return True
         if (link := kernel.links.get(member.name)) is not None and link.out_of_reach:
             return None
         try:
-            return bool(await kernel.call(self._owners.address(member), question, arguments, {}, _PATIENCE))
+            return bool(await kernel.call(self._owners.address(member), handler, arguments, {}, _TIMEOUT))
         except CallError as error:
             return True if isinstance(error, NoSuchServer) else None

@@ -1,6 +1,7 @@
-"""The actors of one class on one member: started for their first message, and ended when they are idle or move.
+"""The actors of one class on one member. They start on their first message, and stop when they are idle or move.
 
-Messages do not pass through here. A sender asks once where a key runs, and then calls that run as any other actor.
+Messages do not pass through this module. A sender asks once where a key runs, and then calls that activation like any
+other actor.
 """
 
 import asyncio
@@ -35,17 +36,17 @@ from clusterkit.runtime import Tasks, now
 logger = logging.getLogger("clusterkit.actors")
 
 Location = tuple[Literal["here", "elsewhere", "ending", "full"], str]
-"""Where a key runs: "here" comes with the name of its run, "elsewhere" with that of its owner."""
+"""Where a key runs. "here" comes with the name of its activation, and "elsewhere" with the name of its owner."""
 
-_SWEEP = 5.0  # seconds between two searches for idle actors, at most
+_SWEEP = 5.0  # maximum seconds between two searches for idle actors
 _BATCH = 200
 _ASKS_AGAIN = 0.25  # seconds within which a sender that still waits for a key asks again
 _YOUNG = 1.0  # seconds that a new actor is kept for its first message
-_SPARE = 0.05  # of a limit is freed at once, because the search for the oldest actors reads all of them
+_SPARE = 0.05  # the fraction of a limit that is freed in one go, because finding the oldest actors scans them all
 
 
 def shown_key(name: str, key: str) -> str:
-    """Return the name of an actor for people.
+    """Return the display name of an actor.
 
     >>> shown_key("Cart", "ada")
     "Cart['ada']"
@@ -54,7 +55,7 @@ def shown_key(name: str, key: str) -> str:
 
 
 class ClassHolder(GenServer):
-    """Runs the keys that this member owns, and answers the questions of senders and other holders."""
+    """Runs the keys that this member owns, and answers requests from senders and other holders."""
 
     mailbox = Mailbox(65_536)
 
@@ -79,7 +80,7 @@ class ClassHolder(GenServer):
         self._context = ClassContext(options, persistence, self._handover, self._alarm_clock, set())
         self._running: dict[str, Activation] = {}
         self._moving: set[str] = set()  # keys that run here and have another owner
-        self._evicted: set[str] = set()  # keys that end to make room
+        self._evicted: set[str] = set()  # keys that are stopping to make room
         self._runs = count(1)
         self._is_closed = False
         self._crashes = CrashHistory()
@@ -88,18 +89,18 @@ class ClassHolder(GenServer):
         owners.on_change.append(self._holders_changed)
 
     async def init(self) -> None:
-        """Begin to look for idle actors and for alarms."""
+        """Start checking for idle actors and for alarms."""
         self.every(max(0.01, min(self._options.idle_timeout / 4, _SWEEP)), "sweep")
         if self._has_alarms:
             self.create_task(self._alarm_clock.run())
 
-    # -- questions of other nodes
+    # -- requests from other nodes
 
     @call
     async def locate(self, key: str, waited: float, absences: int) -> Location:
         """Return where a key runs, and start it if this member owns it.
 
-        Raises `GivenUp`, and the error of a start that has failed in the seconds which the sender has ``waited``.
+        Raises `GivenUp`, or the error of a start that failed during the ``waited`` seconds of the sender.
         """
         self._handover.note_absences(self.caller.peer.name, absences)
         if (failed := self._start_errors.get(key)) is not None and now() - failed[0] <= waited:
@@ -111,7 +112,7 @@ class ClassHolder(GenServer):
             return "full", ""
         if not activation.mailbox.closing:
             return "here", activation.mailbox.shown
-        if chain := self.caller.chain:  # the asking handler waits for the end of that run
+        if chain := self.caller.chain:  # the calling handler is waiting for that activation to stop
             if activation.turn in chain:
                 raise CallCycle(cycle_text(activation.mailbox, chain), target=activation.mailbox.shown, chain=chain)
             self._host.kernel.deadlocks.note_wait(chain[-1], activation.mailbox, _ASKS_AGAIN)
@@ -130,13 +131,13 @@ class ClassHolder(GenServer):
 
     @call
     async def reload(self) -> None:
-        """Read the alarms again, and let running actors compare their state with the store: a backup was imported."""
+        """After a backup import, reload the alarms and make running actors compare their state with the store."""
         self._handover.begin_epoch()
         self._alarm_clock.reload()
 
     @call
     async def report(self, limit: int) -> dict[str, Any]:
-        """Describe the busiest actors of this member, and the keys that it has given up."""
+        """Describe this member's busiest actors, and the keys that are blocked because they keep crashing."""
         given_up = [
             {"key": key, "crashes": crash.times, "reason": crash.reason, "seconds": crash.at + crash.pause - now()}
             for key, crash in self._crashes.given_up(now()).items()
@@ -146,7 +147,7 @@ class ClassHolder(GenServer):
     # -- starting
 
     def _activate(self, key: str) -> Activation | None:
-        """Return the actor of a key, and start it if necessary; None if there is no room for it."""
+        """Return the actor of a key, and start it if necessary. Return None if there is no room for it."""
         if (activation := self._running.get(key)) is not None:
             return activation
         shown = shown_key(self._name, key)
@@ -175,41 +176,41 @@ class ClassHolder(GenServer):
                 activation.wake()
 
     def _make_room(self, wanted: int) -> bool:
-        """End the actors that have been idle for the longest time until ``wanted`` more fit; return whether they do."""
+        """Stop the actors that have been idle longest until ``wanted`` more fit. Return whether they fit."""
         limit = self._options.max_actors
         if self._options.max_memory is not None:
             limit = min(limit, max(1, self._options.max_memory // self._usage.average_memory()))
         if (excess := len(self._running) - len(self._evicted) + wanted - limit) <= 0:
             return True
         young = now() - _YOUNG
-        idle = (each for each in self._running.values() if each.is_idle and (each.handled or each.born < young))
-        oldest = nsmallest(excess + int(limit * _SPARE), idle, key=lambda each: each.since)
+        idle = (run for run in self._running.values() if run.is_idle and (run.handled or run.born < young))
+        oldest = nsmallest(excess + int(limit * _SPARE), idle, key=lambda run: run.since)
         for activation in oldest:
             self._evicted.add(activation.key)
             activation.retire(NORMAL)
         return len(oldest) >= excess
 
-    # -- ending
+    # -- stopping
 
     def handle_info(self, _: object) -> None:
-        """End idle actors, and forget old failures."""
+        """Stop idle actors, and forget old failures."""
         time = now()
         oldest = time - self._options.idle_timeout
-        self._retire((each for each in [*self._running.values()] if each.since <= oldest and each.is_idle), NORMAL)
+        self._retire((run for run in [*self._running.values()] if run.since <= oldest and run.is_idle), NORMAL)
         self._usage.sample(time)
         self._make_room(0)
         self._crashes.forget_old(time)
-        self._start_errors = {key: each for key, each in self._start_errors.items() if time < each[0] + _SWEEP}
+        self._start_errors = {key: failed for key, failed in self._start_errors.items() if time < failed[0] + _SWEEP}
 
     def _holders_changed(self) -> None:
         self._handover.begin_epoch()
         self._alarm_clock.reload()
-        moving = [each for key, each in self._running.items() if not self._owners.is_mine(key)]
-        self._moving.update(each.key for each in moving)
+        moving = [run for key, run in self._running.items() if not self._owners.is_mine(key)]
+        self._moving.update(run.key for run in moving)
         self._retire(iter(moving), SHUTDOWN)
 
     def _retire(self, activations: Iterator[Activation], reason: str) -> None:
-        """End actors, some in each iteration of the loop: 20,000 at once would block it for a second."""
+        """Stop actors in batches, one per loop iteration. Stopping 20,000 in one go would block it for a second."""
         batch = list(islice(activations, _BATCH))
         for activation in batch:
             activation.retire(reason)
@@ -225,13 +226,13 @@ class ClassHolder(GenServer):
         if fault is None or fault is not process.alarm_error:
             process.release(restarted=fault is not None and self._count_crash(process.key, fault))
             return True
-        process.release(restarted=True)  # the alarm has its own backoff, so its key is never given up for it
+        process.release(restarted=True)  # the alarm has its own backoff, so it never blocks its key
         if process.state.failure is None and not self._is_closed:
-            process.set_alarm_clock()  # it may have rung for another alarm while this run was ending
+            process.set_alarm_clock()  # it may have rung for another alarm while this activation was stopping
         return True
 
     def _fault(self, activation: Activation, reason: object) -> BaseException | None:
-        """Return the error of a run that has ended, if the actor is to blame for it."""
+        """Return the error of a stopped activation, if the actor caused it."""
         if (error := activation.start_error) is not None:
             self._start_errors[activation.key] = now(), error
             if isinstance(error, NoQuorum):
@@ -244,19 +245,19 @@ class ClassHolder(GenServer):
         return reason if isinstance(reason, BaseException) else None
 
     def _count_crash(self, key: str, error: BaseException) -> bool:
-        """Count a crash, and return whether the key may start again at once."""
+        """Count a crash, and return whether the key may restart immediately."""
         is_unreadable = isinstance(error, StateUnreadable)
         reason = str(error) if is_unreadable else reason_text(error)
         return not self._crashes.add(key, reason, now(), is_unreadable=is_unreadable).pause
 
     async def hand_over(self, deadline: float) -> None:
-        """Hold no keys any more, and wait until their actors have saved and ended."""
+        """Stop holding keys, and wait until their actors have saved and stopped."""
         self._owners.announce(holds=False)
-        if tasks := [each.task for each in self._running.values() if each.task is not None]:
+        if tasks := [run.task for run in self._running.values() if run.task is not None]:
             await asyncio.wait(tasks, timeout=max(0.0, deadline - now()))
 
     async def aclose(self) -> None:
-        """Cancel the actors that still run, and all that works for them."""
+        """Cancel the actors that are still running, and all their background tasks."""
         self._is_closed = True
         self._owners.on_change.remove(self._holders_changed)
         for activation in self._running.values():

@@ -21,23 +21,24 @@ class ActorImports:
         self._node = node
 
     def prepare(self, value: Value) -> Sequence[Value]:
-        """Return what to write for a value of an archive, in order.
+        """Return the values to write for one value of an archive, in order.
 
-        Of several snapshots the one with the longest history counts. One with alarms gets its entry in the index first: the
-        export has read the index at another time than the snapshot, so the archive may lack it.
+        If there are several snapshots, the one with the longest history wins. A snapshot with alarms gets its index
+        entry first. The archive may lack that entry, because the export read the index and the snapshot at different
+        times.
         """
         if not value.store.startswith(STATES):
             return [value]
         try:
             snapshots = {packed: unpack_snapshot(unpack(packed)) for packed in value.packed}
-        except (UsageError, ValueError):  # its actor reports that
+        except (UsageError, ValueError):  # its actor reports the error
             return [value]
-        packed = max(snapshots, key=lambda each: snapshots[each].saves)
+        packed = max(snapshots, key=lambda packed: snapshots[packed].saves)
         entry = value._replace(store=ALARMS + value.store.removeprefix(STATES), packed=[pack(None)])
         return [*([entry] if snapshots[packed].alarms else []), value._replace(packed=[packed])]
 
     async def announce(self, stores: Iterable[str]) -> None:
-        """Let the holders of the imported classes read their alarms and the state of their running actors again."""
+        """Make the holders of the imported classes reload their alarms and the state of their running actors."""
         servers = [SERVER_PREFIX + store.removeprefix(STATES) for store in stores if store.startswith(STATES)]
         ring, me = self._node.ring, self._node.kernel.id
         members = [None, *(member for member in ring.alive if member.name != me.name)]

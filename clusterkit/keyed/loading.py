@@ -1,8 +1,8 @@
-"""Builds the values of an actor's fields from their saved trees (`clusterkit.keyed.saved_values`). Pure.
+"""Builds the values of an actor's fields from their saved trees (`clusterkit.keyed.saved_values`). This is pure.
 
-The fields of nested dataclasses and pydantic models follow the rules of the actor's own fields
-(`clusterkit.keyed.schema`). Validators and ``__post_init__`` run again and may refuse an object, but while its class has
-the fields that it was saved with, they do not change a saved value.
+The fields of nested dataclasses and pydantic models follow the same rules as the actor's own fields
+(`clusterkit.keyed.schema`). Validators and ``__post_init__`` run again and may refuse an object. But as long as its
+class has the fields that it was saved with, they cannot change a saved value.
 """
 
 from collections.abc import Callable, Mapping
@@ -22,14 +22,14 @@ Build = Callable[[dict[str, Any]], Any]
 
 
 class FieldLoader:
-    """Loads the fields of one saved state, and gives what the classes lack to ``unknown``.
+    """Loads the fields of one saved state, and passes any fields that the classes lack to ``unknown``.
 
-    With ``checks_all``, the fields of objects must have the types of their annotations even if these are unchanged.
+    With ``checks_all``, the fields of objects are checked against their annotations even if these have not changed.
     """
 
     def __init__(self, unknown: UnknownFields, *, checks_all: bool = False) -> None:
         self.invalid_defaults: dict[str, str] = {}
-        """By the name of a model: why it would refuse its own defaults."""
+        """By model name: why the model would refuse its own defaults."""
         self._unknown = unknown
         self._checks_all = checks_all
 
@@ -41,7 +41,7 @@ class FieldLoader:
         return codec.unpack(value)
 
     def _prepare(self, tree: Any) -> Any:
-        """Return a tree as a codec expects it: with its messages built. The codec calls back for other objects."""
+        """Return a tree with its messages built, as a codec expects it. The codec calls back for other objects."""
         kind = type(tree)
         if kind is list:
             if SCALARS.issuperset(map(type, tree)):
@@ -122,7 +122,7 @@ def _is_default(fields: Mapping[str, Any], name: str, values: dict[str, Any]) ->
 
 
 def _undo_changes(made: Any, values: Mapping[str, Any], codecs: Mapping[str, Codec]) -> None:
-    """Put back the saved values that a validator has changed. A conversion, as of a list to a tuple, stays."""
+    """Restore the saved values that a validator has changed. A conversion, such as list to tuple, is kept."""
     for name, saved in values.items():
         with suppress(Exception):  # `==` of numpy arrays, for example
             now, pack = getattr(made, name), codecs.get(name, PLAIN).pack

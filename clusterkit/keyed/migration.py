@@ -1,7 +1,8 @@
-"""Converts what ``migrate`` returns for nested objects, so that it may edit the dicts that it was given. Pure.
+"""Converts the result of ``migrate`` back to nested objects, so that it can simply edit the dicts it receives.
 
-This is the inverse of `clusterkit.keyed.saved_values.plain`. Plain values do not say what they stand for, so the
-annotation decides. A value that does not fit is left as it is, and refused when the result is loaded.
+This module is pure, and is the inverse of `clusterkit.keyed.saved_values.plain`. Plain values do not say which type
+they represent, so the annotation decides. A value that does not fit is left unchanged, and is refused when the result
+is loaded.
 """
 
 from contextlib import suppress
@@ -71,7 +72,7 @@ def _of_fields(value: dict[str, Any], codecs: dict[str, Codec]) -> dict[str, Any
 
 
 def _of_key(key: Any, codec: Codec) -> Any:
-    """Plain dicts have their keys as text, also those that were numbers."""
+    """Convert a dict key. In a plain dict all keys are strings, even if they were numbers."""
     if type(key) is str and not codec.matches(key):
         with suppress(ValueError):
             if codec.matches(int(key)):

@@ -1,4 +1,4 @@
-"""The options of ``node.actors``. An invalid one is an error at that call."""
+"""The options of ``node.actors``, which are validated when it is called."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ Save = Literal["before", "after", "never"]
 
 @dataclass(frozen=True, slots=True)
 class ActorOptions:
-    """How one member runs the actors of one class; `clusterkit.keyed.actors.ActorClasses` explains each field.
+    """How one member runs the actors of one class. `clusterkit.keyed.classes.ActorClasses` explains each field.
 
     >>> ActorOptions(save="after").idle_timeout
     120.0

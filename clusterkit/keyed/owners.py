@@ -1,7 +1,8 @@
-"""Which member runs the actor of a key: the first one on the hash ring that holds the class and is not down.
+"""Decides which member runs a key's actor: the first on the hash ring that holds the class and is not down.
 
-A key has the place of its partition of the store. So its actor usually runs on the member that leads that partition, and
-a save is one round trip to the other copies. Members announce the classes that they hold in their ring entries.
+A key has the same position on the hash ring as its partition of the store. Its actor therefore usually runs on the
+leader of that partition, and a save takes one round trip to the other replicas. Members announce the classes that they
+hold in their ring entries.
 """
 
 from collections import Counter
@@ -17,26 +18,26 @@ SERVER_PREFIX = "clusterkit.actors."
 
 
 class ActorOwners:
-    """The holders of one class, as this node sees them. ``ring_key`` gives the place of a key on the hash ring."""
+    """The holders of one class, as this node sees them. ``ring_key`` returns a key's position on the hash ring."""
 
     def __init__(self, node: Host, name: str, ring_key: Callable[[str], str]) -> None:
         self.server = SERVER_PREFIX + name
-        """The name of the actor that answers for the class on each holder, and the key in that member's metadata."""
+        """The name of the class's `ClassHolder` on each holder, which is also the key in that member's metadata."""
         self.holders: dict[str, tuple[NodeId, int]] = {}
         """The identity and the weight of each holder that is up."""
         self.absences: Counter[str] = Counter()
-        """How often each member has ceased to be a holder: others may have run its keys, without its knowledge."""
+        """How many times each member has stopped being a holder. Others may have run its keys without its knowledge."""
         self.on_change: list[Callable[[], object]] = []
         self._kernel = node.kernel
         self._ring = node.ring
         self._ring_key = ring_key
-        self._owners: dict[str, NodeId | None] = {}  # by place
+        self._owners: dict[str, NodeId | None] = {}  # by ring position
         self._ring.presence.follow(self._look)
         for member in self._ring.members:
             self._look(member.name)
 
     def announce(self, *, holds: bool) -> None:
-        """Tell the ring whether this node runs actors of the class."""
+        """Publish whether this node runs actors of the class."""
         self._ring.presence.put(self.server, holds or None)
         self._look(self._kernel.id.name)
 
@@ -61,16 +62,16 @@ class ActorOwners:
 
     @property
     def digest(self) -> int:
-        """A number that is equal on members which find the same owners."""
+        """A number that is the same on all members that would choose the same owners."""
         return crc32(repr(sorted((name, weight) for name, (_, weight) in self.holders.items())).encode())
 
     def find(self, key: str) -> NodeId | None:
-        """Return the owner of a key; None if no member holds the class. Raises `ConfigError` for an invalid key."""
+        """Return the owner of a key, or None if no member holds the class. Raises `ConfigError` for an invalid key."""
         place = self._ring_key(key)
         if place not in self._owners:
             ranked = self._ring.range(place, max(1, len(self._ring) - len(self.holders) + 1))
             self._owners[place] = next(
-                (self.holders[each.name][0] for each in ranked if each.name in self.holders), None
+                (self.holders[node.name][0] for node in ranked if node.name in self.holders), None
             )
         return self._owners[place]
 
@@ -80,7 +81,7 @@ class ActorOwners:
         return owner is not None and owner.name == self._kernel.id.name
 
     def address(self, member: NodeId, actor: str | None = None) -> Address:
-        """Return the address of an actor in this incarnation of a member; by default that of the class's server."""
+        """Return the address of an actor in this incarnation of a member, by default the class's `ClassHolder`."""
         if member.name == self._kernel.id.name:
             return Address(None, actor or self.server)
         return Address(member, actor or self.server, pinned=True)

@@ -1,8 +1,9 @@
-"""The way from this node to the actor of one key, and the queue of messages that cannot take it yet.
+"""The route from this node to the actor of one key, and the queue of messages that cannot be sent yet.
 
-Each message has a *ticket*, its place in the order of sending. When a run refuses a message, the route closes. Later
-messages wait, and refused ones return to their places among them. When the old run has answered or refused all that it
-got, the first in the queue finds the new run, and all are sent in the order of their tickets.
+Each message has a *ticket*, which is its position in the order of sending. When an activation refuses a message, the
+route closes. Later messages wait, and refused messages return to their positions in the queue. Once the old activation
+has answered or refused everything that it received, the first message in the queue finds the new activation, and all
+are sent in ticket order.
 """
 
 import asyncio
@@ -13,7 +14,7 @@ from clusterkit.runtime import until
 
 
 class Route:
-    """The run that messages for a key go to, and those of them that are under way or wait."""
+    """The activation that a key's messages go to, and the messages that are in flight or waiting."""
 
     __slots__ = ("_sleepers", "address", "in_flight", "queue")
 
@@ -25,11 +26,11 @@ class Route:
 
     @property
     def is_unused(self) -> bool:
-        """Whether no message is under way or waits."""
+        """Whether no message is in flight or waiting."""
         return not (self.in_flight or self.queue)
 
     def close(self) -> None:
-        """Send nothing to the current run any more."""
+        """Stop sending to the current activation."""
         self.address = None
 
     def enqueue(self, ticket: int) -> None:
@@ -42,7 +43,7 @@ class Route:
         self.advance()
 
     async def wait(self, ticket: int, deadline: float) -> None:
-        """Wait until a message is the first, and may be sent or may look for the new run. Raises `TimeoutError`."""
+        """Wait until a message is first, and may be sent or may look for the new activation. Raises `TimeoutError`."""
         while self.queue[0] != ticket or (self.address is None and self.in_flight):
             woken = self._sleepers[ticket] = asyncio.get_running_loop().create_future()
             try:
@@ -51,7 +52,7 @@ class Route:
                 self._sleepers.pop(ticket, None)
 
     def advance(self) -> None:
-        """Wake the messages that may go on: all if the route is open, else the first."""
+        """Wake the messages that may proceed: all of them if the route is open, and otherwise the first."""
         for ticket in sorted(self._sleepers) if self.address is not None else self.queue[:1]:
             if (woken := self._sleepers.pop(ticket, None)) is not None and not woken.done():
                 woken.set_result(None)

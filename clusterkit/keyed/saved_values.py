@@ -1,10 +1,10 @@
-"""Packs the fields of an actor, and parses them again without building any of the user's objects. Pure.
+"""Packs the fields of an actor, and parses them again without building any of the user's objects. This is pure.
 
 Saved fields are a payload (`clusterkit.wire.payload`), which every release can read. A payload has no room for the time
 zones of its datetimes or the annotations of its nested classes, so `DetailedFields` carries these next to it.
 
-Parsing gives a *tree*: plain values, datetimes with their zones, and `Tagged` and `SavedMessage` nodes. A tree can be
-packed again unchanged, which is how fields that this version of the program does not know are preserved.
+Parsing produces a *tree* of plain values, datetimes with their zones, and `Tagged` and `SavedMessage` nodes. A tree can
+be packed again unchanged, which preserves the fields that this version of the program does not know.
 """
 
 import re
@@ -106,13 +106,13 @@ def _tuple_fields(hint: Any, seen: set[type]) -> Iterator[str]:
 class FieldPacker:
     """Packs one converted value or tree.
 
-    ``extras`` has the unknown fields of objects by their `id`, and ``saved`` the shapes that these were loaded with.
+    ``extras`` holds the unknown fields of objects by their `id`, and ``saved`` holds the shapes they were loaded with.
     """
 
     def __init__(self, extras: Mapping[int, Mapping[str, Any]] | None = None, saved: Shapes | None = None) -> None:
         self.shapes: dict[str, dict[str, int]] = {}
         self.lost_zones: set[str] = set()
-        """The names of `tzinfo` classes whose rules cannot be saved: only the offset is."""
+        """The names of `tzinfo` classes whose rules cannot be saved. Only their offset is saved."""
         self._extras = extras or {}
         self._saved = saved or {}
         self._zones: dict[SavedZone, list[int]] = {}
@@ -168,7 +168,7 @@ class FieldPacker:
 
 
 def as_node(value: Any) -> Tagged | None:
-    """Return a node of a tree as it is, and the node for an object of a `message` class; else None."""
+    """Return a tree node unchanged, or the node for an object of a `message` class. Otherwise return None."""
     if isinstance(value, Tagged):
         return value
     if (kind := type_of(value)) is None:

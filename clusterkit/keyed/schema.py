@@ -1,14 +1,15 @@
-"""Which attributes of an actor are its state, and how they are packed and read again. Pure.
+"""Decides which attributes of an actor are its state, and packs and restores them. This module is pure.
 
 The *fields* are the attributes that the class annotates or ``__init__`` sets, unless their names begin with ``_``.
 
-These rules hold for them, and for the fields of the dataclasses and pydantic models inside them:
+These rules apply to them, and to the fields of the dataclasses and pydantic models inside them:
 
 - A field that the saved state lacks gets its default.
-- A saved field that the class lacks is saved again as it is, because a later version of the program may have written it.
-- A value is checked against its annotation only when that has changed: what one version of a program has saved, the same
-  version can read.
-- If the actor has a method ``migrate``, it is called for unknown fields and for values that do not fit.
+- A saved field that the class lacks is saved again unchanged, because a later version of the program may have written
+  it.
+- A value is checked against its annotation only if the annotation has changed, so a version of a program can always
+  read what it has saved.
+- If the actor has a ``migrate`` method, it is called for unknown fields and for values that do not fit.
 """
 
 from collections import defaultdict
@@ -72,17 +73,17 @@ class Schema:
         """A checksum of each field's annotation."""
         self._shape = {name: deep for name in self._names if (deep := checksum(hints.get(name))) != self.types[name]}
         self._sample = self._with_defaults(sample)
-        self._invalid_defaults: dict[str, bytes] = {}  # they could not be loaded, so they are not saved
+        self._invalid_defaults: dict[str, bytes] = {}  # not saved, because they could not be loaded
         self._tried: set[tuple[str, type]] = set()
         self._warned: set[str] = set()
         self._warnings: list[str] = []
         for name in dict.fromkeys([*annotated, *vars(sample)]):
             is_method = any(isfunction(vars(base).get(name)) for base in cls.__mro__)
             if is_method and name in reserved and not name.startswith("_"):
-                self._warn(name, f"{cls.__name__}.{name} is not saved, because actors have a method of this name")
+                self._warn(name, f"{cls.__name__}.{name} is not saved, because actors have a method with this name")
 
     def new(self) -> Any:
-        """Make an actor whose fields have their defaults."""
+        """Create an actor whose fields have their defaults."""
         return self._with_defaults(self._factory())
 
     def _with_defaults(self, actor: Any) -> Any:
@@ -91,13 +92,13 @@ class Schema:
         return actor
 
     def new_strays(self, actor: Any) -> list[str]:
-        """Return the attributes of an actor that look like state and are no fields; each name only once."""
+        """Return the attributes that look like state but are not fields. Each name is returned only once."""
         strays = [name for name in vars(actor) if name not in self._seen and not name.startswith("_")]
         self._seen.update(strays)
         return strays
 
     def take_warnings(self) -> list[str]:
-        """Return what the author of the class should be told; each cause only once."""
+        """Return the warnings for the author of the class. Each cause is reported only once."""
         warnings = self._warnings
         if warnings:
             self._warnings = []
@@ -137,7 +138,7 @@ class Schema:
         return kind is not type(value) and kind.__module__ == "builtins"
 
     def _check_types(self, values: Mapping[str, Any]) -> None:
-        """Warn of fields that hold a type which they would lose. Each type of each field is tried once."""
+        """Warn about fields that would lose their type when loaded. Each type of each field is checked once."""
         for name, value in values.items():
             if (name, type(value)) not in self._tried:
                 self._tried.add((name, type(value)))
@@ -168,7 +169,7 @@ class Schema:
                 del values[name]
         packed = self._pack_values(values, unknown)
         if shapes_of(packed).keys() - {_OWN} and not is_same(packed, last):
-            self._read_back(packed)  # loading runs validators, which have not seen what a handler has assigned
+            self._read_back(packed)  # loading runs validators, which have not seen the handler's assignments
         self._check_types(values)
         return packed
 
@@ -188,7 +189,7 @@ class Schema:
             encode(values, "state", self._codec)  # raises the error with its path
             raise  # pragma: no cover
         for kind in packer.lost_zones:
-            text = f"{type(self._sample).__name__} has a datetime whose zone is a {kind}, of which only the UTC offset"
+            text = f"{type(self._sample).__name__} has a datetime whose zone is a {kind}, and only its UTC offset"
             self._warn(kind, f"{text} is saved: use ZoneInfo with the name of the zone")
         return packed
 
@@ -207,9 +208,9 @@ class Schema:
     # -- loading
 
     def restore(self, actor: Any, packed: bytes, types: Mapping[str, int]) -> UnknownFields:
-        """Give an actor its saved fields, and return those that the classes lack.
+        """Restore an actor's saved fields, and return the saved fields that the classes lack.
 
-        Raises `ValueError`, or what the actor's ``migrate`` raised.
+        Raises `ValueError`, or any exception from the actor's ``migrate``.
         """
         trees, unknown = parse(packed), UnknownFields(shapes_of(packed))
         loader, own_shape = FieldLoader(unknown), unknown.shapes.get(_OWN, {})
@@ -219,10 +220,8 @@ class Schema:
         for name, tree in trees.items():
             objects = unknown.objects
             if name in self._codecs:
-                is_changed = types.get(name) != self.types[name] or own_shape.get(name) not in (
-                    None,
-                    self._shape.get(name),
-                )
+                has_same_shape = own_shape.get(name) in (None, self._shape.get(name))
+                is_changed = types.get(name) != self.types[name] or not has_same_shape
                 try:
                     values[name] = loader.load(tree, self._codecs[name], is_strict=is_changed)
                 except Mismatch as error:
@@ -243,12 +242,12 @@ class Schema:
     def _migrate(
         self, migrate: Callable[[Any], Any], loaded: dict[str, Any], outdated: dict[str, Any], unknown: UnknownFields
     ) -> dict[str, Any]:
-        """Call ``migrate``, and refuse a result that would replace the saved state by a wrong one."""
+        """Call ``migrate``, and refuse a result that would replace the saved state with a wrong one."""
         values = migrate(loaded | plain(outdated))
         if not isinstance(values, dict):
             raise ValueError(f"migrate returned {values!r:.80}: it must return the fields as a dict")  # noqa: TRY004
         if invented := [name for name in values if name not in self._codecs and name not in outdated]:
-            raise ValueError(f"migrate returned {invented[0]!r}, and the class has no such field")
+            raise ValueError(f"migrate returned {invented[0]!r}, but the class has no such field")
         unknown.is_exact = False
         values = dict(values)
         for name in [name for name in self._names if name in values and (name in outdated or name not in loaded)]:
@@ -283,7 +282,7 @@ def _is_plain_form(value: Any, tree: Any) -> bool:
 
 
 def missing_defaults(actor: Any, reserved: Collection[str]) -> dict[str, Any]:
-    """Return the first value of each annotated field that an object lacks, or shares as a container with its class."""
+    """Return the initial value of each annotated field that an object lacks, or that is a class-level container."""
     cls, defaults = type(actor), {}
     for name, hint in hints_of(cls, names_in(cls)).items():
         if name.startswith("_") or name in reserved or _is_constant(hint) or name in vars(actor):
@@ -299,9 +298,9 @@ def _is_constant(hint: Any) -> bool:
 
 
 def _default(cls: type, name: str, hint: Any) -> Callable[[], Any]:
-    """Return what makes the first value of a field: a copy of the value in the class, None, or an empty one."""
+    """Return a factory for a field's initial value: a copy of the class attribute, None, or an empty value."""
     if isinstance(getattr(cls, name, None), Field):
-        raise ConfigError(f"{cls.__name__}.{name} needs no field(): give a plain default, and each actor gets a copy")
+        raise ConfigError(f"{cls.__name__}.{name} needs no field(): use a plain default, which each actor copies")
     if hasattr(cls, name):
         return partial(deepcopy, getattr(cls, name))
     kind = get_origin(hint) or hint

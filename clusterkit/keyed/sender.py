@@ -1,7 +1,7 @@
-"""Sends a message to the actor of a key, wherever that runs.
+"""Sends a message to the actor of a key, wherever it runs.
 
-The sender asks the owner for the name of the key's current run, and remembers it. From then on a message is an ordinary
-call. It is sent again only if it has provably not been handled, so no handler runs twice for it.
+The sender asks the owner for the name of the key's current activation, and remembers it. From then on a message is an
+ordinary call. It is resent only if it has provably not been handled, so no handler runs twice for it.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from clusterkit.keyed.route import Route
 from clusterkit.runtime import clock
 from clusterkit.wire.signatures import Signature
 
-_GONE = (NoSuchServer, ServerDown, NodeDown)  # the run has ended, or its member
+_GONE = (NoSuchServer, ServerDown, NodeDown)  # the activation or its member has stopped
 _MAX_ROUTES = 200_000
 _MAX_QUEUE = 10_000  # messages that wait for one key
 
@@ -51,7 +51,7 @@ class KeySender:
         signature: Signature,
         ticket: int = 0,
     ) -> Any:
-        """Call the actor of a key, and return its answer. A ``ticket`` is a place in the queue, from `reserve`."""
+        """Call the actor of a key and return its answer. A ``ticket`` is a queue position from `reserve`."""
         route = self._routes.get(key) or self._new_route(key)
         began, address, refused_since = self._now(), route.address, inf
         deadline = began + timeout
@@ -80,12 +80,12 @@ class KeySender:
                     route.advance()
 
     def reserve(self, key: str) -> int:
-        """Return the last place in the queue of a key, which `call` must take. Raises `MailboxFull`."""
+        """Reserve the last position in a key's queue. `call` must then use it. Raises `MailboxFull`."""
         self._kernel.home.check()
         route = self._routes.get(key) or self._new_route(key)
         if len(route.queue) >= _MAX_QUEUE:
             shown = shown_key(self.name, key)
-            raise MailboxFull(f"{_MAX_QUEUE:,} messages of this node wait for {shown} already", target=shown)
+            raise MailboxFull(f"{_MAX_QUEUE:,} messages of this node are already waiting for {shown}", target=shown)
         route.enqueue(ticket := next(self._tickets))
         return ticket
 
@@ -98,18 +98,18 @@ class KeySender:
         return route
 
     def _close_routes(self) -> None:
-        """Forget the runs of members that are gone: if one comes back, its actors have old states."""
+        """Forget the activations on members that are gone. If one comes back, its actors have stale state."""
         holders = self._owners.holders
         for route in self._routes.values():
             if route.address is not None and (node := route.address.node) is not None and node.name not in holders:
                 route.close()
 
-    # -- finding the run
+    # -- finding the activation
 
     async def _take_turn(self, key: str, route: Route, ticket: int, deadline: float, since: float) -> Address:
-        """Wait until a queued message may be sent, and return where to.
+        """Wait until a queued message may be sent, and return its destination.
 
-        If the actor has failed to start ``since`` that time, this raises its error instead of starting it again.
+        If the actor has failed to start after the time ``since``, raise that error instead of starting it again.
         """
         try:
             try:
@@ -126,13 +126,13 @@ class KeySender:
             route.dequeue(ticket)
 
     async def locate(self, key: str, deadline: float, since: float) -> Address:
-        """Return the address of a key's run, and start it if necessary. Raises the error of a start ``since`` that time."""
+        """Return the address of a key's activation, and start it if necessary. For ``since``, see `_take_turn`."""
         delays = pauses()
         while True:
             member = await self.owner(key, deadline)
             where, name = await self._ask(member, key, deadline, since)
             if where == "elsewhere" and name and (named := self._ring.get(name)) is not None:
-                member = named  # once: two members that differ name each other
+                member = named  # only once: two members that disagree name each other
                 where, name = await self._ask(member, key, deadline, since)
             if where == "here":
                 return self._owners.address(member, name)
@@ -151,10 +151,10 @@ class KeySender:
         return owner
 
     async def _ask(self, member: NodeId, key: str, deadline: float, since: float) -> Location:
-        question = key, self._now() - since, self._owners.absences[member.name]
+        arguments = key, self._now() - since, self._owners.absences[member.name]
         try:
             location: Location = await self._kernel.call(
-                self._owners.address(member), "locate", question, {}, deadline - self._now()
+                self._owners.address(member), "locate", arguments, {}, deadline - self._now()
             )
         except (*_GONE, CallTimeout) as error:
             if not error.target.startswith(self._owners.server):
@@ -170,5 +170,5 @@ class KeySender:
         if where == "full":
             text = f"{owner.name} has no room for {shown}, and all its actors are busy: raise max_actors or max_memory"
             return TooManyActors(text, node=owner, target=shown)
-        why = "an earlier message has not finished" if where == "ending" else "that member does not take it"
+        why = "an earlier message has not finished" if where == "ending" else "that member did not accept the key"
         return CallTimeout(f"{shown} did not start on {owner.name} in time: {why}", node=owner, target=shown)

@@ -1,11 +1,11 @@
-"""What the store has for one key. Pure.
+"""The stored form of one actor's state. This module is pure.
 
-Format 1 is bytes: the msgpack of ``[1, saves, fields, types, alarms]``: the fields of `ActorSnapshot`, with each alarm
-as ``[at, period]``. Alarms are saved with the fields, so that the changes of an alarm's handler and the end of that alarm
-are one write.
+Format 1 is ``[1, saves, fields, types, alarms]`` in msgpack, stored as bytes. These are the fields of `ActorSnapshot`,
+with each alarm as ``[at, period]``. Alarms are saved together with the fields, so that clearing an alarm and saving its
+handler's changes are one atomic write.
 
-``types`` may have three more entries. No field's name begins with ``_``, so a release that does not know them ignores
-them, and leaves them out when it saves:
+``types`` may have three more entries. No field name begins with ``_``, so a release that does not know these entries
+ignores them, and omits them when it saves:
 
 - ``_zones``: ``[key, offset, fold, positions]`` for each time zone (`clusterkit.keyed.saved_values.DetailedFields`);
 - ``_shapes``: the checksums of the fields of nested classes;
@@ -28,14 +28,14 @@ _LONGEST_BACKOFF = 300.0  # seconds
 
 
 class Alarm(NamedTuple):
-    """When an alarm is due, in Unix time, and the seconds between two times if it repeats."""
+    """When an alarm is due, in Unix time, and its period in seconds if it repeats."""
 
     at: float
     period: float | None = None
     failures: int = 0
-    """How often its handler has failed. Then ``at`` is the time of the next attempt."""
+    """How many times its handler has failed. After a failure, ``at`` is the time of the next attempt."""
     due: float | None = None
-    """When it was due first, if its handler has failed."""
+    """When it was first due, if its handler has failed."""
 
     def retried(self, now: float, backoff: float) -> "Alarm":
         """Return the next attempt after a failure. The delay doubles each time, from ``backoff`` seconds.
@@ -68,9 +68,9 @@ class ActorSnapshot(NamedTuple):
     """
 
     saves: int
-    """How often it was saved."""
+    """How many times the state has been saved."""
     fields: bytes
-    """A payload: the values by the names of their fields."""
+    """A payload with the values by field name."""
     types: Mapping[str, int]
     """A checksum of each field's annotation."""
     alarms: Mapping[str, Alarm]
@@ -84,16 +84,16 @@ def unix_time(when: datetime | timedelta | float, now: float) -> float:
         return when.timestamp()
     if isinstance(when, int | float) and _EARLIEST <= when <= _LATEST:
         return float(when)
-    raise ConfigError(f"invalid time {when!r:.80}: give a datetime with a time zone, a timedelta, or Unix time")
+    raise ConfigError(f"invalid time {when!r:.80}: pass a datetime with a time zone, a timedelta, or a Unix time")
 
 
 def first_due(alarms: Mapping[str, Alarm]) -> float | None:
-    """Return when the next alarm is due; None if there is none."""
+    """Return when the next alarm is due, or None if there is none."""
     return min(alarm.at for alarm in alarms.values()) if alarms else None
 
 
 def pack_snapshot(snapshot: ActorSnapshot) -> bytes:
-    """Return a snapshot as a value of a store."""
+    """Pack a snapshot as a store value."""
     saves, fields, types, alarms = snapshot
     if alarms or type(fields) is DetailedFields:
         types = {**types, **_details(snapshot)}
@@ -112,7 +112,7 @@ def _details(snapshot: ActorSnapshot) -> dict[str, Any]:
 
 
 def unpack_snapshot(value: Any) -> ActorSnapshot:
-    """Read a value of a store. Raises `ValueError`."""
+    """Unpack a snapshot from a store value. Raises `ValueError`."""
     match msgpack.unpackb(value) if isinstance(value, bytes) else None:
         case [1, int(saves), bytes(fields), dict(types), dict(alarms)]:
             zones = {SavedZone(key, offset, fold): at for key, offset, fold, at in types.pop("_zones", ())}

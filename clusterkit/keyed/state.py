@@ -1,8 +1,10 @@
-"""The state of one running actor: loaded once, and saved whenever a handler has changed it.
+"""The state of one running actor. It is loaded once, and saved whenever a handler has changed it.
 
-Rules: each write is over the version that was read or written last, so of two runs of a key only one can save. One write
-is under way at a time; the changes of all handlers that end meanwhile share the next one. After a write has failed there
-is no further one: the actor ends, and the next run begins with what the store has.
+Rules:
+
+- Each write is conditional on the version that was last read or written, so only one of two activations can save.
+- Only one write is in flight at a time. The changes of all handlers that finish meanwhile share the next write.
+- After a failed write there are no more writes. The actor stops, and the next activation starts from the stored state.
 """
 
 import asyncio
@@ -27,7 +29,7 @@ OnSaved = Callable[[NotSaved | None], object]
 
 
 class Persistence(NamedTuple):
-    """What the states of all keys of a class share."""
+    """The objects that the states of all keys of a class share."""
 
     schema: Schema
     defaults: bytes
@@ -59,23 +61,23 @@ class ActorState:
         self._shown = shown
         self._written = written
         self._version = ""
-        self._attributes = 0  # how many the actor had at the last save
+        self._attributes = 0  # how many attributes the actor had at the last save
         self._unknown: Mapping[str, Any] = {}
         self._types: Mapping[str, int] = persistence.schema.types
         self._captured: Capture | None = None  # newer than the latest snapshot, and not submitted yet
         self._deletes = False  # `is_deleted` when the latest snapshot was taken: a later handler may still crash
         self._writing: ActorSnapshot | None = None
-        self._waiting: list[OnSaved] = []  # for the write that is under way
+        self._waiting: list[OnSaved] = []  # callbacks for the write in flight
         self._waiting_next: list[OnSaved] = []
         self._flushed: asyncio.Event | None = None
 
     @property
     def is_saving(self) -> bool:
-        """Whether a write is under way."""
+        """Whether a write is in flight."""
         return self._writing is not None
 
     async def load(self) -> None:
-        """Give the actor its saved state. Raises `StateUnreadable` and `NoQuorum`."""
+        """Restore the actor's saved state. Raises `StateUnreadable` and `NoQuorum`."""
         schema = self._persistence.schema
         try:
             snapshot, self._version = await self._persistence.store.read(self._key)
@@ -97,31 +99,31 @@ class ActorState:
 
     def _unreadable(self, error: Exception) -> StateUnreadable:
         why = text_of(error) if isinstance(error, ValueError) else f"{name_of(error)}: {text_of(error)}"
-        return StateUnreadable(f"the saved state of {self._shown} cannot be read, and stays as it is: {why}")
+        return StateUnreadable(f"the saved state of {self._shown} cannot be read, and is left unchanged: {why}")
 
     async def is_current(self) -> bool:
-        """Return whether no other run of this key has saved since this one did. Raises `NoQuorum`."""
+        """Return whether no other activation of this key has saved since this one did. Raises `NoQuorum`."""
         while await self.flush():
             version = self._version
             if await self._persistence.store.version(self._key) == version:
                 return True
-            if self._writing is None and self._version == version:  # else the change was this run's own
+            if self._writing is None and self._version == version:  # otherwise this activation made the change
                 break
         return False
 
     def save(self) -> bool:
-        """Begin to save what has changed. Return True if all is saved already."""
+        """Start saving any changes. Return True if everything is already saved."""
         if self.failure is not None:
             return False
         try:
             capture = self._capture()
-        except Exception as error:  # noqa: BLE001 - the code of the user's types runs in it
+        except Exception as error:  # noqa: BLE001 - packing runs the code of the user's types
             self._refuse_capture(error)
             return False
         return self._submit(capture)
 
     def capture(self) -> int:
-        """Keep the present state for `save_captured`, and return its size in bytes."""
+        """Keep the current state for `save_captured`, and return its size in bytes."""
         if self.failure is not None:
             return 0
         try:
@@ -132,12 +134,12 @@ class ActorState:
         return len(self._captured.fields)
 
     def save_captured(self) -> None:
-        """Begin to save the state that was captured last, without what a handler has changed since."""
+        """Start saving the state that was last captured, without the changes that a handler has made since."""
         if self._captured is not None and self.failure is None:
             self._submit(self._captured)
 
     def check(self) -> Capture:
-        """Return the present state. Raises an error if it could not be saved."""
+        """Return the current state. Raises an error if it cannot be saved."""
         capture = self._capture()
         self._persistence.store.check_size(
             ActorSnapshot(self._latest.saves, capture.fields, self._types, capture.alarms)
@@ -158,7 +160,7 @@ class ActorState:
         self._refuse_changes(_not_saved(self._shown, error))
 
     def _submit(self, capture: Capture) -> bool:
-        """Begin to write a state, if it differs from the latest one. Return True if all is saved already."""
+        """Start writing a state if it differs from the latest one. Return True if everything is already saved."""
         self._captured = None
         if not self._differs(capture):
             return self._writing is None
@@ -173,9 +175,9 @@ class ActorState:
         return must_delete or not is_same(capture.fields, self._latest.fields) or capture.alarms != self._latest.alarms
 
     def replace_alarm(self, tag: str, alarm: Alarm, following: Alarm | None) -> bool:
-        """Replace an alarm whose handler has failed, and save nothing of what that handler has changed.
+        """Replace an alarm whose handler has failed, without saving any of that handler's changes.
 
-        Return whether the actor still has the state that is saved. If not, it must end.
+        Return whether the actor's state still equals the saved state. If it does not, the actor must stop.
         """
         self.save_captured()
         try:
@@ -183,7 +185,7 @@ class ActorState:
         except Exception:  # noqa: BLE001 - as in `save`
             is_unchanged = False
         self.alarms, self.is_deleted = dict(self._latest.alarms), self._deletes
-        if self.alarms.get(tag) == alarm:  # else a concurrent handler has changed it
+        if self.alarms.get(tag) == alarm:  # otherwise a concurrent handler has changed it
             del self.alarms[tag]
             if following is not None:
                 self.alarms[tag] = following
@@ -198,14 +200,14 @@ class ActorState:
             logger.warning(text, type(self._actor).__name__, one_line(name))
 
     def when_saved(self, callback: OnSaved) -> None:
-        """Call ``callback`` when what `save` has begun is saved, or with the error."""
+        """Call ``callback`` once the changes passed to `save` are saved, or with the error."""
         if self.failure is None:
             (self._waiting if self._latest is self._writing else self._waiting_next).append(callback)
         else:
             callback(self.failure)
 
     async def flush(self) -> bool:
-        """Wait until what `save` has begun has ended, and return whether it is saved."""
+        """Wait for the writes that `save` has started, and return whether they succeeded."""
         if self._writing is not None:
             self._flushed = self._flushed or asyncio.Event()
             await self._flushed.wait()
@@ -221,7 +223,7 @@ class ActorState:
             return
         try:
             store.write(self._key, snapshot, self._version, self._wrote)
-        except Exception as error:  # noqa: BLE001 - the callers' to handle
+        except Exception as error:  # noqa: BLE001 - passed on to the callers
             self._wrote(error)
 
     def _wrote(self, outcome: Outcome | BaseException) -> None:
@@ -244,7 +246,7 @@ class ActorState:
             self._flushed = None
 
     def fail(self, error: NotSaved) -> None:
-        """Take no further changes, and give an error to all that wait."""
+        """Accept no further changes, and pass an error to all waiting callbacks."""
         self._latest = self._writing or self.saved
         waiting, self._waiting, self._waiting_next = self._waiting + self._waiting_next, [], []
         for callback in waiting:
@@ -258,7 +260,7 @@ class ActorState:
 
 
 def _superseded(shown: str) -> NotSaved:
-    text = f"a change of {shown} was not saved: another member has taken this key over and changed it; call again"
+    text = f"a change of {shown} was not saved: another member has taken over this key and changed it; call again"
     return NotSaved(text, reason="superseded", executed="maybe")
 
 

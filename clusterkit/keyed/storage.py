@@ -1,8 +1,8 @@
-"""The snapshots of one class in the ring's store, and the index of the keys that have alarms.
+"""The snapshots of one class in the store, and the index of the keys that have alarms.
 
-Rule: a key whose snapshot has an alarm is in the index. It is added before that snapshot is written, and removed after
-one without alarms is. The removal is for the version that was there before that write, so it cannot undo what a later
-run of the actor has added.
+A key whose snapshot has an alarm is always in the index. It is added before that snapshot is written, and removed after
+a snapshot without alarms has been written. The removal is conditional on the index entry's version from before that
+write, so it cannot undo an addition by a later activation.
 """
 
 from collections.abc import AsyncIterator
@@ -21,11 +21,11 @@ from clusterkit.store.stores import StoreFactory
 
 STATES, ALARMS = "clusterkit.actors.", "clusterkit.alarms."
 MAX_CLASS_NAME = MAX_NAME - len(STATES)
-_SHARE = 0.8  # of a call's timeout: the caller learns that there is no majority before it gives up
+_SHARE = 0.8  # of a call's timeout, so that the caller gets NoQuorum before it times out
 
 
 class SnapshotStore:
-    """Reads and writes snapshots. All fail with `NoQuorum`; a write over another version has the outcome `CONFLICT`."""
+    """Reads and writes snapshots. Any method may raise `NoQuorum`. A version mismatch has the outcome `CONFLICT`."""
 
     def __init__(self, stores: StoreFactory, name: str, call_timeout: float) -> None:
         self._stores = stores
@@ -37,7 +37,7 @@ class SnapshotStore:
 
     @property
     def is_used(self) -> bool:
-        """Whether there can be snapshots: some member has used the store."""
+        """Whether snapshots can exist, because some member has used the store."""
         return self._stores.is_used
 
     async def version(self, key: str) -> str:
@@ -47,33 +47,33 @@ class SnapshotStore:
     async def read(self, key: str) -> tuple[ActorSnapshot | None, str]:
         """Return the snapshot of a key, if it has one, and its version. Raises `ValueError`.
 
-        Two rings that have merged may each bring a snapshot: the one with the longer history counts.
+        After two rings have merged, each may have contributed a snapshot. The one with the longer history wins.
         """
         item = await self._states.item(key)
         if not item.exists:
             return None, item.version
-        return max(map(unpack_snapshot, (item.value, *item.siblings)), key=lambda each: each.saves), item.version
+        return max(map(unpack_snapshot, (item.value, *item.siblings)), key=lambda found: found.saves), item.version
 
     def write(self, key: str, snapshot: ActorSnapshot, version: str, callback: OnOutcome) -> None:
-        """Begin to replace one version of a snapshot, if the index needs no change. Raises `MessageTooLarge`."""
+        """Start replacing one version of a snapshot, when the index needs no change. Raises `MessageTooLarge`."""
         self._stores.backend.submit(self._operation(key, snapshot, version), self._timeout, callback)
 
     async def write_in_steps(
         self, key: str, snapshot: ActorSnapshot | None, version: str, *, had_alarms: bool
     ) -> Outcome:
-        """Replace one version of a snapshot, or delete it for None, and keep the index."""
+        """Replace one version of a snapshot, or delete it if ``snapshot`` is None, and update the index."""
         has_alarms = snapshot is not None and bool(snapshot.alarms)
         if has_alarms and not had_alarms:
             await self._index.put(key, None)
         entry = await self._index.item(key) if had_alarms and not has_alarms else None
         outcome = await self._stores.backend.do(self._operation(key, snapshot, version), self._timeout)
         if entry is not None and outcome[0] == OK:
-            with suppress(Conflict, NoQuorum):  # an entry too many costs only a read
+            with suppress(Conflict, NoQuorum):  # a leftover entry costs only a read
                 await self._index.delete(key, version=entry.version)
         return outcome
 
     def _operation(self, key: str, snapshot: ActorSnapshot | None, version: str) -> KeyOperation:
-        """Return the put of a snapshot over a version; for None the delete."""
+        """Return the operation that replaces this version of a snapshot, or deletes it if ``snapshot`` is None."""
         stores = self._stores.backend
         whole, part = self._place(key)
         kind, packed = (

@@ -1,10 +1,10 @@
-"""The saved fields that this version of a program does not know, kept until they are saved again. Pure.
+"""The saved fields that this version of a program does not know, kept until they are saved again. This module is pure.
 
 The unknown fields of a nested object belong to that object, wherever a handler moves it. They are not stored in the
 object itself, which may have slots, be frozen, or be compared with others.
 
-Immutable objects are changed by replacing them, so a new object takes over the unknown fields of one that has left the
-state, if both have the same class and either
+Immutable objects are changed by replacing them. A new object therefore inherits the unknown fields of an object that has
+left the state, if both have the same class and either
 
 - the same *place*: the same path of attributes and dict keys, or
 - a value in common that is the very object which was loaded, as after `dataclasses.replace` or ``model_copy``.
@@ -83,7 +83,7 @@ class UnknownFields(dict[str, Any]):
 
 
 def _is_distinctive(value: Any) -> bool:
-    """Return whether another object can have this very value only by taking it from its owner."""
+    """Return whether another object can have this identical value only by copying it from its owner."""
     if isinstance(value, str | bytes | tuple | frozenset):
         return len(value) > 1 and not isinstance(value, Enum)
     if type(value) is int:

@@ -7,13 +7,13 @@ from typing import Any
 from clusterkit.keyed.activation import Activation
 
 _OVERHEAD = 5_120  # bytes of an idle actor without state
-_COPIES = 2  # of its state: the objects, and the bytes that they are compared with
+_COPIES = 2  # a state is in memory twice: as objects, and as the bytes that they are compared with
 _SLOW = 1.0  # seconds after which a running handler is reported
-_RECENT = 16  # actors whose sizes stand for those that have started since the last sample
+_RECENT = 16  # the newest actors, whose sizes represent all that have started since the last sample
 
 
 class Usage:
-    """Figures of the running actors, by key."""
+    """Statistics for the running actors, by key."""
 
     def __init__(self, running: dict[str, Activation]) -> None:
         self._running = running
@@ -23,34 +23,34 @@ class Usage:
     def sample(self, now: float) -> None:
         """Count the messages and the memory of all actors."""
         actors = self._running.values()
-        self._samples = [*self._samples[-1:], (now, {each.mailbox.serial: each.handled for each in actors})]
+        self._samples = [*self._samples[-1:], (now, {actor.mailbox.serial: actor.handled for actor in actors})]
         self._average = sum(map(_size, actors)) // max(1, len(actors))
 
     def average_memory(self) -> int:
         """Estimate the bytes of one actor. O(1)."""
-        recent = [_size(each) for each in islice(reversed(self._running.values()), _RECENT)]
+        recent = [_size(actor) for actor in islice(reversed(self._running.values()), _RECENT)]
         return _OVERHEAD + _COPIES * max(self._average, sum(recent) // max(1, len(recent)))
 
     def report(self, limit: int, now: float) -> dict[str, Any]:
-        """Describe all actors together, and each of the busiest. Those with a slow handler come first."""
+        """Return totals, and details of the busiest actors. Actors with a slow handler come first."""
         actors = self._running.values()
-        busiest = nlargest(limit, actors, key=lambda each: (self._rate(each, now), each.handled))
+        busiest = nlargest(limit, actors, key=lambda actor: (self._rate(actor, now), actor.handled))
         slow = [actor for actor in actors if actor.handling is not None and now - actor.since >= _SLOW]
-        slowest = nlargest(limit - limit // 4, slow, key=lambda each: now - each.since)
+        slowest = nlargest(limit - limit // 4, slow, key=lambda actor: now - actor.since)
         keys = [
             {
-                "key": each.key,
-                "rate": self._rate(each, now),
-                "handled": each.handled,
-                "waiting": len(each.mailbox),
-                "bytes": _size(each),
-                "alarms": len(each.state.alarms),
-                "handler": each.handling,
-                "busy_for": None if each.handling is None else now - each.since,
+                "key": actor.key,
+                "rate": self._rate(actor, now),
+                "handled": actor.handled,
+                "waiting": len(actor.mailbox),
+                "bytes": _size(actor),
+                "alarms": len(actor.state.alarms),
+                "handler": actor.handling,
+                "busy_for": None if actor.handling is None else now - actor.since,
             }
-            for each in islice(dict.fromkeys([*slowest, *busiest]), limit)
+            for actor in islice(dict.fromkeys([*slowest, *busiest]), limit)
         ]
-        rate = sum(self._rate(each, now) for each in actors)
+        rate = sum(self._rate(actor, now) for actor in actors)
         return {"actors": len(actors), "rate": rate, "bytes": sum(map(_size, actors)), "keys": keys}
 
     def _rate(self, actor: Activation, now: float) -> float:

@@ -127,15 +127,15 @@ class LockFactory(ABC):
 
     @abstractmethod
     async def client(self) -> LockClient:
-        """Return what takes locks; raises `ConfigError` if this cluster cannot have any."""
+        """Return the `LockClient`. Raises `ConfigError` if this cluster has no safe lock backend."""
 
     @abstractmethod
     def key(self, name: str) -> str:
-        """Return the register of a lock."""
+        """Return the key of a lock's register."""
 
 
 class Locks(LockFactory):
-    """The locks of a node. All members share them by name: one name is one lock, whichever method uses it."""
+    """The locks of a node. All members share them by name, and a name is the same lock in every method."""
 
     def __init__(self, node: Host) -> None:
         super().__init__(node.kernel.id.name)

@@ -68,7 +68,7 @@ async def test_the_same_task_cannot_take_it_twice(nodes: tuple[Node, Node]) -> N
     a, _ = nodes
     lock = a.lock("report")
     async with lock:
-        with pytest.raises(UsageError, match="this task holds lock 'report' already"):
+        with pytest.raises(UsageError, match="already holds lock 'report'"):
             async with a.lock("report"):
                 pass
     async with lock:  # one after the other is no mistake
@@ -78,7 +78,7 @@ async def test_the_same_task_cannot_take_it_twice(nodes: tuple[Node, Node]) -> N
 async def test_a_semaphore_lets_some_in(nodes: tuple[Node, Node]) -> None:
     a, b = nodes
     async with a.semaphore("gpu", 2):
-        with pytest.raises(ConfigError, match="lock 'gpu': it is in use with 2 holders at once, not 3"):
+        with pytest.raises(ConfigError, match="lock 'gpu': it is in use with 2 holders at a time, not 3"):
             async with b.semaphore("gpu", 3):
                 pass
         async with b.semaphore("gpu", 2):
@@ -203,7 +203,7 @@ async def test_a_blocked_loop_loses_it() -> None:
         with pytest.raises(LockLost):
             async with node.lock("report") as lock:
                 time.sleep(1.2)
-                with pytest.raises(LockLost, match="was lost: its lease is over"):
+                with pytest.raises(LockLost, match="was lost: its lease has expired"):
                     lock.check()
                 await asyncio.sleep(0)
                 await asyncio.Event().wait()
@@ -286,10 +286,10 @@ async def test_a_node_outside_of_a_ring_shares_no_locks() -> None:
 @pytest.mark.parametrize(
     ("call", "says"),
     [
-        (lambda node: node.lock(""), "invalid name of a lock ''"),
+        (lambda node: node.lock(""), "invalid lock name ''"),
         (lambda node: node.lock("a\nb"), "printable"),
         (lambda node: node.lock("x" * 257), "256 bytes"),
-        (lambda node: node.lock(7), "invalid name of a lock 7"),
+        (lambda node: node.lock(7), "invalid lock name 7"),
         (lambda node: node.lock("x", wait=-1), "wait is -1"),
         (lambda node: node.lock("x", wait="1"), "wait is '1'"),
         (lambda node: node.semaphore("x", 0), "size of a semaphore is 0"),
@@ -302,7 +302,7 @@ async def test_invalid_arguments_are_errors(call: Any, says: str, nodes: tuple[N
 
 
 async def test_a_job_is_a_function(nodes: tuple[Node, Node]) -> None:
-    with pytest.raises(UsageError, match="give the async function itself"):
+    with pytest.raises(UsageError, match="not a function"):
         await nodes[0].once("nightly", None)  # type: ignore[arg-type]
 
 

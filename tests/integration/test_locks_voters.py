@@ -98,7 +98,7 @@ async def test_the_first_start_waits_for_all_voters(tmp_path: Path) -> None:
         await voters.start("a", "b")
         async with asyncio.timeout(HUNG):
             reason = ""
-            while "the voters start for the first time: waiting for c" not in reason:
+            while "starting for the first time: waiting for c" not in reason:
                 with pytest.raises(NoQuorum) as error:
                     await voters.nodes["a"].lock("report", wait=0).enter()
                 reason = str(error.value)

@@ -132,7 +132,7 @@ async def test_only_workers_that_can_meet_share_a_directory(workers, tmp_path, m
     with pytest.raises(StateError, match="the same CLUSTERKIT_LOCAL_DIR"):
         await workers.node()
     await holder.aclose()
-    with pytest.raises(StateError, match="is of node 'shop-1'"):
+    with pytest.raises(StateError, match="belongs to node 'shop-1'"):
         await Node("chat", state_dir=state).open()
     (state / "clusterkit.group").write_text("[")  # it is only a hint
     assert holds(await workers.node())
@@ -205,7 +205,7 @@ async def test_two_directories_cannot_share_the_vote_of_a_machine(workers):
 async def test_workers_that_share_a_directory_are_not_several_voters(workers, tmp_path):
     voters = ["shop-1", "shop-2", "shop-3"]
     await workers.node(voters=voters)
-    with pytest.raises(ConfigError, match="a directory has one vote"):
+    with pytest.raises(ConfigError, match="only one vote"):
         await Node("shop", state_dir=tmp_path / "state", config=Config(voters=voters)).open()
 
 

@@ -174,7 +174,7 @@ async def test_a_member_with_a_full_disk_stands_aside(start: Start, caplog: pyte
     await spoil(nodes[2], "PRAGMA max_page_count = 1")  # sqlite reports the same error for a full disk
     await fill(nodes[2], "x" * 2_000)  # through the others, once its own disk is full
     assert await read(nodes[2]) == ["x" * 2_000] * len(KEYS)
-    assert "holds no replicas any more, until it is restarted: no room for the store" in caplog.text
+    assert "holds no replicas any more, until it is restarted: no space left for the store" in caplog.text
     assert nodes[2].store.holding().partitions == 0
     assert candidates(nodes[0]) == {"a", "b"}
     await nodes[2].aclose(leave=False)

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from clusterkit.core.identity import check_name
-from clusterkit.errors import ClusterError, ConfigError, Conflict, NameConflict, PortalDown, UsageError
+from clusterkit.errors import ClusterError, ConfigError, Conflict, HostInUse, PortalDown, UsageError
 from clusterkit.portal.client import PortalClient
 from clusterkit.portal.keys import PortalKeys
 from clusterkit.portal.scheduler.lease import Lease
@@ -125,7 +125,7 @@ class Agent:
                 self._failed.set_exception(error)
 
     async def wait(self) -> None:
-        """Wait until the agent fails, and raise why: `NameConflict` if another one runs under the name of this host."""
+        """Wait until the agent fails, and raise why: `HostInUse` if another one runs under the name of this host."""
         await Shielded(self._failed)
 
     @property
@@ -160,7 +160,7 @@ class Agent:
                 self._reports_tasks = True
             try:
                 is_renewed = await lease.renew(self._describe)
-            except NameConflict:
+            except HostInUse:
                 raise
             except (ClusterError, OSError) as error:
                 is_renewed = False

@@ -154,7 +154,7 @@ def test_a_process_that_is_stopped_in_between_does_not_hold_up_others_for_ever(
     mine = LocalGroup.open("chat", COOKIE, environ)
     monkeypatch.setattr(local_group, "_PATIENCE", 0.05)
     stopped = local_group.LockedFile(mine.folder / "lock")
-    with pytest.raises(StateError, match="stopped process"):
+    with pytest.raises(StateError, match="suspended process"):
         mine.others()
     stopped.close()
     assert mine.others() == []

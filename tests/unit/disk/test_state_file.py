@@ -217,7 +217,7 @@ def test_a_second_one_is_refused_until_the_first_is_closed(directory: Path, writ
     if writes:
         first.begin(NOW, 1)
     for name in ("a", "b"):
-        with pytest.raises(StateError, match="in use by this process already"):
+        with pytest.raises(StateError, match="in use by this process"):
             StateFile.open(directory, name)
     first.begin(NOW, 1)
     first.close()
@@ -300,7 +300,7 @@ def test_closing_forgives_a_directory_that_is_gone(directory: Path) -> None:
 
 
 def test_another_nodes_directory_is_refused(directory: Path) -> None:
-    assert f"{directory} is of node 'a', not of 'b'" in refused(directory, "b")
+    assert f"{directory} belongs to node 'a', not to 'b'" in refused(directory, "b")
 
 
 @pytest.mark.parametrize("name", ["", "a b", "x" * 65])
@@ -318,12 +318,12 @@ def test_another_format_is_refused(directory: Path, version: int) -> None:
 
 def test_a_sqlite_file_of_another_program_is_refused(tmp_path: Path) -> None:
     change(tmp_path, "CREATE TABLE node (name TEXT)", "INSERT INTO node VALUES ('a')")
-    assert "none of clusterkit's" in refused(tmp_path)
+    assert "not a clusterkit state file" in refused(tmp_path)
 
 
 def test_a_sqlite_file_without_tables_is_refused(tmp_path: Path) -> None:
     change(tmp_path, "CREATE TABLE x (y)", "DROP TABLE x")
-    assert "none of clusterkit's" in refused(tmp_path)
+    assert "not a clusterkit state file" in refused(tmp_path)
 
 
 def _cut(size: int) -> Callable[[bytes], bytes]:
@@ -356,7 +356,7 @@ def _zeroed(start: int, end: int) -> Callable[[bytes], bytes]:
 def test_a_damaged_file_is_refused_and_stays_as_it_is(directory: Path, damage: Callable[[bytes], bytes]) -> None:
     file = directory / FILE
     file.write_bytes(damage(file.read_bytes()))
-    assert f"{file} is damaged, or no state file" in refused(directory)
+    assert f"{file} is damaged" in refused(directory)
 
 
 @pytest.mark.parametrize(
@@ -378,12 +378,12 @@ def test_a_damaged_file_is_refused_and_stays_as_it_is(directory: Path, damage: C
 )
 def test_a_file_that_somebody_changed_is_refused(directory: Path, statement: str) -> None:
     change(directory, statement)
-    assert "is damaged, or no state file" in refused(directory)
+    assert "is damaged" in refused(directory)
 
 
 def test_a_journal_without_its_file_is_refused(directory: Path) -> None:
     (directory / FILE).rename(directory / f"{FILE}-journal")
-    assert "is gone, and its journal is there" in refused(directory)
+    assert "its journal exists" in refused(directory)
 
 
 def test_a_file_that_another_creates_at_this_moment_is_in_use(tmp_path: Path) -> None:

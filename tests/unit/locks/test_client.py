@@ -66,7 +66,7 @@ async def test_waiting_for_a_lock_waits_for_its_place_too(caplog: pytest.LogCapt
     await asyncio.sleep(600.0)
     registers.is_down = False
     assert await entering is not None
-    assert caplog.text.count("waits until it can take locks again: nobody answers") == 1
+    assert caplog.text.count("until it can take locks again: nobody answers") == 1
     await client.aclose()
 
 

@@ -20,7 +20,7 @@ def test_an_older_token_is_refused_once_a_newer_one_was_there(on_disk: bool, tmp
     fence = Fence(tmp_path / "fence" if on_disk else None)
     for token in (1, 1, 3):
         enter(fence, token)
-    with pytest.raises(StaleToken, match="token 2 of lock 'report' is old: its holder with token 3"):
+    with pytest.raises(StaleToken, match="token 2 of lock 'report' is stale: a holder with token 3"):
         enter(fence, 2)
     enter(fence, 1, "another")
     fence.close()

@@ -168,7 +168,7 @@ async def test_a_folder_that_others_may_enter_is_refused(tmp_path: Path) -> None
 
 async def test_a_folder_that_cannot_be_made_is_an_error(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    with pytest.raises(StateError, match="choose a folder that this user can write"):
+    with pytest.raises(StateError, match="a folder that this user can write"):
         await open_at(tmp_path / "file" / "locks")
 
 

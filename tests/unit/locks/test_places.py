@@ -37,12 +37,14 @@ def test_all_members_on_this_machine_may() -> None:
 
 
 def test_a_member_elsewhere_is_refused() -> None:
-    with pytest.raises(ConfigError, match=r"all members on one machine.*b@10\.0\.0\.2:1 can be reached from others"):
+    with pytest.raises(
+        ConfigError, match=r"all members on one machine.*b@10\.0\.0\.2:1 can be reached from other machines"
+    ):
         place("a@127.0.0.1:1", "b@10.0.0.2:1").check()
 
 
 def test_a_node_that_others_can_reach_is_refused_also_while_it_is_alone() -> None:
-    with pytest.raises(ConfigError, match=r"a@10\.0\.0\.1:1 can be reached from others"):
+    with pytest.raises(ConfigError, match=r"a@10\.0\.0\.1:1 can be reached from other machines"):
         place("a@10.0.0.1:1").check()
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from clusterkit.errors import ConfigError, LockTimeout, StateError
-from clusterkit.locks.record import MOST_ENTRIES, LockRecord, LockRequest
+from clusterkit.errors import ConfigError, LockQueueFull, StateError
+from clusterkit.locks.record import MAX_ENTRIES, LockRecord, LockRequest
 
 
 def record(*sessions: str, size: int = 1) -> LockRecord:
@@ -71,14 +71,14 @@ def test_the_stored_format_is_todays() -> None:
 
 
 def test_the_size_changes_only_while_nobody_uses_it() -> None:
-    with pytest.raises(ConfigError, match="in use with 2 holders at once, not 3"):
+    with pytest.raises(ConfigError, match="in use with 2 holders at a time, not 3"):
         record("a/1", size=2).join(LockRequest(9, "b/1", 1, 0.0), 3)
     assert record("a/1", size=2).leave("a/1", 1, 0.0).join(LockRequest(9, "b/1", 1, 0.0), 3).size == 3
 
 
 def test_the_queue_has_a_limit() -> None:
-    full = LockRecord(1, tuple(LockRequest(number, "a/1", number, 0.0) for number in range(MOST_ENTRIES)))
-    with pytest.raises(LockTimeout, match="1,000 requests"):
+    full = LockRecord(1, tuple(LockRequest(number, "a/1", number, 0.0) for number in range(MAX_ENTRIES)))
+    with pytest.raises(LockQueueFull, match="1,000 requests"):
         full.join(LockRequest(9, "b/1", 1, 0.0), 1)
 
 

@@ -76,7 +76,7 @@ async def test_a_session_that_another_node_has_ended_is_lost() -> None:
     register.change = change  # type: ignore[method-assign]
     await ended.wait()
     assert now() == pytest.approx(RENEW * LEASE)
-    assert "took its locks over" in session.lost
+    assert "took over its locks" in session.lost
     await tasks.aclose()
 
 

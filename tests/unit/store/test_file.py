@@ -102,7 +102,7 @@ def test_files_of_format_2_stay_readable_and_their_tokens_are_checked(path: Path
 
 def test_one_process_has_the_file(path: Path) -> None:
     file = StoreFile.open(path)
-    with pytest.raises(StoreError, match="is open already"):
+    with pytest.raises(StoreError, match="is already open"):
         StoreFile.open(path)
     file.close()
     with subprocess.Popen(
@@ -130,7 +130,7 @@ def test_a_damaged_file_is_refused(path: Path) -> None:
         path.write_bytes(damaged)
         error = refused(path)
         assert error.reason == "damaged"
-        assert "replace it and carts.sqlite-wal, if there is one, by a copy" in str(error)
+        assert "carts.sqlite-wal.*from a backup" in str(error)
     path.write_bytes(content)
     with sqlite3.connect(path) as db:
         db.execute("UPDATE store SET clock = 99")
@@ -144,26 +144,26 @@ def test_a_file_of_a_later_format_is_refused(path: Path) -> None:
     db.close()
     error = refused(path)
     assert error.reason == "format"
-    assert str(error).endswith("has format 3, and this clusterkit reads format 2: upgrade clusterkit")
+    assert str(error).endswith("has format 3, but this clusterkit reads format 2: upgrade clusterkit")
 
 
 def test_other_files_are_no_stores(path: Path) -> None:
     with sqlite3.connect(path) as db:
         db.execute("CREATE TABLE mine (x)")
     db.close()
-    assert "is not a store" in str(refused(path))
+    assert "not a store" in str(refused(path))
     assert "there is no directory" in str(refused(path.parent / "missing" / "carts.sqlite"))
     assert "cannot use the store" in str(refused(path.parent))
 
 
 def test_a_lost_file_is_not_replaced_while_its_last_writes_are_there(path: Path) -> None:
     path.with_name("carts.sqlite-wal").write_bytes(b"writes")
-    assert "put the file back, or remove both" in str(refused(path))
+    assert "or remove both" in str(refused(path))
     assert not path.exists()
 
 
 def test_a_file_that_another_creates_at_this_moment_is_in_use(path: Path) -> None:
-    with opened_when_missed(path, lambda: StoreFile.open(path)), pytest.raises(StoreError, match="is open already"):
+    with opened_when_missed(path, lambda: StoreFile.open(path)), pytest.raises(StoreError, match="is already open"):
         StoreFile.open(path)
 
 

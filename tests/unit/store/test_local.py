@@ -228,7 +228,7 @@ async def test_a_store_that_failed_answers_nothing_until_it_is_opened_again(tmp_
         await carts.put("ada", 1)
         assert carts._file is not None
         carts._file._database._db.execute("PRAGMA query_only = ON")  # sqlite reports a read-only file
-        with pytest.raises(StoreError, match="then open it again") as caught:
+        with pytest.raises(StoreError, match="check the disk") as caught:
             await carts.put("ada", 2)
         assert caught.value.executed == "maybe"
         with pytest.raises(StoreError) as caught:

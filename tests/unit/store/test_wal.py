@@ -133,7 +133,7 @@ def test_a_local_store_with_a_damaged_log_is_refused_until_it_is_replaced_by_a_c
         crashed = shutil.copytree(live, tmp_path / "crashed")
     flip(crashed / WAL, 32 + FRAME + 99)
     before = contents(crashed)
-    with pytest.raises(StoreError, match="committed writes behind an invalid frame"):
+    with pytest.raises(StoreError, match="committed writes after an invalid frame"):
         StoreFile.open(crashed / FILE)
     assert contents(crashed) == before
     (crashed / WAL).unlink()

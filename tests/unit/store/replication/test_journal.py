@@ -52,7 +52,7 @@ async def test_each_save_is_reported_after_it_is_written_and_closing_waits_for_t
     assert disk.calls == [1, None, 5_000, None, "close"]
 
 
-@pytest.mark.parametrize("error", [StoreError("no room", reason="full"), OverflowError("too large")])
+@pytest.mark.parametrize("error", [StoreError("no space left", reason="full"), OverflowError("too large")])
 async def test_any_failure_of_a_write_is_reported_as_a_store_error(error):
     disk, reported = FakeDisk(error), asyncio.get_running_loop().create_future()
     journal = Journal(disk, Tasks("test"), reported.set_result)

@@ -207,18 +207,18 @@ def test_a_damaged_file_is_refused(tmp_path: Path, statement: str, reported: str
     with pytest.raises(StoreError, match=reported) as caught:
         opened(tmp_path)
     assert caught.value.reason == "damaged"
-    assert "move it and store.sqlite-wal, if there is one, away, and start the node again" in str(caught.value)
+    assert "move it away, with store.sqlite-wal" in str(caught.value)
 
 
 def test_other_files_and_later_formats_are_refused(tmp_path: Path) -> None:
     StoreFile.open(tmp_path / FILE).close()
-    with pytest.raises(StoreError, match="is not a store"):
+    with pytest.raises(StoreError, match="not a store"):
         opened(tmp_path)
     shutil.copy(SAMPLE, tmp_path / FILE)
     with sqlite3.connect(tmp_path / FILE) as db:
         db.execute("PRAGMA user_version = 3")
     db.close()
-    with pytest.raises(StoreError, match="has format 3, and this clusterkit reads format 2"):
+    with pytest.raises(StoreError, match="has format 3, but this clusterkit reads format 2"):
         opened(tmp_path)
 
 
