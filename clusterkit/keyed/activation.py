@@ -263,7 +263,7 @@ class Activation(Process):
         set_alarm(self.alarms, tag, when, period)
 
     def _keep_due_alarms(self) -> None:
-        """Undo changes that ``init`` made to the times of due alarms, because one of them may have caused this start."""
+        """Undo ``init``'s changes to the times of due alarms, because one of them may have caused this start."""
         for tag, saved in self.state.saved.alarms.items():
             if tag in self.alarms and (saved.failures or saved.at <= wall_time()):
                 self.alarms[tag] = saved._replace(period=self.alarms[tag].period)

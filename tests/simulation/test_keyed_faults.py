@@ -143,7 +143,7 @@ def test_versions_alone_keep_two_copies_from_answering(monkeypatch: pytest.Monke
     for seed in range(10):
         violations, ledger = simulate(partial(play, ["join", "join"], pace=0.02), seed=seed)
         assert violations == []
-        if any("taken this key over" in str(error) for error in ledger.errors):
+        if any("taken over this key" in str(error) for error in ledger.errors):
             break
     else:
         pytest.fail("there never were two copies")

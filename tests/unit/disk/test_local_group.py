@@ -152,7 +152,7 @@ def test_a_process_that_is_stopped_in_between_does_not_hold_up_others_for_ever(
     environ: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mine = LocalGroup.open("chat", COOKIE, environ)
-    monkeypatch.setattr(local_group, "_PATIENCE", 0.05)
+    monkeypatch.setattr(local_group, "_LOCK_TIMEOUT", 0.05)
     stopped = local_group.LockedFile(mine.folder / "lock")
     with pytest.raises(StateError, match="suspended process"):
         mine.others()

@@ -96,7 +96,7 @@ def test_migrate_gets_what_fits_with_its_type_and_the_rest_plain() -> None:
     [
         (None, "count: .*migrate"),
         (lambda *_: None, "must return the fields"),
-        (lambda *_: {"cuont": 3}, "'cuont', and the class has no such field"),
+        (lambda *_: {"cuont": 3}, "'cuont', but the class has no such field"),
         (lambda _, old: old, "count: the saved value does not have the type"),
     ],
 )

@@ -49,7 +49,7 @@ async def test_two_processes_share_it(registers: OneMachine, tmp_path: Path) -> 
 async def test_versions_do_not_go_back_when_free_registers_are_removed(
     registers: OneMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(one_machine, "_MOST_FREE", 4)
+    monkeypatch.setattr(one_machine, "_MAX_FREE", 4)
     seen = Versioned(0, None)
     for value in (b"one", None):
         _, seen = await registers.change("old", seen, value, durable=False)

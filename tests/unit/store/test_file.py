@@ -51,7 +51,7 @@ def refused(path: Path) -> StoreError:
 def test_what_is_written_is_there_when_it_is_opened_again(path: Path) -> None:
     file = StoreFile.open(path)
     assert (file.records, file.revision, file.clock) == ([], 0, 0.0)
-    assert [file._database._one(f"PRAGMA {name}") for name in ("journal_mode", "synchronous")] == [
+    assert [file._database._file.value(f"PRAGMA {name}") for name in ("journal_mode", "synchronous")] == [
         "wal",
         2,
     ]  # 2 is FULL
@@ -130,7 +130,7 @@ def test_a_damaged_file_is_refused(path: Path) -> None:
         path.write_bytes(damaged)
         error = refused(path)
         assert error.reason == "damaged"
-        assert "carts.sqlite-wal.*from a backup" in str(error)
+        assert "carts.sqlite-wal, if that exists" in str(error)
     path.write_bytes(content)
     with sqlite3.connect(path) as db:
         db.execute("UPDATE store SET clock = 99")
@@ -170,7 +170,7 @@ def test_a_file_that_another_creates_at_this_moment_is_in_use(path: Path) -> Non
 def test_a_full_disk_loses_nothing_and_writes_go_on_later(path: Path) -> None:
     file = StoreFile.open(path)
     file.write({"ada": ADA}, 1, 1.0)
-    pages = file._database._one("PRAGMA page_count")
+    pages = file._database._file.value("PRAGMA page_count")
     file._database._db.execute(f"PRAGMA max_page_count = {pages}")  # sqlite reports the same error for a full disk
     with pytest.raises(StoreError, match="free some space, and write again") as caught:
         file.write({"ada": None, "large": Record(bytes(1 << 20), 2)}, 3, 2.0)
