@@ -1,7 +1,8 @@
-"""Continues a watch after a break, without a gap. Pure.
+"""Continues a watch after an interruption, without a gap. This module is pure.
 
-After a break the whole state comes again: from another Portal, or because a store has lost changes. `CatchUp` remembers what
-its reader has, and returns only what has changed in the meantime. It takes some 100 bytes for each key, whatever its value.
+After an interruption the whole state is sent again, either by another Portal or because a store has dropped changes.
+`CatchUp` remembers what its reader has already seen, and returns only what has changed since. It needs about 100 bytes
+per key, whatever the size of the value.
 """
 
 from typing import TypeAlias
@@ -24,19 +25,20 @@ class CatchUp:
 
     def __init__(self) -> None:
         self._known: dict[str, int] = {}  # a hash of the value and version of each key
-        self._unconfirmed: set[str] = set()  # keys that may have been deleted in a break
+        self._unconfirmed: set[str] = set()  # keys that may have been deleted during an interruption
         self._is_synced = False
 
     def begin_again(self) -> None:
-        """Expect the whole state again, and `Synced` behind it."""
+        """Expect the whole state again, followed by `Synced`."""
         self._unconfirmed = set(self._known)
 
     def take(self, event: StoreEvent) -> list[KeyEvent]:
-        """Take an event, and return what the reader does not know yet."""
+        """Process an event, and return the events that are new to the reader."""
         match event:
             case KeyPut(key, value, version):
                 self._unconfirmed.discard(key)
-                mark = hash((value, version))  # also the value: a Portal whose file was replaced gives versions again
+                # with the value, because a Portal whose file was replaced reuses versions
+                mark = hash((value, version))
                 if self._known.get(key) == mark:
                     return []
                 self._known[key] = mark

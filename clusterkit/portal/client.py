@@ -1,16 +1,17 @@
-"""`PortalClient`: the keys of a Portal over the network.
+"""`PortalClient`: access to the keys of a Portal over the network.
 
 ::
 
-    async with PortalClient("127.0.0.1:7777", "127.0.0.2:7777") as portal:  # the next one when one is gone
-        item = await portal.get("hosts/one")                                # None, or an Item: .value .version .ttl
+    async with PortalClient("127.0.0.1:7777", "127.0.0.2:7777") as portal:  # fails over to the next address
+        item = await portal.get("hosts/one")                         # None, or an item with .value .version .ttl
         await portal.set("hosts/one", "up", ttl=10)
-        await portal.set("hosts/one", "busy", version=item.version)         # or Conflict; version="": only if it is missing
-        async with portal.watch("workers/") as changes:                     # KeyPut ..., Synced, then KeyPut and KeyDeleted
+        await portal.set("hosts/one", "busy", version=item.version)  # or Conflict; version="" means "if missing"
+        async with portal.watch("workers/") as changes:              # KeyPut ..., Synced, then each change
             async for change in changes:
                 ...
 
-`clusterkit.portal.keys.StoreKeys` has the same methods on a store of this process: for tests, and beside a Portal.
+`clusterkit.portal.keys.StoreKeys` has the same methods for a store in this process, for tests and for code that runs
+next to a Portal.
 """
 
 import asyncio
@@ -32,28 +33,28 @@ from clusterkit.transport.base import Network
 from clusterkit.transport.tcp import TcpNetwork
 from clusterkit.transport.tls import TLS
 
-_PAUSE = 0.5  # seconds at most before a request is sent again
+_PAUSE = 0.5  # maximum seconds before a request is sent again
 
 
 class PortalClient:
-    """The keys of a Portal: ``async with PortalClient("127.0.0.1:7777") as portal``.
+    """A client for the keys of a Portal: ``async with PortalClient("127.0.0.1:7777") as portal``.
 
-    ``addresses`` are those of one or more Portals of the same ring. It connects to the first when it is needed, and to the next
-    one when that is gone, or is on the smaller side of a cut network. Each operation ends within ``timeout`` seconds; it raises
-    `PortalDown` if no Portal answered, and else what the store raises: `Conflict`, `ConfigError`, `MessageTooLarge`, `NoQuorum`
-    and `StoreError`.
+    ``addresses`` are one or more Portals of the same ring. The client connects to the first when it is needed, and
+    fails over to the next if that Portal is gone or is on the minority side of a network split. Every operation
+    finishes within ``timeout`` seconds. It raises `PortalDown` if no Portal answered, and otherwise the store's errors:
+    `Conflict`, `ConfigError`, `MessageTooLarge`, `NoQuorum` and `StoreError`.
 
-    A write whose Portal dies is sent again. On a ring it is done once. A single Portal that restarts may do it twice: then a
-    `Conflict` can come from the write itself, and ``current`` has its value.
+    If a Portal dies during a write, the write is sent again. A ring applies it only once. A single Portal that restarts
+    may apply it twice, so a `Conflict` can be caused by the write itself, in which case ``current`` has its value.
 
-    ``network`` is another way to connect than TCP, for tests; it excludes ``tls``.
+    ``network`` is a replacement for TCP, for tests. It cannot be combined with ``tls``.
     """
 
     def __init__(
         self, *addresses: str, tls: TLS | None = None, timeout: float = 10.0, network: Network | None = None
     ) -> None:
         if tls is not None and network is not None:
-            raise ConfigError("tls and network exclude each other: give the TLS settings to the network")
+            raise ConfigError("tls and network exclude each other: pass the TLS settings to the network instead")
         self._portals = Portals(addresses or (DEFAULT,), network or TcpNetwork(tls))
         self._timeout = timeout
         self._tasks: Tasks | None = None
@@ -66,13 +67,13 @@ class PortalClient:
 
     @property
     def portals(self) -> str:
-        """The addresses, each with the reason if it failed last: ``127.0.0.1:7777 (connection refused)``."""
+        """The addresses, each with the reason for its latest failure: ``127.0.0.1:7777 (connection refused)``."""
         return str(self._portals)
 
     async def __aenter__(self) -> Self:
-        """Open the client. It connects with the first request."""
+        """Open the client. It connects when the first request is made."""
         if self._tasks is not None:
-            raise UsageError("a PortalClient is opened once: create a new one")
+            raise UsageError("a PortalClient can be opened only once: create a new one")
         self._tasks = Tasks("portal client")
         return self
 
@@ -81,39 +82,40 @@ class PortalClient:
 
     @uninterrupted
     async def aclose(self) -> None:
-        """Close the connection. Watches have their own, and end by themselves. May be called twice."""
+        """Close the connection. Watches have their own connections, which stay open. May be called twice."""
         self._closed = True
         if self._tasks is not None:
             await self._tasks.aclose()
 
     async def get(self, key: str) -> PortalItem | None:
-        """Return the value of a key; None for a missing one."""
+        """Return the item of a key, or None if the key is missing."""
         answer = await self._ask(proto.ItemRequest(key=check_key(key)))
         return unpack_item(answer.item) if answer.HasField("item") else None
 
     async def set(self, key: str, value: str, *, ttl: float | None = None, version: str | None = None) -> str:
         """Write a value and return its version. It expires after ``ttl`` seconds, or stays until it is deleted.
 
-        With the ``version`` of an `PortalItem`, it writes only if the key still has it; with ``""`` only if the key is missing. Else it
-        raises `Conflict`, whose ``current`` is the `PortalItem` that is there now, or None.
+        If you pass the ``version`` of a `PortalItem`, the write happens only if the key still has that version. With
+        ``""`` it happens only if the key is missing. Otherwise it raises `Conflict`, whose ``current`` is the current
+        `PortalItem` or None.
         """
         request = proto.PutRequest(key=check_key(key), value=check_value(value), ttl=check_ttl(ttl), once=entropy(16))
         answer = await self._ask(_with_version(request, version))
         return str(answer.version)
 
     async def delete(self, key: str, *, version: str | None = None) -> None:
-        """Delete a key; a missing one is no error. With a ``version`` it raises `Conflict` as `set` does."""
+        """Delete a key. A missing key is not an error. ``version`` works as in `set`."""
         await self._ask(_with_version(proto.DeleteRequest(key=check_key(key), once=entropy(16)), version))
 
     def watch(self, prefix: str = "") -> "PortalChanges":
-        """Watch the keys that begin with ``prefix``: what is there, `Synced`, then each change.
+        """Watch the keys that begin with ``prefix``: first their current values, then `Synced`, then each change.
 
         Use it in ``async with``; see `PortalChanges`.
         """
         return PortalChanges(self._portals, check_prefix(prefix), self._timeout)
 
     async def _ask(self, request: Any) -> Any:
-        """Return the answer of the first Portal that gives one; raise the error that it reports."""
+        """Return the response of the first Portal that answers, or raise the error that it reports."""
         if self._tasks is None:
             raise UsageError("open the client first: `async with PortalClient(...) as portal:`")
         if self._closed:
@@ -125,7 +127,7 @@ class PortalClient:
             async with asyncio.timeout(self._timeout):
                 while True:
                     calls = await self._connect(self._tasks)
-                    before, executed = executed, "maybe"  # until an answer says that it was not done
+                    before, executed = executed, "maybe"  # until a response says that it was not applied
                     try:
                         answer = await calls.ask(request)
                     except ConnectionError as error:
@@ -162,10 +164,11 @@ def _with_version(request: Any, version: str | None) -> Any:
 
 
 class PortalChanges:
-    """A `KeyPut` for each key that is there, then `Synced`, then a `KeyPut` or `KeyDeleted` for each change.
+    """Yields a `KeyPut` for each existing key, then `Synced`, then a `KeyPut` or `KeyDeleted` for each change.
 
-    When its Portal dies it goes on at the next one, and has all that has changed in between. While there is none, the iteration
-    waits. A reader that is too slow misses intermediate values, and never the last one of a key. Read it from one task only.
+    If its Portal dies, the watch fails over to the next one and reports everything that changed in between. While no
+    Portal is available, the iteration waits. A slow reader misses intermediate values, but never the latest value of a
+    key. Read it from one task only.
     """
 
     def __init__(self, portals: Portals, prefix: str, timeout: float) -> None:
@@ -179,7 +182,7 @@ class PortalChanges:
         self._pause = Backoff(_PAUSE / 32, _PAUSE, rng("portal client"))
 
     async def __aenter__(self) -> Self:
-        """Begin. Raises `PortalDown`, and `UsageError` if this watch was entered before."""
+        """Start watching. Raises `PortalDown`, or `UsageError` if this watch was entered before."""
         if self._has_begun:
             raise UsageError("this watch was entered before; call watch() again")
         self._has_begun = True
@@ -207,14 +210,14 @@ class PortalChanges:
             try:
                 message = await link.receive()
             except OSError as error:
-                await self._go_on(link, str(error))
+                await self._fail_over(link, str(error))
                 continue
             self._portals.answered(link.address)
             if type(message) is proto.WatchResponse:
                 self._pause.reset()
                 self._ready += self._catch_up.take(_event_of(message))
             elif message.reason in ELSEWHERE:
-                await self._go_on(link, message.text)
+                await self._fail_over(link, message.text)
             else:
                 raise error_of(message)
         return self._ready.popleft()
@@ -225,7 +228,7 @@ class PortalChanges:
         link.send(proto.WatchRequest(id=1, prefix=self._prefix))
         return link
 
-    async def _go_on(self, link: PortalLink, reason: str) -> None:
+    async def _fail_over(self, link: PortalLink, reason: str) -> None:
         self._portals.skip(link.address, reason)
         await self._leave()
         await asyncio.sleep(self._pause.next())

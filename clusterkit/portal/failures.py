@@ -1,4 +1,4 @@
-"""Errors as a Portal reports them, and as its client raises them. Pure."""
+"""Converts errors to the responses that a Portal sends, and back to the errors that a client raises. This is pure."""
 
 from typing import Any
 
@@ -22,7 +22,7 @@ from clusterkit.wire.payload import PayloadError
 
 CLOSING, NO_QUORUM = "closing", "no quorum"
 ELSEWHERE = frozenset({CLOSING, NO_QUORUM})
-"""The reasons for which a client asks another Portal: this one stops, or is on the smaller side of a cut network."""
+"""The reasons for failing over: this Portal is stopping, or is on the minority side of a network split."""
 
 REASONS: tuple[tuple[type[ClusterError], str], ...] = (
     (Conflict, "conflict"),
@@ -43,7 +43,7 @@ def response_of(error: Exception, request: int = 0, key: str = "") -> proto.Erro
     'invalid'
     """
     reason = next((word for kind, word in REASONS if isinstance(error, kind)), "internal")
-    if isinstance(error.__cause__, PayloadError):  # another program's value, of a class that the Portal does not know
+    if isinstance(error.__cause__, PayloadError):  # another program's value, whose class the Portal does not know
         reason = "invalid"
     text = str(error) if reason != "internal" else f"internal error: {error!r}"
     response = proto.ErrorResponse(id=request, reason=reason, text=text)

@@ -1,4 +1,4 @@
-"""Keys with their values, which are text, and how they are made from those of a store. Pure."""
+"""Keys with string values, and their conversion from the items of a store. This module is pure."""
 
 import json
 from dataclasses import dataclass
@@ -15,21 +15,21 @@ class PortalItem:
     key: str
     value: str
     version: str
-    """Changes with each write. Compare it, pass it to `PortalKeys.set` and `PortalKeys.delete`, and read nothing else from it."""
+    """Changes with every write. It is opaque: compare it, or pass it to `PortalKeys.set` or `PortalKeys.delete`."""
 
     ttl: float | None = None
-    """Seconds until the value expires; None for never."""
+    """Seconds until the value expires, or None if it never does."""
 
 
 def check_value(value: str) -> str:
-    """Return a value: text that UTF-8 can have.
+    """Validate and return a value, which must be a string that UTF-8 can encode.
 
     >>> check_value("up")
     'up'
     """
     if not isinstance(value, str):
         raise ConfigError(
-            f"a value is a str, not {type(value).__name__}: {value!r:.80}; json.dumps makes text of others"
+            f"a value is a str, not {type(value).__name__}: {value!r:.80}; use json.dumps for other types"
         )
     try:
         value.encode()
@@ -39,7 +39,7 @@ def check_value(value: str) -> str:
 
 
 def text_of(value: Any) -> str:
-    """Return a stored value as text: one that another program has put there, and is not text, as JSON.
+    """Return a stored value as a string. A value of another type, stored by another program, becomes JSON.
 
     >>> text_of("up"), text_of({"up": True})
     ('up', '{"up": true}')
@@ -48,11 +48,11 @@ def text_of(value: Any) -> str:
 
 
 def item_of(key: str, item: StoreItem) -> PortalItem | None:
-    """Return what a store has for a key."""
+    """Convert a store's item to a `PortalItem`, or to None if the key is missing."""
     return PortalItem(key, text_of(item.value), item.version, item.ttl) if item.exists else None
 
 
 def conflict_of(key: str, conflict: Conflict) -> Conflict:
-    """Return a conflict of a store as `PortalKeys` raise it."""
+    """Convert a store's `Conflict` to the form that `PortalKeys` raises."""
     current = conflict.current
     return Conflict(str(conflict), item_of(key, current) if isinstance(current, StoreItem) else current)

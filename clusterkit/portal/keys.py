@@ -1,6 +1,7 @@
-"""What programs do with the keys of a Portal. All values are text, and a missing key has no `PortalItem`.
+"""The operations on the keys of a Portal. All values are strings, and a missing key has no `PortalItem`.
 
-`PortalKeys` is the interface. `clusterkit.portal.client.PortalClient` has it over the network, and `StoreKeys` on a store of this process:
+`PortalKeys` is the interface. `clusterkit.portal.client.PortalClient` implements it over the network, and `StoreKeys`
+for a store in this process::
 
     keys = StoreKeys(node.store("portal"))  # or a LocalStore, which is enough for tests
     await keys.set("hosts/one", "up", ttl=10)
@@ -31,15 +32,15 @@ AnyStore: TypeAlias = LocalStore | Store
 class Changes(Protocol):
     """A watch: ``async with keys.watch("hosts/") as changes: async for change in changes``.
 
-    It has a `KeyPut` for each key that is there, then `Synced`, then a `KeyPut` or `KeyDeleted` for each change. A reader that
-    is too slow misses intermediate values, and never the last one of a key. Read it from one task only.
+    It yields a `KeyPut` for each existing key, then `Synced`, then a `KeyPut` or `KeyDeleted` for each change. A slow
+    reader misses intermediate values, but never the latest value of a key. Read it from one task only.
     """
 
     async def __aenter__(self) -> Self:
-        """Begin."""
+        """Start watching."""
 
     async def __aexit__(self, *_: object) -> None:
-        """End."""
+        """Stop watching."""
 
     def __aiter__(self) -> Self:
         """Return itself."""
@@ -49,33 +50,34 @@ class Changes(Protocol):
 
 
 class PortalKeys(Protocol):
-    """Keys with text values. Keys have 1 byte to 1 KiB, and values up to 1 MiB less 4 KiB in UTF-8."""
+    """Keys with string values. In UTF-8, keys have 1 byte to 1 KiB, and values up to 1 MiB minus 4 KiB."""
 
     async def get(self, key: str) -> PortalItem | None:
-        """Return the value of a key; None for a missing one."""
+        """Return the item of a key, or None if the key is missing."""
 
     async def set(self, key: str, value: str, *, ttl: float | None = None, version: str | None = None) -> str:
         """Write a value and return its version. It expires after ``ttl`` seconds, or stays until it is deleted.
 
-        With the ``version`` of an `PortalItem`, it writes only if the key still has it; with ``""`` only if the key is missing. Else it
-        raises `Conflict`, whose ``current`` is the `PortalItem` that is there now, or None.
+        If you pass the ``version`` of a `PortalItem`, the write happens only if the key still has that version. With
+        ``""`` it happens only if the key is missing. Otherwise it raises `Conflict`, whose ``current`` is the current
+        `PortalItem` or None.
         """
 
     async def delete(self, key: str, *, version: str | None = None) -> None:
-        """Delete a key; a missing one is no error. With a ``version`` it raises `Conflict` as `set` does."""
+        """Delete a key. A missing key is not an error. ``version`` works as in `set`."""
 
     def watch(self, prefix: str = "") -> Changes:
-        """Watch the keys that begin with ``prefix``: what is there, `Synced`, then each change."""
+        """Watch the keys that begin with ``prefix``: first their current values, then `Synced`, then each change."""
 
 
 class StoreKeys:
-    """`PortalKeys` of a store in this process, without a network in between. Raises what the store raises."""
+    """`PortalKeys` for a store in this process, without a network in between. Raises the store's errors."""
 
     def __init__(self, store: AnyStore) -> None:
         self._store = store
 
     async def get(self, key: str) -> PortalItem | None:
-        """Return the value of a key; None for a missing one."""
+        """Return the item of a key, or None if the key is missing."""
         return item_of(key, await self._store.item(key))
 
     async def set(self, key: str, value: str, *, ttl: float | None = None, version: str | None = None) -> str:
@@ -93,7 +95,7 @@ class StoreKeys:
             raise conflict_of(key, conflict) from None
 
     def watch(self, prefix: str = "") -> "StoreChanges":
-        """Watch the keys that begin with ``prefix``: what is there, `Synced`, then each change."""
+        """Watch the keys that begin with ``prefix``; see `PortalKeys.watch`."""
         return StoreChanges(self._store.watch(prefix))
 
 
@@ -124,7 +126,7 @@ class StoreChanges:
 
 
 async def next_event(watch: LocalWatch | RingWatch) -> StoreEvent | None:
-    """Return the next event of a store's watch; None at its end. A value that cannot be decoded here is skipped."""
+    """Return the next event of a store's watch, or None at its end. Skips values that cannot be decoded here."""
     while True:
         try:
             return await anext(watch, None)

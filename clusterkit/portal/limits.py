@@ -1,4 +1,4 @@
-"""The limits that all clients of one Portal share: connections, memory, and the time for a frame."""
+"""The limits that all clients of one Portal share: connections, memory, and the time to send a frame."""
 
 import asyncio
 from collections import OrderedDict
@@ -10,7 +10,7 @@ from clusterkit.transport.capacity import Budget, Occupancy, connection_limit, t
 logger = throttled_logger("clusterkit.portal.limits")
 
 MAX_CLIENTS = 10_000  # or half of the files that the process may open
-MAX_RECEIVED = 64 << 20  # bytes of frames that are unfinished or wait for their turn
+MAX_RECEIVED = 64 << 20  # bytes of frames that are incomplete or waiting to be handled
 MAX_UNSENT = 128 << 20  # bytes of answers that clients have not read
 FRAME_TIMEOUT = 15.0  # seconds from the first byte of a frame to its last
 
@@ -20,14 +20,14 @@ class LimitedClient(Protocol):
 
     @property
     def received(self) -> int:
-        """The bytes that it has sent and that are not yet handled."""
+        """The bytes that the client has sent and that have not been handled yet."""
 
     @property
     def unsent(self) -> int:
-        """The bytes that wait until it reads."""
+        """The bytes that are waiting for the client to read them."""
 
     def drop(self, reason: str, text: str) -> None:
-        """Send an error if the client reads, and close the connection."""
+        """Send an error if the client is reading, and close the connection."""
 
 
 class PortalLimits:
@@ -41,14 +41,14 @@ class PortalLimits:
         self._timer: asyncio.TimerHandle | None = None
 
     def admit(self, client: LimitedClient) -> None:
-        """Count a new connection. If there are too many, drop an unused one, or else this one."""
+        """Count a new connection. If there are too many, drop an unused one, or this one if none is unused."""
         if (evicted := self.occupancy.admit(client)) is not None:
             limit = self.occupancy.limit
             logger.warning("the Portal is at its limit of %d connections (see `ulimit -n`): closing unused ones", limit)
             evicted.drop("closing", f"this Portal is at its limit of {limit:,} connections")
 
     def check_received(self, client: LimitedClient, *, is_unfinished: bool, has_advanced: bool) -> None:
-        """Count what a client has sent. ``has_advanced`` says that a frame was completed since the last call."""
+        """Account for received bytes. ``has_advanced`` means that a frame was completed since the last call."""
         if has_advanced or not is_unfinished:
             self._deadlines.pop(client, None)
         if is_unfinished:
@@ -59,7 +59,7 @@ class PortalLimits:
             evicted.drop("closing", "this Portal has no more memory for unfinished frames")
 
     def check_unsent(self, client: LimitedClient) -> None:
-        """Count what a client has not read."""
+        """Account for the bytes that a client has not read."""
         for evicted in self._unsent.update(client):
             logger.warning("unread answers take %d MiB: closing the slowest connections", MAX_UNSENT >> 20)
             evicted.drop("closing", "this Portal has no more memory for unread answers")

@@ -1,6 +1,6 @@
-"""The connections of a client to Portals.
+"""A client's connections to Portals.
 
-A Portal that is gone without a word is found after 4 seconds: after 2 without a byte it is asked whether it is there.
+A Portal that disappears silently is detected after 4 seconds: after 2 seconds of silence the client sends a ping.
 """
 
 import asyncio
@@ -39,7 +39,7 @@ class PortalLink:
         self._stream.write(pack(message))
 
     async def receive(self) -> Any:
-        """Return the next message; raises `OSError` if the connection is lost, or the Portal does not answer."""
+        """Return the next message. Raises `OSError` if the connection is lost or the Portal does not answer."""
         while True:
             while (frame := self._take()) is None:
                 self._frames.feed(await self._read())
@@ -70,17 +70,17 @@ class PortalLink:
 
 
 class Portals:
-    """The addresses of Portals: the first one is in use, and one that fails becomes the last."""
+    """The addresses of the Portals. The first is in use, and one that fails moves to the end."""
 
     def __init__(self, addresses: Sequence[str], network: Network) -> None:
-        self._addresses = deque(parse_host_port(each) for each in addresses)
+        self._addresses = deque(parse_host_port(address) for address in addresses)
         self._network = network
         self._failures: dict[str, str] = {}
 
     def __str__(self) -> str:
         """Return the addresses, and why the last connections to them failed."""
-        shown = [format_host_port(*each) for each in self._addresses]
-        return ", ".join(f"{each} ({self._failures[each]})" if each in self._failures else each for each in shown)
+        shown = [format_host_port(*address) for address in self._addresses]
+        return ", ".join(f"{name} ({self._failures[name]})" if name in self._failures else name for name in shown)
 
     async def connect(self) -> PortalLink:
         """Connect to the first Portal that can be reached, however long it takes."""
@@ -97,7 +97,7 @@ class Portals:
             await asyncio.sleep(pause.next())
 
     def skip(self, address: str, reason: str) -> None:
-        """Use the next Portal, if this one is still in use."""
+        """Record a Portal's failure, and move on to the next Portal if this one is still in use."""
         self._failures[address] = reason.removeprefix(f"{address} ")
         if format_host_port(*self._addresses[0]) == address:
             self._addresses.rotate(-1)
@@ -115,18 +115,18 @@ def _reason(error: OSError) -> str:
 
 
 class Calls:
-    """Requests that share one connection. Each has an id, and gets the answer with this id."""
+    """Requests that share one connection. Each has an id, by which its response is matched."""
 
     def __init__(self, link: PortalLink, tasks: Tasks) -> None:
         self.link = link
         self.lost = ""
-        """Why the connection ended; empty while it has not."""
+        """Why the connection was closed; empty while it is open."""
         self._ids = count(1)
         self._waiting: dict[int, asyncio.Future[Any]] = {}
         self._reading = tasks.spawn(self._read(), link.address)
 
     async def ask(self, request: Any) -> Any:
-        """Return the answer to a request; raises `ConnectionError` if there will be none."""
+        """Return the response to a request. Raises `ConnectionError` if the connection is lost."""
         if self.lost:
             raise ConnectionError(self.lost)
         number = request.id = next(self._ids)
@@ -153,6 +153,6 @@ class Calls:
             await self.link.aclose()
 
     async def aclose(self) -> None:
-        """Close the connection; requests that wait get an error."""
+        """Close the connection. Pending requests get an error."""
         self._reading.cancel()
         await asyncio.wait({self._reading})

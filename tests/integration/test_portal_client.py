@@ -143,7 +143,7 @@ async def test_a_client_is_opened_once() -> None:
     with pytest.raises(UsageError, match="open the client first"):
         await client.get("ada")
     async with client:
-        with pytest.raises(UsageError, match="opened once"):
+        with pytest.raises(UsageError, match="only once"):
             await client.__aenter__()
     with pytest.raises(UsageError, match="is closed"):
         await client.get("ada")

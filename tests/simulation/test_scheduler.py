@@ -198,7 +198,7 @@ def test_a_job_runs_at_most_once_whatever_fails(seed: int) -> None:
 def test_a_worker_that_is_killed_with_its_lease_says_so(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "clusterkit.scheduler")
     simulate(lose)
-    assert "killed: the lease of 3 s was over (`--lease`)" in caplog.text
+    assert "killed: the lease of 3 s expired (`--lease`)" in caplog.text
 
 
 def test_a_host_with_a_full_disk_gives_up_what_it_cannot_start() -> None:

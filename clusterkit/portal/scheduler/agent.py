@@ -1,13 +1,13 @@
-"""The agent of one host: runs the workers that the Portal gives it, and reports them.
+"""The agent of one host: runs the workers that are assigned to it in the Portal, and reports on them.
 
-While it has the `lease` on the name of its host, nobody else runs these workers. When the lease ends, because the agent is cut
-off from all Portals, hangs or was killed, `guard` and each worker's `keeper` kill them.
+While it holds the `lease` on the name of its host, no other host runs these workers. If the lease expires because the
+agent is cut off from all Portals, hangs or was killed, the `guard` and each worker's `keeper` kill them.
 
-When the disk is full, no worker can start. Then the agent reports no tasks, and only the workers that run, so that other hosts
-get the rest. Later it takes another id and reports its tasks before it accepts workers again: so none starts here that has
-moved.
+When the disk is full, no worker can start. The agent then reports no tasks and only its running workers, so that other
+hosts get the rest. When it recovers, it takes a new id and reports its tasks before it accepts workers again, so that
+it never starts a worker that has moved.
 
-`roster` and `lifecycle` decide what to do.
+`roster` and `lifecycle` make the decisions.
 """
 
 import asyncio
@@ -36,15 +36,15 @@ from clusterkit.runtime import Shielded, Tasks, Threads, now, uninterrupted, unt
 
 T = TypeVar("T")
 LEASE = 3.0  # seconds
-LEFT_RUNNING = 60.0  # seconds that workers go on without an agent, for the next one to take over
-_LOOK = 0.2  # seconds between two looks at the processes: those of a former agent do not report their end
-_REPORT = 2.0  # seconds between two reports, or a quarter of the lease
-_QUICKLY = 0.1  # seconds between two reports when something changes
+LEFT_RUNNING = 60.0  # seconds that workers keep running without an agent, so that the next one can take over
+_LOOK = 0.2  # seconds between two polls of the processes; a previous agent's processes do not report their exit
+_REPORT = 2.0  # seconds between two reports, or a quarter of the lease if that is shorter
+_QUICKLY = 0.1  # seconds between two reports while something is changing
 _RETRY = 0.25  # seconds
-_STOPPED = 5.0  # seconds more than the longest stop_timeout, for all workers to end
-_MOST_WRITES = 32  # at once
-_MAX_STARTS = 4  # in one batch: the renewal of the lease waits for the same thread
-_FLUSH = 5.0  # seconds to write the last records when the agent ends
+_STOPPED = 5.0  # seconds beyond the longest stop_timeout for all workers to exit
+_MAX_WRITES = 32  # concurrent
+_MAX_STARTS = 4  # in one batch, because the renewal of the lease waits for the same thread
+_FLUSH = 5.0  # seconds to write the last records when the agent stops
 _NEXT = {"waiting": "starts again", "done": "is done"}
 logger = logging.getLogger("clusterkit.scheduler")
 
@@ -52,12 +52,13 @@ logger = logging.getLogger("clusterkit.scheduler")
 class Agent:
     """Runs workers on this host: ``async with Agent("one", tasks, keys, folder) as agent: await agent.wait()``.
 
-    ``tasks`` is what may run here. ``folder`` is for this agent alone; the next one finds the workers there that still run.
-    When the block ends, all workers are stopped first. With ``leave_running`` they go on for a minute, in which another agent
-    with the same name and folder takes them over.
+    ``tasks`` are the tasks that may run here. ``folder`` is for this agent alone, and lets its successor find the
+    workers that are still running. When the block exits, all workers are stopped. With ``leave_running`` they keep
+    running for a minute instead, during which another agent with the same name and folder can take them over.
 
-    ``lease`` is how long the agent may be away from all Portals, in seconds, before its workers are killed here and started
-    elsewhere. ``spare`` is another way to the same keys, through another Portal: one that hangs then costs no lease.
+    ``lease`` is the number of seconds that the agent may be out of contact with all Portals before its workers are
+    killed here and started elsewhere. ``spare`` is a second client for the same keys through another Portal, so that
+    one hanging Portal does not cost the lease.
     """
 
     def __init__(
@@ -88,22 +89,22 @@ class Agent:
         self._facts: dict[str, Any] = {}
         self._is_connected: bool | None = None  # before the first answer
         self._is_stopping = False
-        self._killed: set[str] = set()  # workers whose lease ended
+        self._killed: set[str] = set()  # workers whose lease expired
         self._may_start = self._reports_tasks = True  # False while the folder cannot be written
         self._to_look, self._to_write, self._to_report = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
     async def __aenter__(self) -> Self:
-        """Find the workers that still run, and begin. Raises `StateError` if the folder cannot be used."""
+        """Find the workers that are still running, and start. Raises `StateError` if the folder cannot be used."""
         if self._lease is not None:
-            raise UsageError("an Agent is used once: create a new one")
+            raise UsageError("an Agent can be used only once: create a new one")
         try:
             await uninterrupted(self._do)(self._processes.open)
         except asyncio.CancelledError:
             await uninterrupted(self._do)(self._processes.close)
             self._threads.close()
             raise
-        for name, each in self._processes.running.items():
-            self._roster.adopt(name, each.task, now())
+        for name, running in self._processes.running.items():
+            self._roster.adopt(name, running.task, now())
         for name, code in self._processes.ended_before.items():
             self._roster.adopt_end(name, code)
         former = self._processes.agent
@@ -117,7 +118,7 @@ class Agent:
         return self
 
     async def _guarded(self, work: Awaitable[object]) -> None:
-        """Let `wait` raise the error that ends the work."""
+        """Pass an error from the work on to `wait`."""
         try:
             await work
         except Exception as error:  # noqa: BLE001 - it is raised where the program waits
@@ -125,12 +126,12 @@ class Agent:
                 self._failed.set_exception(error)
 
     async def wait(self) -> None:
-        """Wait until the agent fails, and raise why: `HostInUse` if another one runs under the name of this host."""
+        """Wait until the agent fails, and raise the cause: `HostInUse` if another agent uses this host name."""
         await Shielded(self._failed)
 
     @property
     def count(self) -> int:
-        """How many workers run."""
+        """How many workers are running."""
         return len(self._processes.running)
 
     def _wake(self) -> None:
@@ -138,7 +139,7 @@ class Agent:
         self._to_write.set()
 
     async def _do(self, work: Callable[[], T]) -> T:
-        """Do something with processes, in the thread that does one thing after the other."""
+        """Run an operation on the processes, in the single thread that serializes them."""
         return await self._threads.run(work)
 
     # -- the lease
@@ -180,13 +181,14 @@ class Agent:
         return f"({str(error) or 'timeout'})"
 
     def _note_connection(self, lease: Lease, failure: str) -> None:
-        """Log that the Portal can be reached, or no longer."""
+        """Log when the Portal becomes reachable or unreachable."""
         if bool(failure) == self._is_connected or self._is_connected is None:
             if not failure:
                 logger.info("host %s is connected", self.host)
             elif lease.is_held:
                 left = lease.end - now()
-                logger.warning("%s: the workers of host %s are killed in %.1f s (`--lease`)", failure, self.host, left)
+                text = "%s: the workers of host %s will be killed in %.1f s (`--lease`)"
+                logger.warning(text, failure, self.host, left)
             else:
                 logger.warning("%s: host %s runs no workers until one does", failure, self.host)
         self._is_connected = not failure
@@ -194,24 +196,24 @@ class Agent:
     def _describe(self, agent: str) -> AgentHost:
         tasks, workers = frozenset(self._roster.tasks), self._roster.report()
         if not self._reports_tasks:
-            tasks, workers = frozenset(), {name: each for name, each in workers.items() if each["state"] != "waiting"}
-        for name, each in self._processes.running.items():
+            tasks, workers = frozenset(), {name: row for name, row in workers.items() if row["state"] != "waiting"}
+        for name, running in self._processes.running.items():
             if name in workers:
-                workers[name] |= {"pid": each.pid, "since": each.since, **self._loads.get(name, {})}
+                workers[name] |= {"pid": running.pid, "since": running.since, **self._loads.get(name, {})}
         return AgentHost(agent, tasks, os.cpu_count() or 1, workers, self._facts)
 
     # -- the records
 
     async def _write_records(self, lease: Lease) -> None:
-        """Accept the workers that are for this host, and note which are done."""
+        """Accept the workers that are assigned to this host, and record which are done."""
         while True:
             await self._to_write.wait()
             self._to_write.clear()
-            changes = [(name, each, self._mirror.versions[name]) for name, each in self._changes(lease).items()]
+            changes = [(name, record, self._mirror.versions[name]) for name, record in self._changes(lease).items()]
             if obsolete := self._roster.take_obsolete():
                 await self._do(partial(self._processes.forget, obsolete))
-            for at in range(0, len(changes), _MOST_WRITES):
-                await asyncio.gather(*(self._write(*change) for change in changes[at : at + _MOST_WRITES]))
+            for at in range(0, len(changes), _MAX_WRITES):
+                await asyncio.gather(*(self._write(*change) for change in changes[at : at + _MAX_WRITES]))
 
     def _changes(self, lease: Lease) -> dict[str, Worker]:
         if not (lease.is_held and self._mirror.is_complete):
@@ -224,7 +226,7 @@ class Agent:
             write = self._keys.set(WORKERS + name, record.pack(), version=version)
             await until(now() + self._duration / 2, write)
         except Conflict:
-            pass  # the mirror brings what is there now
+            pass  # the mirror will deliver the current record
         except (ClusterError, OSError) as error:
             logger.debug("worker %s is not accepted yet: %s", name, error)  # the next renewal of the lease wakes us
 
@@ -232,7 +234,7 @@ class Agent:
 
     async def _run_workers(self, lease: Lease) -> None:
         while not (self._is_stopping or (lease.is_held and self._mirror.is_complete)):
-            await wait(self._to_look, _LOOK)  # the guard of the former agent knows how long its workers may run
+            await wait(self._to_look, _LOOK)  # the previous agent's guard knows how long its workers may run
         while self._processes.running or not self._is_stopping:
             await self._look(lease)
             await wait(self._to_look, min(_LOOK, max(0.0, self._roster.due - now())) if self._may_start else _LOOK)
@@ -242,7 +244,7 @@ class Agent:
             self._killed |= self._roster.processes  # by the guard
         for name, code in (await self._do(self._processes.take_ended)).items():
             is_over = name in self._killed and code in (None, -signal.SIGKILL)
-            why = f"killed: the lease of {self._duration:g} s was over (`--lease`)" if is_over else ""
+            why = f"killed: the lease of {self._duration:g} s expired (`--lease`)" if is_over else ""
             self._roster.ended(name, now(), code, why)
             self._log_end(name, why)
             self._to_report.set()
@@ -250,7 +252,8 @@ class Agent:
         self._killed &= self._roster.processes
         if self._processes.failure:
             self._may_start = self._reports_tasks = False
-        is_held, may_start = lease.is_held, self._may_start  # of this moment, as the orders are
+        # read together with the orders, without an await in between
+        is_held, may_start = lease.is_held, self._may_start
         records = self._mirror.values if is_held and not self._is_stopping else None
         before = self._roster.report()
         orders = self._roster.step(now(), records, lease.agent)
@@ -286,7 +289,7 @@ class Agent:
                 logger.info("worker %s of task %s has started", name, task)
                 self._roster.started(name, now())
 
-    # -- the end
+    # -- stopping
 
     @uninterrupted
     async def __aexit__(self, *_: object) -> None:
@@ -302,10 +305,10 @@ class Agent:
             await self._do(self._processes.close)
             self._threads.close()
             if self._failed.done():
-                self._failed.exception()  # raised already, or nobody waits
+                self._failed.exception()  # it was already raised, or no task is waiting
 
     async def _leave(self, lease: Lease) -> None:
-        """Let the workers go on without an agent."""
+        """Let the workers keep running without an agent."""
         self._worked.cancel()
         self._is_stopping = True
         await self._flush(lease)
@@ -314,7 +317,7 @@ class Agent:
             await lease.renew(self._describe, LEFT_RUNNING)
 
     async def _stop(self, lease: Lease) -> None:
-        """Stop all workers, then let others have them."""
+        """Stop all workers, then release them to other hosts."""
         self._is_stopping = True
         self._wake()
         await asyncio.wait({self._worked}, timeout=self._roster.stop_timeout + _STOPPED)

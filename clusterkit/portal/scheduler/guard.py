@@ -1,11 +1,11 @@
-"""The guard of an agent: a small process that kills the workers of a host when its lease ends.
+"""The guard of an agent: a small process that kills the workers of a host when its lease expires.
 
-The Portal gives the workers of a silent host to others. So they must have ended here before that, also if the agent was
-killed, hangs, or is cut off. After each renewal of its lease the agent writes how many seconds of it are left to the standard input of
-this process. When they are over, the guard kills every worker in the agent's file. Then it waits for the next lease, or ends
-if the agent is gone.
+The workers of an unresponsive host are given to other hosts. They must have exited here before that, even if the agent
+was killed, hangs or is cut off. After each renewal, the agent writes the remaining seconds of its lease to the guard's
+standard input. When they have passed, the guard kills every worker in the agent's file. It then waits for the next
+lease, or exits if the agent is gone.
 
-It runs as a program of its own, ``python guard.py FILE``, and imports little, so that it takes 8 MB.
+It runs as a separate program, ``python guard.py FILE``, and imports little, so that it needs only 8 MB.
 """
 
 import json
@@ -15,11 +15,11 @@ import sys
 from contextlib import suppress
 from typing import Any
 
-_KILL_AGAIN = 0.5  # seconds: a worker that was being started when the lease ended is in the file by then
+_KILL_AGAIN = 0.5  # seconds; by then, a worker that was starting when the lease expired is in the file
 
 
 def main(file: str) -> None:
-    """Kill the workers of ``file`` whenever a lease ends."""
+    """Kill the workers in ``file`` whenever a lease expires."""
     signal.signal(signal.SIGALRM, lambda *_: kill_all(file))
     while news := os.read(0, 4096):
         signal.setitimer(signal.ITIMER_REAL, max(0.001, float(news.split()[-1])))
@@ -34,12 +34,12 @@ def main(file: str) -> None:
 
 def kill_all(file: str) -> None:
     """Kill the workers that an agent has written to its file."""
-    for each in read_state(file).get("workers", {}).values():
-        signal_group(each["pid"], each["started"], signal.SIGKILL)
+    for worker in read_state(file).get("workers", {}).values():
+        signal_group(worker["pid"], worker["started"], signal.SIGKILL)
 
 
 def read_state(file: str) -> dict[str, Any]:
-    """Read the file of an agent; return an empty one if it is missing, damaged, or from before the machine started."""
+    """Read the file of an agent. Return an empty state if it is missing, damaged, or from before the last reboot."""
     with suppress(OSError, ValueError), open(file, encoding="utf-8") as opened:  # noqa: PTH123 - pathlib takes half of the start
         state = json.load(opened)
         if isinstance(state, dict) and state.get("boot") == boot():
@@ -47,11 +47,11 @@ def read_state(file: str) -> dict[str, Any]:
     return {}
 
 
-# -- processes, each known by its number and its start
+# -- processes, each identified by its pid and its start time
 
 
 def boot() -> str:
-    """Return what tells this run of the machine from others."""
+    """Return the ID of this boot of the machine."""
     try:
         with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:  # noqa: PTH123
             return file.read().strip()
@@ -62,18 +62,18 @@ def boot() -> str:
 
 
 def started_at(pid: int) -> str | None:
-    """Return when a process started, in a form that no change of the clock alters; None if there is no such process."""
+    """Return a process's start time in a form that clock changes do not affect, or None if it does not exist."""
     return _look_up(pid)[0]
 
 
 def is_running(pid: int, started: str) -> bool:
-    """Return whether a process has not ended, and is still the one that started then."""
+    """Return whether a process is running and is still the one with this start time."""
     found, has_ended = _look_up(pid)
     return found == started and not has_ended
 
 
 def _look_up(pid: int) -> tuple[str | None, bool]:
-    """Return the start of a process, and whether it has ended and waits for its parent."""
+    """Return the start time of a process, and whether it has exited."""
     if sys.platform == "linux":
         try:
             with open(f"/proc/{pid}/stat", "rb") as file:  # noqa: PTH123
@@ -91,10 +91,10 @@ def _look_up(pid: int) -> tuple[str | None, bool]:
 
 
 def signal_group(pid: int, started: str, number: int) -> None:
-    """Send a signal to the process group of a worker, also if only children of it are left.
+    """Send a signal to the process group of a worker, even if only its children are left.
 
-    The system gives no new process the number of a group that exists. So another process with this number means that the whole
-    group has ended.
+    The operating system never gives a new process the id of an existing group. If another process has this pid, the
+    whole group has therefore exited.
     """
     if started_at(pid) in (started, None):
         with suppress(ProcessLookupError, PermissionError):  # macOS refuses a group that has ended

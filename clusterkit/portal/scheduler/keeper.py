@@ -1,16 +1,17 @@
-"""The keeper of a worker: a small parent process that starts the worker and ends together with its last descendant.
+"""The keeper of a worker: a small parent process that starts the worker and exits after its last descendant.
 
 Rules:
 
-- The command runs without a shell, in a session of its own, with exactly the environment that the agent has sent.
-- SIGTERM for the keeper is passed on to the whole process tree, and SIGKILL follows after the stop timeout. `KILL_TREE`
-  kills the tree immediately. So do the end of the lease, and the end of the worker's own process when nobody has stopped it.
-- On Linux the keeper adopts orphaned descendants, so a daemon cannot leave the tree. If the keeper itself is killed, the
-  kernel kills the tree: see `_arm`.
+- The command runs without a shell, in its own session, with exactly the environment that the agent sent.
+- SIGTERM for the keeper is passed on to the whole process tree, and SIGKILL follows after the stop timeout. The tree is
+  killed immediately on `KILL_TREE`, when the lease expires, or when the worker's main process exits by itself.
+- On Linux the keeper adopts orphaned descendants, so a daemon cannot leave the tree. If the keeper itself is killed,
+  the kernel kills the tree; see `_arm`.
 - The exit code is written to a file, where the next agent finds it if this one is gone.
 
-The agent sends one dictionary in `marshal` format to the standard input, and reads the worker's pid from the standard
-output. The command begins after one more byte, and never if the input ends before. The standard error is the worker's log.
+The agent sends one dictionary in `marshal` format to the keeper's standard input, and reads the worker's pid from its
+standard output. The command starts after one more byte, and never if the input is closed first. Standard error is the
+worker's log.
 
 There is one keeper for each worker, so it runs as ``python -S keeper.py`` and imports as little as possible.
 """
@@ -45,13 +46,13 @@ def main() -> int:
     try:
         os.write(1, b"%d\n" % tree.root)
     except BrokenPipeError:
-        pass  # the agent is gone, so the command does not begin
+        pass  # the agent is gone, so the command will not start
     code = _supervise(tree, order["lease"], order["stop_timeout"], order["exit_file"])
     return code if code >= 0 else 128 - code
 
 
 def _supervise(tree: "_Tree", lease: int, stop_timeout: float, exit_file: str) -> int:
-    """Wait until the whole tree has ended, and return the exit code of its root, which is negative for a signal."""
+    """Wait until the whole tree has exited, and return the exit code of its root, which is negative for a signal."""
     code: int | None = None
     kill_at = never = float("inf")
     number = 0
@@ -96,7 +97,7 @@ def _write_code(path: str, code: int) -> None:
 
 
 def _adopt_orphans() -> None:
-    """Become the parent of every descendant whose own parent ends."""
+    """Become the parent of every descendant whose own parent exits."""
     if sys.platform == "linux":
         try:
             import ctypes  # noqa: PLC0415 - some builds of Python lack it
@@ -152,7 +153,7 @@ def _execute(command: list[bytes], environment: dict[bytes, bytes]) -> OSError:
 
 
 class _Tree:
-    """The process groups of a worker. Signals go to groups, because that also reaches a child that is just being forked."""
+    """The process groups of a worker. Signals go to groups, which also reaches a child that is being forked."""
 
     def __init__(self, root: int) -> None:
         self.root = root
@@ -162,11 +163,11 @@ class _Tree:
 
     @property
     def is_empty(self) -> bool:
-        """Whether all processes had ended at the last `reap` and `scan`."""
+        """Whether all processes had exited at the last `reap` and `scan`."""
         return not (self._has_children or self._groups)
 
     def reap(self) -> int | None:
-        """Collect the children that have ended. Return the exit code of the root if it is among them."""
+        """Collect the children that have exited. Return the exit code of the root if it is among them."""
         code = None
         try:
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:

@@ -1,13 +1,13 @@
-"""The lease of an agent on the name of its host: the value ``hosts/NAME``, which expires unless the agent writes it again.
+"""An agent's lease on the name of its host: the value ``hosts/NAME``, which expires unless the agent rewrites it.
 
 Rules:
 
-- The agent counts the lease from before it sends the value, and ends it an eighth earlier than the Portal does. So its
-  workers have ended when others may start them.
-- Each value is written over the one before, so that of two agents with one name only one gets on.
-- After a lease has ended the agent has another id. What it had accepted before, it must accept again. `begin_again` does
-  the same for an agent that has given up workers.
-- A Portal that does not answer within a third of the lease is not waited for, if there is another way to the keys.
+- The agent counts the lease from before it sends the value, and treats it as expired an eighth earlier than the Portal
+  does. Its workers have therefore exited before other hosts may start them.
+- Each write is conditional on the previous version, so only one of two agents with the same name makes progress.
+- After its lease has expired, the agent takes a new id and must accept its workers again. `begin_again` does the same
+  for an agent that has given up workers.
+- If a Portal does not answer within a third of the lease, the agent switches to its spare client, if it has one.
 """
 
 from collections import deque
@@ -24,9 +24,10 @@ _SAFE = 7 / 8  # of the lease
 
 
 class Lease:
-    """The lease of one agent, whose predecessor had the id ``former``. ``ways`` lead to the same keys.
+    """The lease of one agent, whose predecessor had the id ``former``. ``ways`` are clients for the same keys.
 
-    ``extend(agent, end)`` is called before each new end counts, and ``kill()`` after the end, before there is a new lease.
+    ``extend(agent, end)`` is called before each new expiry time takes effect. ``kill()`` is called after the lease has
+    expired and before a new one begins.
     """
 
     def __init__(
@@ -39,14 +40,14 @@ class Lease:
         kill: Callable[[], Awaitable[object]],
     ) -> None:
         self.agent = entropy(8).hex()
-        """The id of this agent, until its lease ends."""
+        """The id of this agent, until its lease expires."""
         self.end = -inf
         self._ways = deque(ways)
         self._host = host
         self._duration = duration
         self._extend = extend
         self._kill = kill
-        self._version = ""  # of the value that is to be replaced; empty for none
+        self._version = ""  # of the value to replace; empty if there is none
         self._own = {self.agent, former}
         self._rival = ""  # the version of another agent's value
 
@@ -56,9 +57,9 @@ class Lease:
         return now() < self.end
 
     async def renew(self, describe: Callable[[str], AgentHost], duration: float | None = None) -> bool:
-        """Write what ``describe`` returns for the id of this agent. Return False if it must be tried again at once or soon.
+        """Write what ``describe`` returns for this agent's id. Return False if the renewal must be retried soon.
 
-        Raises `HostInUse` if another agent holds the name, and what the Portal raises.
+        Raises `HostInUse` if another agent holds the name, and any error from the Portal.
         """
         if self.end != -inf and not self.is_held:
             await self._kill()
@@ -80,12 +81,12 @@ class Lease:
         return self.is_held
 
     def begin_again(self) -> None:
-        """Take another id, so that no worker may start here that was accepted before."""
+        """Take a new id, so that no previously accepted worker may start here."""
         self.agent = entropy(8).hex()
         self._own.add(self.agent)
 
     def _learn(self, current: PortalItem | None) -> None:
-        """Take over a value of this agent, or of the one before; wait for the end of another one's."""
+        """Take over a value from this agent or its predecessor. Wait for another agent's value to expire."""
         found = AgentHost.read(current.value) if current else None
         if current is None:
             self._version = ""
@@ -94,8 +95,8 @@ class Lease:
         elif self._rival in ("", current.version):
             self._version, self._rival = "", current.version
         else:
-            raise HostInUse(f"another agent runs as host {self._host!r}: give each host a name of its own")
+            raise HostInUse(f"another agent runs as host {self._host!r}: give each host its own name")
 
     async def release(self) -> None:
-        """Delete the value, so that others get the workers at once."""
+        """Delete the value, so that other hosts get the workers immediately."""
         await until(now() + self._duration / 2, self._ways[0].delete(HOSTS + self._host, version=self._version))

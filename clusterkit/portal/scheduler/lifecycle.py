@@ -1,10 +1,10 @@
-"""One worker on its host: when to start, stop and restart its process, and when to give up. Pure.
+"""One worker on its host: when to start, stop and restart its process, and when to give up. This module is pure.
 
 Rules:
 
-- A process that ends too early is started again after a pause, which doubles from 0.2 s to 30 s. After 10 such ends in a
-  row the worker has failed; it stays so, visibly, until it is stopped or its agent restarts.
-- A process that ran for 10 seconds begins this count again.
+- A process that exits too early is restarted after a pause, which doubles from 0.2 s to 30 s. After 10 early exits in a
+  row the worker is marked as failed, until it is stopped or its agent restarts.
+- A process that has run for 10 seconds resets this count.
 - A process that should stop gets SIGTERM, and SIGKILL after the ``stop_timeout`` of its task.
 """
 
@@ -18,8 +18,8 @@ from clusterkit.portal.scheduler.tasks import Task
 State: TypeAlias = Literal["waiting", "running", "stopping", "done", "failed", "stopped"]
 
 FIRST_PAUSE, LONGEST_PAUSE = 0.2, 30.0  # seconds until the next try
-MOST_TRIES = 10
-LONG_ENOUGH = 10.0  # seconds after which a process has not ended too early
+MAX_TRIES = 10
+LONG_ENOUGH = 10.0  # seconds after which an exit no longer counts as early
 _KILL_AGAIN = 1.0  # seconds
 
 
@@ -49,10 +49,10 @@ class Lifecycle:
         self.task = task
         self.state: State = "stopped"
         self.due = inf
-        """When `step` has something to do, even if nothing happens until then."""
+        """When `step` must next be called, even if nothing happens before then."""
         self.restarts = 0
         self.why = ""
-        """How the last process ended, or why there is none."""
+        """How the last process exited, or why there is none."""
         self._started_at = 0.0
         self._early_ends = 0
 
@@ -75,7 +75,7 @@ class Lifecycle:
         return None
 
     def started(self, now: float) -> None:
-        """Note that a process runs, which this agent has started or found."""
+        """Note that a process is running, which this agent has started or found."""
         self.state, self.due, self._started_at = "running", inf, now
 
     def not_started(self, now: float, why: str) -> None:
@@ -84,9 +84,9 @@ class Lifecycle:
         self._try_again(now, why)
 
     def ended(self, now: float, code: int | None, why: str = "") -> None:
-        """Note the end of the process; ``code`` is its exit code, negative for a signal, None if it is unknown.
+        """Note that the process has exited. ``code`` is negative for a signal, and None if it is unknown.
 
-        ``why`` says more than the code, if the agent knows more.
+        ``why`` is a more specific reason, if the agent has one.
         """
         if self.state == "stopping":
             self.state, self.due = "stopped", inf
@@ -102,21 +102,21 @@ class Lifecycle:
     def _try_again(self, now: float, why: str) -> None:
         self._early_ends = 1 if now - self._started_at >= LONG_ENOUGH else self._early_ends + 1
         self.why = why
-        if self._early_ends >= MOST_TRIES:
+        if self._early_ends >= MAX_TRIES:
             self.state, self.due = "failed", inf
-            self.why = f"{why}; given up after {MOST_TRIES} tries"
+            self.why = f"{why}; given up after {MAX_TRIES} tries"
             return
         self.restarts += 1
         self.state = "waiting"
         self.due = now + min(LONGEST_PAUSE, FIRST_PAUSE * 2 ** (self._early_ends - 1))
 
 
-_SIGNALS = {each.value: each.name for each in Signals}
+_SIGNALS = {number.value: number.name for number in Signals}
 _OF_SHELLS = {126: "the command cannot be run", 127: "the command was not found"}
 
 
 def describe_exit(code: int | None) -> str:
-    """Say how a process ended."""
+    """Describe how a process exited."""
     if code is None:
         return "exit code unknown: another agent had started it"
     if code < 0:

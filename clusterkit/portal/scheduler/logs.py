@@ -1,7 +1,7 @@
-"""The log files of workers: ``ID.log``, and the part before it in ``ID.log.1``.
+"""The log files of workers: ``ID.log``, and its older part in ``ID.log.1``.
 
-A worker writes straight to its file, so that its output does not depend on a running agent. A log is therefore rotated by
-copying its end and truncating it.
+A worker writes directly to its file, so that its output does not depend on a running agent. A log is therefore rotated
+by copying its end and truncating it.
 """
 
 import os
@@ -13,7 +13,7 @@ _CHUNK = 1 << 20  # bytes
 
 
 def rotate_logs(folder: Path, running: Collection[str], *, size: int, kept: int) -> None:
-    """Rotate every log of more than ``size`` bytes. Of the workers that are not ``running``, keep the ``kept`` newest files."""
+    """Rotate logs larger than ``size`` bytes. Keep only the ``kept`` newest files of workers that are not running."""
     try:
         paths = list(folder.iterdir())
     except OSError:

@@ -17,7 +17,7 @@ logger = logging.getLogger("clusterkit.scheduler")
 
 
 class Mirror(Generic[T]):
-    """The values below a prefix, by the rest of their key. ``read`` returns None for a value that is to be ignored."""
+    """The values below a prefix, by the rest of their key. ``read`` returns None for a value that should be ignored."""
 
     def __init__(
         self, keys: PortalKeys, prefix: str, read: Callable[[str], T | None], changed: Callable[[], object]
@@ -29,7 +29,7 @@ class Mirror(Generic[T]):
         self.values: dict[str, T] = {}
         self.versions: dict[str, str] = {}
         self.is_complete = False
-        """Whether all that was there when it began has come."""
+        """Whether all the values that existed at the start have arrived."""
         self.failure = ""
         """Why the copy is out of date; empty while the watch works."""
 
@@ -59,7 +59,7 @@ class Mirror(Generic[T]):
                     case KeyDeleted(key):
                         values.pop(key.removeprefix(self._prefix), None)
                         versions.pop(key.removeprefix(self._prefix), None)
-                    case Synced():  # what was known before stays until here
+                    case Synced():  # the previous values are kept until this point
                         self.values, self.versions, self.is_complete = values, versions, True
                         self.failure = ""
                 if self.values is values:
@@ -67,7 +67,7 @@ class Mirror(Generic[T]):
 
 
 async def wait(event: asyncio.Event, timeout: float) -> None:
-    """Wait for an event, at most some seconds, and clear it."""
+    """Wait up to ``timeout`` seconds for an event, and clear it."""
     with suppress(TimeoutError):
         await until(now() + timeout, event.wait())
     event.clear()

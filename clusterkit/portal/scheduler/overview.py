@@ -1,4 +1,4 @@
-"""What people and programs see of workers and hosts. Pure."""
+"""Describes workers and hosts for the API and the web page. This module is pure."""
 
 from collections import Counter
 from collections.abc import Mapping
@@ -15,15 +15,16 @@ _MAX_NUMBER = 2**63
 def describe_workers(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]) -> list[dict[str, Any]]:
     """Describe the workers that should run, and those that are still being stopped.
 
-    ``state`` is "starting", "running", "waiting" (for its next try), "failed", "done", "stopping", "lost" (its host is gone), or
-    "homeless" (no host can run it). Whatever a host reports, the result is valid JSON: a value of the wrong kind is left out.
+    ``state`` is "starting", "running", "waiting" (for its next try), "failed", "done", "stopping", "lost" (its host is
+    gone), or "homeless" (no host can run it). The result is valid JSON whatever a host reports, because values of the
+    wrong type are omitted.
 
     >>> describe_workers({"resize-1": Worker("resize")}, {})
     [{'id': 'resize-1', 'taskName': 'resize', 'host': '', 'state': 'homeless'}]
     """
-    found = {name: _describe(name, each, hosts) for name, each in workers.items()}
-    for host, each in hosts.items():
-        for name, report in each.workers.items():
+    found = {name: _describe(name, worker, hosts) for name, worker in workers.items()}
+    for host, record in hosts.items():
+        for name, report in record.workers.items():
             if name not in found:
                 found[name] = _row(name, readable(report.get("task")), host, "stopping", report)
     return [found[name] for name in sorted(found, key=in_order)]
@@ -63,7 +64,7 @@ def describe_hosts(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]
     >>> describe_hosts({"resize-1": Worker("resize", "one")}, {"one": AgentHost("a", frozenset({"resize"}), 2)})
     [{'name': 'one', 'tasks': ['resize'], 'cores': 2, 'workers': 1}]
     """
-    counts = Counter(each.host for each in workers.values() if not each.done)
+    counts = Counter(worker.host for worker in workers.values() if not worker.done)
     return [
         {"name": name, "tasks": sorted(host.tasks), "cores": host.cores, "workers": counts[name]}
         | {fact: host.facts[fact] for fact in _LOAD if _is_number(host.facts.get(fact))}

@@ -1,18 +1,19 @@
-"""Which host runs which worker. Pure.
+"""Decides which host runs which worker. This module is pure.
 
 Rules:
 
-- A worker stays where it is while its host lives and has its task. So nothing that runs is disturbed, also when a host
-  returns whose workers have moved.
-- A worker whose host is gone moves to the host with the fewest workers for each processor core. If no host has its task, it
-  waits for its own or another one.
-- While a live host still reports a worker, no other one gets it: its former process may not have ended yet.
-- A worker that may run only once stays on the host that has accepted it. A worker with an invalid id gets no host.
-- A host that can start nothing, as with a full disk, reports no tasks, and only the workers that run. So the others move.
-- The result depends on the arguments alone, so that several Transfers want the same.
+- A worker stays where it is as long as its host is alive and has its task. Running workers are therefore never
+  disturbed, even when a host returns whose workers have moved.
+- A worker whose host is gone moves to the host with the fewest workers per processor core. If no host has its task, it
+  waits for one.
+- While a live host still reports a worker, no other host gets it, because its old process may not have exited yet.
+- A worker that may run only once stays on the host that accepted it. A worker with an invalid id gets no host.
+- A host that cannot start anything, for example because its disk is full, reports no tasks and only its running
+  workers, so its other workers move.
+- The result depends only on the arguments, so several Transfers reach the same decision.
 
-The caller writes each move only over the record that it has read, and after that asks the Portal for the present report of the
-former host: `may_leave`.
+The caller writes each move conditionally on the record that it has read. After reading that record, it fetches the
+previous host's current report from the Portal; see `may_leave`.
 """
 
 import re
@@ -25,16 +26,16 @@ _DIGITS = re.compile(r"(\d+)")
 
 
 def place(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]) -> dict[str, str]:
-    """Return the hosts of the workers that need another one, by worker.
+    """Return the new host of each worker that needs one.
 
     >>> hosts = {"one": AgentHost("a", frozenset({"resize"})), "two": AgentHost("b", frozenset({"resize"}))}
     >>> place({"resize-1": Worker("resize", "one"), "resize-2": Worker("resize", "gone")}, hosts)
     {'resize-2': 'two'}
     """
-    loads = Counter(each.host for each in workers.values() if not each.done)
+    loads = Counter(worker.host for worker in workers.values() if not worker.done)
     reported = {worker: name for name, host in hosts.items() for worker in host.workers}
     moves: dict[str, str] = {}
-    for name in sorted((name for name, each in workers.items() if _needs_host(name, each, hosts)), key=in_order):
+    for name in sorted((name for name, worker in workers.items() if _needs_host(name, worker, hosts)), key=in_order):
         held_by = reported.get(name)
         able = [host for host in hosts if workers[name].task in hosts[host].tasks and held_by in (None, host)]
         if able:
@@ -50,7 +51,7 @@ def _needs_host(name: str, worker: Worker, hosts: Mapping[str, AgentHost]) -> bo
 
 
 def may_leave(name: str, worker: Worker, host: AgentHost | None) -> bool:
-    """Return whether a worker may leave its host, of which this is the present report; None for a host that is gone.
+    """Return whether a worker may leave its host, given that host's current report (None if the host is gone).
 
     >>> may_leave("resize-1", Worker("resize", "one"), AgentHost("a", frozenset({"resize"})))
     False
@@ -59,7 +60,7 @@ def may_leave(name: str, worker: Worker, host: AgentHost | None) -> bool:
 
 
 def in_order(name: str) -> list[tuple[int, str]]:
-    """Return a sort key that takes numbers as numbers.
+    """Return a sort key that compares digits as numbers.
 
     >>> sorted(["resize-10", "resize-9", "mail-1"], key=in_order)
     ['mail-1', 'resize-9', 'resize-10']

@@ -1,23 +1,23 @@
-"""The processes of the workers of one host: started, found again, signalled, measured.
+"""Starts, finds, signals and measures the worker processes of one host.
 
 Everything that must survive the agent is in its folder:
 
 ================  ===================================================================================
-``agent.lock``    locked while an agent runs
-``workers.json``  the number and the start of each process, for the next agent and for `guard`
-``lease``         the end of the lease, for each `keeper`
+``agent.lock``    locked while an agent is running
+``workers.json``  the pid and start time of each process, for the next agent and for `guard`
+``lease``         when the lease expires, for each `keeper`
 ``exits/``        ``ID.code`` has the exit code of a worker, until the agent no longer needs it
-``logs/``         what each worker prints; see `logs`
+``logs/``         the output of each worker; see `logs`
 ================  ===================================================================================
 
 Rules:
 
-- A worker is in the file before its command begins.
-- A process is known by its number and its start, so a number that the system has used again is never signalled.
-- Each worker has a `keeper` as its parent, and counts as running until that has ended, which is after the whole process tree.
-  A worker that an earlier release has started has no keeper: only its process group is signalled.
+- A worker is in the file before its command starts.
+- A process is identified by its pid and its start time, so a reused pid is never signalled.
+- Each worker has a `keeper` as its parent, and counts as running until the keeper exits, which it does after the whole
+  process tree. A worker that an earlier release started has no keeper, and only its process group is signalled.
 
-All methods block for some milliseconds.
+All methods block for a few milliseconds.
 """
 
 import json
@@ -45,8 +45,8 @@ from clusterkit.portal.scheduler.records import fault_of_id
 from clusterkit.portal.scheduler.tasks import Task
 from clusterkit.runtime import machine_time
 
-LOG_SIZE = 10 << 20  # bytes of a log, and as many of the part before it
-MOST_LOGS = 200  # files that are kept of workers that no longer run
+LOG_SIZE = 10 << 20  # bytes of a log, and the same again for its older part
+MAX_LOGS = 200  # log files that are kept for workers that are no longer running
 _PAUSE = 2.0  # seconds between two measurements
 logger = logging.getLogger("clusterkit.scheduler")
 
@@ -61,7 +61,7 @@ class Running:
     since: float
     """Unix time."""
     keeper: tuple[int, str] | None = None
-    """The number and the start of its keeper."""
+    """The pid and start time of its keeper."""
 
 
 class WorkerProcesses:
@@ -73,9 +73,9 @@ class WorkerProcesses:
         self.agent = ""
         """The id of the agent that has written the file."""
         self.failure = ""
-        """Why the file could not be written last, as on a full disk: no worker can start until it can."""
+        """Why the last write of the file failed, for example a full disk. No worker can start until one succeeds."""
         self.ended_before: dict[str, int | None] = {}
-        """The exit codes of the workers that had ended before `open`; None for a code that was lost."""
+        """The exit codes of the workers that had exited before `open`. A lost code is None."""
         self._lease: int | None = None  # the descriptor of the file
         self._file = folder / "workers.json"
         self._children: dict[str, subprocess.Popen[bytes]] = {}  # keepers
@@ -89,7 +89,7 @@ class WorkerProcesses:
     # -- the folder
 
     def open(self) -> None:
-        """Lock the folder, and find the workers that run. Raises `StateError`."""
+        """Lock the folder, and find the running workers. Raises `StateError`."""
         try:
             (self.folder / "logs").mkdir(mode=0o700, parents=True, exist_ok=True)
             self._lock = LockedFile(self.folder / "agent.lock")
@@ -97,9 +97,7 @@ class WorkerProcesses:
             (self.folder / "exits").mkdir(mode=0o700, exist_ok=True)
             self._lease = os.open(self.folder / "lease", os.O_RDWR | os.O_CREAT, 0o600)
         except BlockingIOError as error:
-            raise StateError(
-                f"another agent uses the folder {self.folder}: give each agent a folder of its own"
-            ) from error
+            raise StateError(f"another agent uses the folder {self.folder}: give each agent its own folder") from error
         except OSError as error:
             self.close()
             raise StateError(f"cannot use the folder {self.folder}: {error.strerror or error}") from None
@@ -107,8 +105,8 @@ class WorkerProcesses:
         self.agent = state.get("agent", "")
         self._former_guard = tuple(state["guard"]) if state.get("guard") else None
         keepers = {name: (pid, started) for name, (pid, started) in state.get("keepers", {}).items()}
-        found = {name: Running(**each, keeper=keepers.get(name)) for name, each in state.get("workers", {}).items()}
-        self.running = {name: each for name, each in found.items() if _is_alive(each)}
+        found = {name: Running(**fields, keeper=keepers.get(name)) for name, fields in state.get("workers", {}).items()}
+        self.running = {name: worker for name, worker in found.items() if _is_alive(worker)}
         for name in found.keys() - self.running.keys():
             signal_group(found[name].pid, found[name].started, signal.SIGKILL)
         ended = {path.name.removesuffix(".code") for path in (self.folder / "exits").glob("*.code")}
@@ -121,7 +119,7 @@ class WorkerProcesses:
             os.close(self._lease)
             self._lease = None
         for child in self._children.values():
-            child.returncode = 0  # it goes on without us, and that is no mistake
+            child.returncode = 0  # it keeps running without us, so Popen should not warn
         if self._guard is not None:
             assert self._guard.stdin is not None
             self._guard.stdin.close()
@@ -133,11 +131,11 @@ class WorkerProcesses:
             self._lock.close()
 
     def _save(self) -> str:
-        """Replace the file, and return why that failed. It need not survive a crash of the machine, as no process does."""
+        """Replace the file, and return why that failed. It is not synced, because no process survives a reboot."""
         own = self._guard and (self._guard.pid, started_at(self._guard.pid))
         workers = {
-            name: {"task": each.task, "pid": each.pid, "started": each.started, "since": each.since}
-            for name, each in self.running.items()
+            name: {"task": worker.task, "pid": worker.pid, "started": worker.started, "since": worker.since}
+            for name, worker in self.running.items()
         }
         # Not within "workers", where an agent of an earlier release accepts no other fields.
         keepers = {name: worker.keeper for name, worker in self.running.items() if worker.keeper}
@@ -166,9 +164,9 @@ class WorkerProcesses:
     # -- the lease
 
     def extend(self, agent: str, end: float) -> None:
-        """Let the guard and the keepers kill all workers at ``end``, on the clock of the loop, unless this is called again."""
+        """Make the guard and the keepers kill all workers at loop time ``end``, unless this is called again."""
         assert self._lease is not None
-        with suppress(OSError):  # then the keepers end the workers too early, which is safe
+        with suppress(OSError):  # the keepers then stop the workers too early, which is safe
             os.pwrite(self._lease, f"{end:{keeper.LEASE_SIZE}.3f}".encode(), 0)
         if self._guard is None or self._guard.poll() is not None:
             if self._guard is not None and self._guard.stdin is not None:
@@ -197,14 +195,14 @@ class WorkerProcesses:
             signal_group(*self._former_guard, signal.SIGKILL)
             self._former_guard = None
 
-    # -- starting and ending
+    # -- starting and stopping
 
     def start(
         self, tasks: Mapping[str, tuple[str, Task]], variables: Mapping[str, str], since: float
     ) -> dict[str, str]:
-        """Start a process for each worker. Return why some could not be started.
+        """Start a process for each worker. Return the reasons why some could not be started.
 
-        ``tasks`` has the name and the definition of the task by worker, ``variables`` what is added to the environment.
+        ``tasks`` maps each worker to the name and definition of its task. ``variables`` are added to the environment.
         """
         errors, children = dict[str, str](), dict[str, subprocess.Popen[bytes]]()
         for name, (task, how) in tasks.items():
@@ -214,7 +212,7 @@ class WorkerProcesses:
                 )
             except OSError as error:
                 errors[name] = f"{error.filename or how.command[0]}: {error.strerror or error}"
-            except ValueError as error:  # text that the system cannot take
+            except ValueError as error:  # a string that the operating system cannot accept
                 errors[name] = str(error)
         for name, child in children.items():
             assert child.stdout is not None
@@ -240,7 +238,7 @@ class WorkerProcesses:
         return errors
 
     def _spawn(self, name: str, task: Task, variables: Mapping[str, str]) -> subprocess.Popen[bytes]:
-        """Start the keeper of a worker, and tell it what to run."""
+        """Start the keeper of a worker, and send it the command."""
         assert self._lease is not None
         if fault := fault_of_id(name):
             raise ValueError(fault)
@@ -282,15 +280,15 @@ class WorkerProcesses:
             signal_group(*worker.keeper, signal.SIGCONT)
 
     def take_ended(self) -> dict[str, int | None]:
-        """Return the exit codes of the workers that have ended since the last call; None for a code that was lost."""
+        """Return the exit codes of the workers that have exited since the last call. A lost code is None."""
         ended: dict[str, int | None] = {}
-        for name, each in list(self.running.items()):
+        for name, worker in list(self.running.items()):
             child = self._children.get(name)
-            if (child.poll() is None) if child else _is_alive(each):
+            if (child.poll() is None) if child else _is_alive(worker):
                 continue
-            code = self._read_code(name) if each.keeper else None
+            code = self._read_code(name) if worker.keeper else None
             ended[name] = child.returncode if code is None and child else code
-            signal_group(each.pid, each.started, signal.SIGKILL)  # what is left if the keeper was killed
+            signal_group(worker.pid, worker.started, signal.SIGKILL)  # any survivors, if the keeper was killed
             del self.running[name]
             self._children.pop(name, None)
         if ended:
@@ -319,9 +317,10 @@ class WorkerProcesses:
     # -- measuring
 
     def measure(self) -> tuple[dict[str, dict[str, Any]], dict[str, Any]]:
-        """Return the load of each worker with all its children, and that of the machine; see `_PAUSE`. Keep the logs short.
+        """Return the load of each worker including its children, and of the machine. Also rotate the logs.
 
-        ``cpu`` is in percent of one core for a worker, and of all for the machine; ``memory`` in bytes.
+        Measurements are at least `_PAUSE` apart. ``cpu`` is a percentage of one core for a worker, and of all cores for
+        the machine. ``memory`` is in bytes.
         """
         time = machine_time()
         passed = time - self._measured_at
@@ -342,7 +341,7 @@ class WorkerProcesses:
 
     def _sum_up(self) -> dict[str, tuple[float, int]]:
         """Return the processor time and memory of each session that a worker leads."""
-        workers = {each.pid: name for name, each in self.running.items()}
+        workers = {worker.pid: name for name, worker in self.running.items()}
         sums: dict[str, tuple[float, int]] = {}
         for pid in psutil.pids() if workers else ():
             with suppress(OSError, psutil.Error):
@@ -355,7 +354,7 @@ class WorkerProcesses:
         return sums
 
     def _rotate_logs(self) -> None:
-        rotate_logs(self.folder / "logs", self.running, size=LOG_SIZE, kept=MOST_LOGS)
+        rotate_logs(self.folder / "logs", self.running, size=LOG_SIZE, kept=MAX_LOGS)
 
 
 def _is_alive(worker: Running) -> bool:
@@ -380,7 +379,7 @@ def _to_bytes(text: str) -> bytes:
 
 
 def _share(seconds: float, passed: float) -> float:
-    return round(max(0.0, 100 * seconds / passed), 1)  # a child that has ended takes its time along
+    return round(max(0.0, 100 * seconds / passed), 1)  # can be negative: an exited child's time is no longer counted
 
 
 def _measure_machine() -> dict[str, Any]:

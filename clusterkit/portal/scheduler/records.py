@@ -1,14 +1,14 @@
-"""What the scheduler keeps in the Portal, as JSON. Pure.
+"""The records that the scheduler keeps in the Portal, as JSON. This module is pure.
 
-===================  ==========================================================  ===============================
-key                  value                                                       written by
-===================  ==========================================================  ===============================
-``workers/ID``       `Worker`: what should run, and where                        Transfer; the agent of its host
-``hosts/NAME``       `AgentHost`: what a host can run, and what runs there; expires   the agent, again and again
-``requests/KEY``     a request that was sent with a key; expires after a day     Transfer
-===================  ==========================================================  ===============================
+=================  =============================================================  ==================================
+key                value                                                          written by
+=================  =============================================================  ==================================
+``workers/ID``     `Worker`: what should run, and where                           Transfer, and the agent of its host
+``hosts/NAME``     `AgentHost`: what a host can run and is running; it expires    the agent, periodically
+``requests/KEY``   a request that was sent with a key; it expires after a day     Transfer
+=================  =============================================================  ==================================
 
-Anybody who reaches the Portal can write to it, so a value that cannot be read counts as missing.
+Any client that can reach the Portal can write to it, so a value that cannot be parsed counts as missing.
 """
 
 import json
@@ -34,13 +34,13 @@ class Worker:
     host: str = ""
     """The host that runs it; empty while no host can."""
     agent: str = ""
-    """The run of the agent that has accepted it. No other one may start it."""
+    """The id of the agent run that has accepted the worker. No other run may start it."""
     done: bool = False
-    """Whether it has ended for good."""
+    """Whether it has finished permanently."""
     failure: str = ""
-    """Why it has failed, if it is done without success."""
+    """Why it failed, if it finished without success."""
     once: bool = False
-    """Whether it may have begun and must not begin again, because its task has ``restart = "never"``."""
+    """Whether it may have started and must not start again, because its task has ``restart = "never"``."""
 
     def pack(self) -> str:
         """Return the JSON text, without fields that have their default."""
@@ -50,7 +50,7 @@ class Worker:
 
     @classmethod
     def read(cls, text: str) -> "Worker | None":
-        """Read the JSON text; None if it is not of a worker."""
+        """Parse the JSON text. Return None if it is not a worker's record."""
         found = read_object(text)
         task, host, agent = found.get("task", ""), found.get("host", ""), found.get("agent", "")
         if not (task and is_name(task) and is_name(host) and is_name(agent)):
@@ -64,14 +64,14 @@ class AgentHost:
     """A host with a running agent."""
 
     agent: str
-    """The run of the agent: another one after each of its starts, and after each time that it was cut off."""
+    """The id of the agent run. It changes whenever the agent starts, and whenever it has been cut off."""
     tasks: frozenset[str] = frozenset()
     """The names of the tasks in its file."""
     cores: int = 1
     workers: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
-    """By id what the agent says of each worker that it runs or has not stopped yet."""
+    """By worker id: the agent's report on each worker that it is running or has not stopped yet."""
     facts: Mapping[str, Any] = field(default_factory=dict)
-    """The load of the machine, for people."""
+    """The load of the machine, for display."""
 
     def pack(self) -> str:
         """Return the JSON text."""
@@ -80,7 +80,7 @@ class AgentHost:
 
     @classmethod
     def read(cls, text: str) -> "AgentHost | None":
-        """Read the JSON text; None if it is not of a host."""
+        """Parse the JSON text. Return None if it is not a host's record."""
         found = read_object(text)
         agent, tasks = found.pop("agent", None), found.pop("tasks", None)
         cores, workers = found.pop("cores", 1), found.pop("workers", {})
@@ -88,12 +88,12 @@ class AgentHost:
             return None
         if type(cores) is not int or not 1 <= cores <= _MAX_CORES:
             return None
-        known = {name: each for name, each in workers.items() if is_name(name) and isinstance(each, dict)}
+        known = {name: report for name, report in workers.items() if is_name(name) and isinstance(report, dict)}
         return cls(agent, frozenset(filter(is_name, tasks)), cores, known, found)
 
 
 def fault_of_id(name: str) -> str:
-    """Return why no worker can have this id, which becomes part of file names, variables and log lines; else ``""``.
+    """Return why this id is invalid, or ``""``. An id becomes part of file names, variables and log lines.
 
     >>> fault_of_id("resize-1"), fault_of_id("../resize")
     ('', "invalid id: it contains '/'")
@@ -106,12 +106,12 @@ def fault_of_id(name: str) -> str:
 
 
 def is_name(value: object) -> bool:
-    """Return whether a value from a record is short text that UTF-8 can encode."""
+    """Return whether a value from a record is a short string that UTF-8 can encode."""
     return isinstance(value, str) and readable(value) == value and len(value.encode()) <= _MAX_NAME
 
 
 def readable(value: object) -> str:
-    r"""Return text with its lone surrogates escaped, which JSON allows and UTF-8 does not; ``""`` for other values.
+    r"""Escape the lone surrogates in a string, which JSON allows but UTF-8 does not. Other types give ``""``.
 
     >>> readable("a\ud800"), readable(1)
     ('a\\ud800', '')

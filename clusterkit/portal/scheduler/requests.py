@@ -1,13 +1,14 @@
-"""Requests for workers, and how one that is sent again makes no second set. Pure.
+"""Requests for workers, which are idempotent: sending one again creates no second set. This module is pure.
 
 There are two kinds:
 
-- Without a key, a request says how many workers of a task there should be: ``resize-1`` to ``resize-3``. It creates those
-  that are missing.
-- With a key, each new key creates a set of its own: ``resize-monday.1`` to ``resize-monday.3``. A record under the key says
-  whether that has been done, so that a late copy of the request does not bring back workers that were stopped since.
+- Without a key, a request says how many workers of a task there should be, such as ``resize-1`` to ``resize-3``. It
+  creates the missing ones.
+- With a key, each new key creates its own set, such as ``resize-monday.1`` to ``resize-monday.3``. A record under the
+  key says whether that has been done, so that a late duplicate does not bring back workers that have since been
+  stopped.
 
-The ids follow from the request alone. So whoever finishes a request that another one has begun creates the same workers.
+The ids depend only on the request. If one Transfer finishes a request that another began, it creates the same workers.
 """
 
 import re
@@ -41,7 +42,7 @@ class WorkerRequest:
 
     @property
     def workers(self) -> tuple[str, ...]:
-        """The ids of its workers. Requests for different sets have no id in common: neither suffix has a dash in it."""
+        """The ids of its workers. Requests for different sets share no id, because neither suffix contains a dash."""
         suffix = f"{self._short_key}." if self.key else ""
         return tuple(f"{self.task}-{suffix}{number}" for number in range(1, self.count + 1))
 
@@ -51,7 +52,7 @@ class WorkerRequest:
 
     @property
     def digest(self) -> str:
-        """What stands for the key where its length and characters matter."""
+        """A digest of the key, for places where its length and characters matter."""
         return sha256(self.key.encode("utf-8", "surrogatepass")).hexdigest()[:32]
 
     def pack(self, *, done: bool) -> str:
@@ -60,7 +61,7 @@ class WorkerRequest:
 
 
 class RequestProgress(Enum):
-    """What has become of a request with a key."""
+    """The progress of a request with a key."""
 
     NEW = auto()
     BEGUN = auto()  # some of its workers may be missing
@@ -69,7 +70,7 @@ class RequestProgress(Enum):
 
 
 def progress_of(request: WorkerRequest, record: str | None) -> RequestProgress:
-    """Return what the record under its key says of a request.
+    """Return the progress of a request, given the record under its key.
 
     >>> request = WorkerRequest("resize", 2, "monday")
     >>> progress_of(request, None), progress_of(request, request.pack(done=False))
@@ -84,7 +85,7 @@ def progress_of(request: WorkerRequest, record: str | None) -> RequestProgress:
 
 
 def read_request(data: object, key: str = "") -> WorkerRequest:
-    """Read ``{"taskName": ..., "threadCount": ...}``, where the number may be text; raises `ConfigError`.
+    """Parse ``{"taskName": ..., "threadCount": ...}``, in which the number may be a string. Raises `ConfigError`.
 
     >>> read_request({"taskName": "testTask", "threadCount": "222"})
     WorkerRequest(task='testTask', count=222, key='')

@@ -1,12 +1,12 @@
-"""The workers of one host: compares what should run there with what runs, and says what to do. Pure.
+"""The workers of one host: compares what should run with what is running, and says what to do. This module is pure.
 
-A worker is started here only if its record names this host and this run of the agent. The agent writes itself into the
-record first, over the version that it has read: so of an agent that returns and a Transfer that moves the worker at this
-moment, one succeeds.
+A worker is started here only if its record names this host and this run of the agent. The agent first writes itself
+into the record, conditionally on the version that it has read. If an agent returns just as a Transfer moves the worker,
+only one of them succeeds.
 
-A worker that will not run again is marked as done in its record. Until that write has succeeded, the roster remembers how
-the process ended, also across the end of a lease. A worker with ``restart = "never"`` runs at most once: if an earlier run
-of the agent has accepted it and nothing shows that it never began, it counts as failed.
+A worker that will not run again is marked as done in its record. Until that write has succeeded, the roster remembers
+how the process exited, even across the end of a lease. A worker with ``restart = "never"`` runs at most once: if an
+earlier run of the agent accepted it and nothing proves that it never started, it counts as failed.
 """
 
 import signal
@@ -18,7 +18,7 @@ from clusterkit.portal.scheduler.lifecycle import Action, Lifecycle, describe_ex
 from clusterkit.portal.scheduler.records import Worker, fault_of_id
 from clusterkit.portal.scheduler.tasks import Task
 
-_UNKNOWN = Task(("?",))  # of a worker whose task is no longer in the file: it is only stopped
+_UNKNOWN = Task(("?",))  # for a worker whose task is no longer in the file, which can only be stopped
 _LOST = "its agent or its host went down, and the result is unknown"
 
 
@@ -27,7 +27,7 @@ class Orders:
     """What the agent must do."""
 
     start: dict[str, tuple[str, Task]] = field(default_factory=dict)
-    """By worker the name and the definition of its task."""
+    """By worker: the name and the definition of its task."""
     signals: dict[str, int] = field(default_factory=dict)
 
 
@@ -57,11 +57,11 @@ class Roster:
         return len(self._workers)
 
     def adopt(self, name: str, task: str, now: float) -> None:
-        """Add a worker whose process runs already."""
+        """Add a worker whose process is already running."""
         self._add(name, task).started(now)
 
     def adopt_end(self, name: str, code: int | None) -> None:
-        """Add the exit code of a process that ended before this agent started."""
+        """Add the exit code of a process that exited before this agent started."""
         self._ends[name] = code, describe_exit(code)
 
     def _add(self, name: str, task: str) -> Lifecycle:
@@ -70,7 +70,7 @@ class Roster:
         return self._workers[name]
 
     def step(self, now: float, records: Mapping[str, Worker] | None, agent: str) -> Orders:
-        """Return what to do, if these are the records of all workers. With None, all workers are stopped."""
+        """Return what to do, given the records of all workers. With None, all workers are stopped."""
         orders = Orders()
         here = {} if records is None else self._review(records)
         for name in here.keys() - self._workers.keys():
@@ -96,11 +96,11 @@ class Roster:
         return orders
 
     def _review(self, records: Mapping[str, Worker]) -> dict[str, Worker]:
-        """Return the records of the workers that should run here, and drop what was known about former records."""
+        """Return the records of the workers that should run here, and forget the state of replaced records."""
         here = {
-            name: each
-            for name, each in records.items()
-            if each.host == self.host and each.task in self.tasks and not (each.done or fault_of_id(name))
+            name: record
+            for name, record in records.items()
+            if record.host == self.host and record.task in self.tasks and not (record.done or fault_of_id(name))
         }
         self._unstarted &= here.keys()
         for name, record in here.items():
@@ -114,7 +114,7 @@ class Roster:
         return here
 
     def _continues(self, name: str, record: Worker) -> bool:
-        """Return whether a process runs that continues under this record."""
+        """Return whether a running process continues under this record."""
         return (
             name in self._workers and self._workers[name].state == "running" and self._task_names[name] == record.task
         )
@@ -123,7 +123,7 @@ class Roster:
         return name in self._workers and self._workers[name].state in ("running", "stopping")
 
     def _outcome(self, name: str, record: Worker, agent: str) -> str | None:
-        """Return None if the worker runs or may start, ``""`` if it has succeeded, and else why it has failed permanently."""
+        """Return None if the worker is running or may start, ``""`` if it succeeded, or why it failed permanently."""
         if name in self._unstarted or self._has_process(name):
             return None
         restart = self.tasks[record.task].restart
@@ -135,9 +135,9 @@ class Roster:
         return why if restart == "never" else None
 
     def records_to_write(self, records: Mapping[str, Worker], agent: str, *, accept: bool = True) -> dict[str, Worker]:
-        """Return the records that this agent must change: of workers that it accepts, and of those that are finished.
+        """Return the records that this agent must change, for workers that it accepts and workers that are finished.
 
-        Without ``accept``, the agent will start nothing: it gives back the run-once workers that it has not started.
+        Without ``accept`` the agent will start nothing, and gives back the run-once workers that it has not started.
         """
         changed = {}
         for name, record in self._review(records).items():
@@ -154,7 +154,7 @@ class Roster:
         obsolete, self._obsolete = self._obsolete, set()
         return obsolete - self.processes
 
-    # -- what happens to the processes
+    # -- process events
 
     def starting(self, name: str) -> None:
         """Note that a process is about to be created."""
@@ -163,7 +163,7 @@ class Roster:
         self._obsolete.discard(name)
 
     def started(self, name: str, now: float) -> None:
-        """Note that a process runs."""
+        """Note that a process is running."""
         self.starting(name)
         self._workers[name].started(now)
 
@@ -173,7 +173,7 @@ class Roster:
         self._workers[name].not_started(now, why)
 
     def ended(self, name: str, now: float, code: int | None, why: str = "") -> None:
-        """Note the end of a process; see `Lifecycle.ended`."""
+        """Note that a process has exited; see `Lifecycle.ended`."""
         worker = self._workers[name]
         prefix = "stopped before it had finished: " if worker.state == "stopping" and not why else ""
         self._ends[name] = code, prefix + (why or describe_exit(code))
@@ -183,8 +183,8 @@ class Roster:
 
     @property
     def due(self) -> float:
-        """When `step` has something to do, even if nothing happens until then."""
-        return min((each.due for each in self._workers.values()), default=float("inf"))
+        """When `step` must next be called, even if nothing happens before then."""
+        return min((worker.due for worker in self._workers.values()), default=float("inf"))
 
     @property
     def processes(self) -> set[str]:
@@ -197,9 +197,14 @@ class Roster:
         return max((worker.task.stop_timeout for worker in self._workers.values()), default=0.0)
 
     def report(self) -> dict[str, dict[str, Any]]:
-        """Return what there is to say of each worker that runs or is to run again, as JSON can have it."""
+        """Return a JSON-compatible report on each worker that is running or will run again."""
         return {
-            name: {"task": self._task_names[name], "state": each.state, "restarts": each.restarts, "why": each.why}
-            for name, each in self._workers.items()
-            if each.state != "stopped"
+            name: {
+                "task": self._task_names[name],
+                "state": worker.state,
+                "restarts": worker.restarts,
+                "why": worker.why,
+            }
+            for name, worker in self._workers.items()
+            if worker.state != "stopped"
         }

@@ -1,7 +1,7 @@
-"""The tasks that a host may run. Pure.
+"""The tasks that a host may run. This module is pure.
 
-They are written in a file of the host, ``tasks.toml``. A name from the network selects one of them, and brings no command,
-no argument and no variable.
+They are defined in ``tasks.toml`` on the host. A request from the network can only select one by name. It cannot supply
+a command, an argument or a variable.
 """
 
 import re
@@ -32,16 +32,16 @@ class Task:
 
     command: tuple[str, ...]
     directory: str = ""
-    """Where the command runs; empty for the directory of the agent. In a file it is relative to the place of the file."""
+    """The working directory; empty for the agent's. In a file, it is relative to the folder of that file."""
     environment: Mapping[str, str] = field(default_factory=dict)
-    """Variables besides those of the agent."""
+    """Variables that are added to the agent's environment."""
     restart: Restart = "always"
     stop_timeout: float = 10.0
     """Seconds from SIGTERM to SIGKILL."""
 
 
 def read_tasks(tables: Mapping[str, Any], file: str = "tasks.toml") -> dict[str, Task]:
-    """Read the tables of ``tasks.toml``; raises `ConfigError` that names the file, the task and the key.
+    """Parse the tables of ``tasks.toml``. Raises a `ConfigError` that names the file, the task and the key.
 
     >>> read_tasks({"resize": {"command": "python resize.py --fast", "restart": "never"}})["resize"].command
     ('python', 'resize.py', '--fast')
@@ -55,7 +55,7 @@ def _read_task(name: str, table: Any, file: str) -> Task:
     where = f"{file}: task {name!r}"
     if not isinstance(table, Mapping):
         if name in _KEYS:
-            raise ConfigError(f"{file}: {name} stands before the first [task]: write it below the name of its task")
+            raise ConfigError(f"{file}: {name} comes before the first [task]: write it below the name of its task")
         raise ConfigError(f"{where} must be a table: write [{name}], and below it {_EXAMPLE}")
     try:
         check_name(name, "the name of a task")
@@ -81,9 +81,9 @@ def _read_task(name: str, table: Any, file: str) -> Task:
 
 def _read_text(value: Any, what: str) -> str:
     if not isinstance(value, str):
-        raise ConfigError(f"{what} is {value!r}: it must be text in quotes")
+        raise ConfigError(f"{what} is {value!r}: it must be a string in quotes")
     if "\0" in value:
-        raise ConfigError(f"{what} contains a NUL character: no program can get that")
+        raise ConfigError(f"{what} contains a NUL character, which cannot be passed to a program")
     return value
 
 
@@ -101,7 +101,7 @@ def _read_command(value: Any, where: str) -> tuple[str, ...]:
     elif isinstance(value, list):
         parts = [_read_text(part, f"{what}, part {number}") for number, part in enumerate(value, 1)]
     else:
-        raise ConfigError(f"{what} is {value!r}: it must be a text or a list of texts, {_EXAMPLE}")
+        raise ConfigError(f"{what} is {value!r}: it must be a string or a list of strings, {_EXAMPLE}")
     if not parts or not parts[0]:
         raise ConfigError(f"{what} is empty: {_EXAMPLE}")
     return tuple(parts)
@@ -113,13 +113,13 @@ def _read_environment(value: Any, where: str) -> dict[str, str]:
         raise ConfigError(f'{what} is {value!r}: it must be a table, for example environment = {{LEVEL = "info"}}')
     for name in value:
         if not name or "=" in name or "\0" in name:
-            raise ConfigError(f"{what} has a variable {name!r}: a name has 1 or more characters, and no = in it")
-    for name, each in value.items():
-        if isinstance(each, Mapping):  # TOML reads a.b = "c" as a table
+            raise ConfigError(f"{what} has a variable {name!r}: a name must not be empty or contain = or NUL")
+    for name, setting in value.items():
+        if isinstance(setting, Mapping):  # TOML reads a.b = "c" as a table
             raise ConfigError(
                 f'{what}.{name} is a table: put a name with dots in quotes, as in "{name}.level" = "info"'
             )
-    return {name: _read_variable(each, f"{what}.{name}") for name, each in value.items()}
+    return {name: _read_variable(setting, f"{what}.{name}") for name, setting in value.items()}
 
 
 def _read_variable(value: Any, what: str) -> str:

@@ -1,7 +1,7 @@
-"""Transfer: creates and stops workers, and gives each of them a host.
+"""Transfer, the scheduler: creates and stops workers, and assigns each of them to a host.
 
-Several Transfers may run at once, one beside each Portal. They agree because each writes only over what it has read: none of
-them leads.
+Several Transfers may run at the same time, one next to each Portal. There is no leader. They stay consistent because
+every write is conditional on the version that was read.
 """
 
 import asyncio
@@ -27,26 +27,29 @@ CREATE_WORKER = "CreateWorker"
 """The key that older clients set to create workers."""
 
 _LAST_ORDER = REQUESTS + CREATE_WORKER  # the version of that key whose workers were created last
-_SETTLED = 5.0  # seconds from the start until workers of missing hosts move: all agents may be starting too
-_PAUSE = 1.0  # seconds until what has failed is tried again
+_SETTLED = 5.0  # seconds after the start before workers of missing hosts move; the agents may be starting too
+_PAUSE = 1.0  # seconds before a failed operation is retried
 _TIMEOUT = 5.0  # seconds for one request to the Portal
 _SILENT = 3  # probes without a new report until a host counts as silent
-_AT_ONCE = 32  # writes
+_MAX_CONCURRENT = 32  # requests
 logger = logging.getLogger("clusterkit.scheduler")
 
 
 @dataclass(frozen=True, slots=True)
 class Created:
-    """What a request for workers has led to."""
+    """The result of a request for workers."""
 
     workers: tuple[str, ...]
     """All workers of the request."""
     created: tuple[str, ...]
-    """Those that it has created; the others were there."""
+    """The workers that this call created. The others already existed."""
 
 
 class Transfer:
-    """Creates, lists and stops workers: ``async with Transfer(keys) as transfer: await transfer.create("resize", 3)``."""
+    """Creates, lists and stops workers.
+
+    Use it as ``async with Transfer(keys) as transfer: await transfer.create("resize", 3)``.
+    """
 
     def __init__(self, keys: PortalKeys) -> None:
         self._keys = keys
@@ -55,14 +58,14 @@ class Transfer:
         self._tasks: Tasks | None = None
         self._to_place, self._has_changed = asyncio.Event(), asyncio.Event()
         self.changes = 0
-        """How often something has changed."""
+        """How many times something has changed."""
         self.is_ending = False
         self._failure = ""
 
     async def __aenter__(self) -> Self:
-        """Begin to give hosts to workers."""
+        """Start assigning workers to hosts."""
         if self._tasks is not None:
-            raise UsageError("a Transfer is used once: create a new one")
+            raise UsageError("a Transfer can be used only once: create a new one")
         self._tasks = Tasks("transfer")
         self._began = now()
         self._tasks.spawn(self._workers.run(), "workers")
@@ -80,7 +83,7 @@ class Transfer:
     # -- reading
 
     def workers(self) -> list[dict[str, Any]]:
-        """Describe all workers, as JSON can have it. During a `failure` their state is "unknown"."""
+        """Describe all workers as JSON-compatible data. During a `failure` their state is "unknown"."""
         rows = describe_workers(self._workers.values, self._hosts.values)
         if self._failure:
             unknown = {"state": "unknown", "why": self._failure}
@@ -88,7 +91,7 @@ class Transfer:
         return rows
 
     def hosts(self) -> list[dict[str, Any]]:
-        """Describe all hosts with a running agent, as JSON can have it. During a `failure` none is known."""
+        """Describe all hosts with a running agent as JSON-compatible data. During a `failure` the list is empty."""
         return [] if self._failure else describe_hosts(self._workers.values, self._hosts.values)
 
     @property
@@ -98,13 +101,13 @@ class Transfer:
 
     @property
     def failure(self) -> str:
-        """Why the keys cannot be read now, for example without a quorum; empty while they can."""
+        """Why the keys cannot be read now, for example because there is no quorum. Empty while they can."""
         return self._failure
 
     async def _probe(self) -> None:
-        """Keep `failure` up to date. A watch is silent both when nothing changes and when the quorum is lost, so this reads.
+        """Keep `failure` up to date by polling, because a watch is equally silent when the quorum is lost.
 
-        Keys can have different replicas, so it also reads the keys of the hosts whose reports have stopped arriving.
+        Different keys can have different replicas, so this also reads the keys of hosts whose reports have stopped.
         """
         history: deque[dict[str, str]] = deque([{}], _SILENT)
         while True:
@@ -113,7 +116,7 @@ class Transfer:
             history.append(versions)
             try:
                 await self._do(self._keys.get(HOSTS))
-                for host in silent[:_AT_ONCE]:
+                for host in silent[:_MAX_CONCURRENT]:
                     with suppress(ConfigError, UsageError):  # a value that cannot be decoded is an answer too
                         await self._do(self._keys.get(HOSTS + host))
                 cause = self._workers.failure or self._hosts.failure
@@ -133,20 +136,20 @@ class Transfer:
             raise NoQuorum(self._failure, executed="no")
 
     async def wait_for_change(self, seen: int, timeout: float) -> None:
-        """Wait until `changes` is not ``seen``, at most ``timeout`` seconds."""
+        """Wait up to ``timeout`` seconds until `changes` differs from ``seen``."""
         if self.changes == seen and not self.is_ending:
             with suppress(TimeoutError):
                 await until(now() + timeout, self._has_changed.wait())
 
     def end_streams(self) -> None:
-        """End the responses that follow the changes, since a server waits for them when it stops."""
+        """Finish the event-stream responses, because a stopping server waits for them."""
         self.is_ending = True
         self._has_changed.set()
 
     def _changed(self) -> None:
         self.changes += 1
         self._to_place.set()
-        self._has_changed.set()  # for all who wait now
+        self._has_changed.set()  # wakes all current waiters
         if not self.is_ending:
             self._has_changed = asyncio.Event()
 
@@ -155,17 +158,17 @@ class Transfer:
     async def create(self, task: str, count: int, *, key: str = "") -> Created:
         """Create workers of a task, and return when their records are in the Portal.
 
-        Without a key there are ``count`` workers afterwards: those that are missing are created, and none is stopped. Each new
-        key creates ``count`` more; with the same key again, nothing happens for a day.
+        Without a key, this ensures that ``count`` workers exist: it creates the missing ones and stops none. With a
+        key, each new key creates ``count`` more workers, and repeating a key within a day does nothing.
 
-        Raises `NoOffer` if no live host has the task, and `ConfigError` if the key was used for another request,
-        and `NoQuorum` during a `failure`.
+        Raises `NoOffer` if no live host has the task, `ConfigError` if the key was used for another request, and
+        `NoQuorum` during a `failure`.
         """
         self._check_available()
         return await self._create(read_request({"taskName": task, "threadCount": count}, key), self._check_offer)
 
     def _check_offer(self, task: str) -> None:
-        offered = {each for host in self._hosts.values.values() for each in host.tasks}
+        offered = {offer for host in self._hosts.values.values() for offer in host.tasks}
         if task not in offered:
             hint = "no agent is connected"
             if self._hosts.values:
@@ -173,7 +176,7 @@ class Transfer:
             raise NoOffer(f"no host has a task {task!r}: {hint}")
 
     async def _create(self, request: WorkerRequest, check: Callable[[str], None]) -> Created:
-        """Create what is missing. ``check`` may refuse the task of a new request."""
+        """Create the missing workers. ``check`` may refuse the task of a new request."""
         if not request.key:
             check(request.task)
             return Created(request.workers, await self._create_missing(request))
@@ -182,9 +185,7 @@ class Transfer:
             item = await self._do(self._keys.get(name))
             match progress_of(request, item and item.value):
                 case RequestProgress.OTHER:
-                    raise ConfigError(
-                        f"the key {request.key!r} was used for another request: give each one a key of its own"
-                    )
+                    raise ConfigError(f"the key {request.key!r} was used for another request: use a new key for each")
                 case RequestProgress.DONE:
                     return Created(request.workers, ())
                 case RequestProgress.NEW:
@@ -192,7 +193,7 @@ class Transfer:
                     try:
                         await self._do(self._keys.set(name, request.pack(done=False), ttl=REMEMBERED, version=""))
                     except Conflict:
-                        continue  # somebody has sent the same request
+                        continue  # another caller has sent the same request
             created = await self._create_missing(request)
             await self._do(self._keys.set(name, request.pack(done=True), ttl=REMEMBERED))
             return Created(request.workers, created)
@@ -204,21 +205,23 @@ class Transfer:
         return await self._write({name: (record, "") for name, record in new.items()})
 
     async def stop(self, workers: Iterable[str]) -> list[str]:
-        """Stop workers for good, and return those that there were. Their hosts have a moment to do so.
+        """Stop workers permanently, and return the ones that existed. Their hosts take a moment to stop them.
 
-        A worker that is still being stopped is among them. Raises `NoQuorum` during a `failure`.
+        The result includes workers that were already stopping. Raises `NoQuorum` during a `failure`.
         """
         self._check_available()
         names = list(dict.fromkeys(workers))
         stopping = {row["id"] for row in self.workers() if row["state"] == "stopping"}
         known = [name for name in names if name in self._workers.versions]
         found = stopping.union(known)
-        for at in range(0, len(known), _AT_ONCE):
-            await asyncio.gather(*(self._do(self._keys.delete(WORKERS + name)) for name in known[at : at + _AT_ONCE]))
+        for at in range(0, len(known), _MAX_CONCURRENT):
+            await asyncio.gather(
+                *(self._do(self._keys.delete(WORKERS + name)) for name in known[at : at + _MAX_CONCURRENT])
+            )
         return [name for name in names if name in found]
 
     async def _write(self, records: Mapping[str, tuple[Worker, str]]) -> tuple[str, ...]:
-        """Write records, each over a version, and return the workers for which that succeeded."""
+        """Write each record conditionally on its version, and return the workers whose write succeeded."""
 
         async def write(name: str, record: Worker, version: str) -> str:
             try:
@@ -228,9 +231,9 @@ class Transfer:
             return name
 
         written: list[str] = []
-        items = [(name, *each) for name, each in records.items()]
-        for at in range(0, len(items), _AT_ONCE):
-            written += await asyncio.gather(*(write(*each) for each in items[at : at + _AT_ONCE]))
+        items = [(name, *versioned) for name, versioned in records.items()]
+        for at in range(0, len(items), _MAX_CONCURRENT):
+            written += await asyncio.gather(*(write(*item) for item in items[at : at + _MAX_CONCURRENT]))
         return tuple(filter(None, written))
 
     async def _do(self, request: Any) -> Any:
@@ -249,7 +252,7 @@ class Transfer:
                     await asyncio.sleep(_PAUSE)
 
     async def _place(self) -> None:
-        """Move the workers that need another host. Their records must be older than the present report of the former one."""
+        """Move the workers that need another host. A record must be read before the report of its previous host."""
         workers, versions = dict(self._workers.values), dict(self._workers.versions)
         moves = place(workers, self._hosts.values)
         reports: dict[str, AgentHost | None] = {"": None}
@@ -257,10 +260,7 @@ class Transfer:
             if host in self._hosts.values or now() >= self._began + _SETTLED:
                 try:
                     item = await self._do(self._keys.get(HOSTS + host))
-                except (
-                    ConfigError,
-                    UsageError,
-                ) as error:  # the record cannot be decoded: only this host's workers wait
+                except (ConfigError, UsageError) as error:  # it cannot be decoded; only this host's workers wait
                     logger.debug("the workers of host %r do not move: %r", host, error)
                     continue
                 report = AgentHost.read(item.value) if item else None
@@ -289,7 +289,7 @@ class Transfer:
             await asyncio.sleep(_PAUSE)
 
     async def _take_order(self, text: str, version: str) -> None:
-        """Create the workers of one write, once: the key stays, and other Transfers see it too."""
+        """Create the workers of one write exactly once, although the key remains and other Transfers see it too."""
         while True:
             try:
                 last = await self._do(self._keys.get(_LAST_ORDER))

@@ -1,7 +1,7 @@
-"""Workers over HTTP: an ASGI app on a `Transfer`, with a page for people. It needs the extra ``web``.
+"""Workers over HTTP: an ASGI app for a `Transfer`, with a web page. It needs the ``web`` extra.
 
-Rules: an error is a small JSON object. What people have written stays text. A page of another site can neither change nor read
-anything: see `_check_origin`.
+An error is a small JSON object. Users' text is never interpreted as markup. A page from another site can neither change
+nor read anything; see `_check_origin`.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ logger = logging.getLogger("clusterkit.scheduler")
 _PAGES = Path(__file__).parent / "pages"
 _TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".json": "application/json"}
 _MAX_BODY = 64 << 10  # bytes
-_MOST_DIGITS = 100
+_MAX_DIGITS = 100
 _HEARTBEAT = 15.0  # seconds without a change until an event stream gets a comment
 _EVERY = 0.3  # seconds between two events
 _HEADERS = {
@@ -50,12 +50,13 @@ _HEADERS = {
 
 
 def transfer_app(transfer: Transfer, *, names: Collection[str] = ()) -> Starlette:
-    """Return an ASGI app that creates, lists and stops workers; docs/scheduler.md has its paths.
+    """Return an ASGI app that creates, lists and stops workers. docs/scheduler.md lists its paths.
 
-    It answers requests for an IP address, for ``localhost``, for the name of this machine, and for ``names``: give the names under
-    which browsers reach it otherwise. There are no passwords: whoever reaches the app can start and stop workers.
+    The app answers requests addressed to an IP address, ``localhost``, this machine's name, or one of ``names``, so
+    list any other host names that browsers use. There is no authentication: anyone who can reach the app can start and
+    stop workers.
 
-    Before the server stops, call `Transfer.end_streams`: it waits for open responses.
+    Call `Transfer.end_streams` before you stop the server, because the server waits for open responses.
     """
     front = _SchedulerFront(transfer, frozenset(name.lower() for name in names))
     routes = [
@@ -80,7 +81,7 @@ _FILES = {
 
 
 class _SchedulerHttpError(Exception):
-    """A request is answered with an error."""
+    """An error response."""
 
     def __init__(self, status: HTTPStatus, code: str, message: str) -> None:
         super().__init__(message)
@@ -93,12 +94,12 @@ class _SchedulerHttpError(Exception):
 
 
 async def _unknown_path(request: Request, error: Exception) -> Response:
-    """Answer what no route takes: an unknown path, or another method."""
+    """Answer a request that matches no route, because of its path or its method."""
     assert isinstance(error, HTTPException)
     code, message = "unknown-path", "unknown path: /docs lists them"
     if error.status_code != HTTPStatus.NOT_FOUND:
         allowed = sorted((error.headers or {}).get("Allow", "").split(", "))
-        code, message = "method", f"{request.method} is not possible here: use {' or '.join(allowed)}"
+        code, message = "method", f"{request.method} is not allowed here: use {' or '.join(allowed)}"
     return JSONResponse({"code": code, "message": message}, error.status_code, {**_HEADERS, **(error.headers or {})})
 
 
@@ -120,7 +121,7 @@ class _SchedulerFront:
         return serve
 
     def checked(self, handle: Handler) -> Handler:
-        """Refuse what other sites send, and answer errors."""
+        """Wrap a handler so that it refuses cross-site requests and turns errors into responses."""
 
         async def answer(request: Request) -> Response:
             try:
@@ -226,12 +227,12 @@ async def _read_json(request: Request) -> Any:
 
 
 def _read_integer(digits: str) -> int | str:
-    """Leave a number as text that is too long for Python, so that the error names its field."""
-    return int(digits) if len(digits) <= _MOST_DIGITS else digits
+    """Keep an overlong number as a string, so that the error message can name its field."""
+    return int(digits) if len(digits) <= _MAX_DIGITS else digits
 
 
 def _check_host(request: Request, names: Collection[str]) -> None:
-    """Refuse requests for an unknown name: another site may let its own name lead to this address."""
+    """Refuse requests for an unknown host name, which protects against DNS rebinding."""
     name = _split(f"//{request.headers.get('host', '')}")[0]
     if not (_is_address(name) or name in names or name in ("localhost", platform.node().lower())):
         message = f"unknown host name {name!r}: the program that serves this must list it"
@@ -239,7 +240,7 @@ def _check_host(request: Request, names: Collection[str]) -> None:
 
 
 def _check_origin(request: Request, names: Collection[str]) -> None:
-    """Refuse a request that a browser sends for a page of another site, which it names in one of two headers."""
+    """Refuse a cross-site request, which a browser identifies in one of two headers."""
     site, origin = request.headers.get("sec-fetch-site", "none"), request.headers.get("origin")
     name, place = _split(origin or "")
     is_same = origin is None or place == request.headers.get("host", "").lower() or name in names

@@ -4,7 +4,7 @@ from math import inf
 
 import pytest
 
-from clusterkit.portal.scheduler.lifecycle import LONG_ENOUGH, LONGEST_PAUSE, MOST_TRIES, Action, Lifecycle
+from clusterkit.portal.scheduler.lifecycle import LONG_ENOUGH, LONGEST_PAUSE, MAX_TRIES, Action, Lifecycle
 from clusterkit.portal.scheduler.tasks import Restart, Task
 
 
@@ -26,15 +26,15 @@ def test_a_worker_that_keeps_failing_is_given_up() -> None:
             assert worker.step(now, wanted=True) is Action.START
             worker.started(now)
     assert pauses == pytest.approx([0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6, LONGEST_PAUSE])
-    assert worker.why == f"exit code 1; given up after {MOST_TRIES} tries"
-    assert (worker.due, worker.restarts) == (inf, MOST_TRIES - 1)
+    assert worker.why == f"exit code 1; given up after {MAX_TRIES} tries"
+    assert (worker.due, worker.restarts) == (inf, MAX_TRIES - 1)
     assert worker.step(now + 999, wanted=True) is None
     assert (worker.step(now + 999, wanted=False), str(worker.state)) == (None, "stopped")
 
 
 def test_a_process_that_ran_for_long_begins_the_count_again() -> None:
     worker, now = running(), 0.0
-    for _ in range(3 * MOST_TRIES):
+    for _ in range(3 * MAX_TRIES):
         now += LONG_ENOUGH + 0.1
         worker.ended(now, 0)
         assert worker.due == pytest.approx(now + 0.2)

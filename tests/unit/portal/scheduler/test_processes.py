@@ -175,7 +175,7 @@ def test_workers_are_measured_and_their_logs_stay_short(
 ) -> None:
     monkeypatch.setattr(module, "_PAUSE", 0.0)
     monkeypatch.setattr(module, "LOG_SIZE", 100)
-    monkeypatch.setattr(module, "MOST_LOGS", 1)
+    monkeypatch.setattr(module, "MAX_LOGS", 1)
     processes = opened()
     logs = processes.folder / "logs"
     for number in range(3):

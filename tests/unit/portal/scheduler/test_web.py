@@ -126,7 +126,7 @@ async def test_other_mistakes() -> None:
         for path, status, code in (("/x", 404, "unknown-path"), ("/manage/create", 405, "method")):
             answer = await client.get(path)
             assert (answer.status_code, answer.json()["code"]) == (status, code)
-        assert answer.json()["message"] == "GET is not possible here: use POST"
+        assert answer.json()["message"] == "GET is not allowed here: use POST"
         assert (await client.post("/manage/stop", json={"workers": []})).status_code == 422
         form = await client.post("/manage/create", data={"taskName": "resize", "threadCount": "1"})
         assert (form.status_code, form.json()["code"]) == (415, "media-type")

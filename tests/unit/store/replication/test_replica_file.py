@@ -193,10 +193,10 @@ def test_changes_move_from_the_log_to_the_tables_and_none_is_lost(
         ("UPDATE copy SET part = 9 WHERE part = 768", "a row of copy does not match its checksum"),
         ("UPDATE reign SET number = 9", "a row of reign does not match its checksum"),
         ("UPDATE store SET id = 'other'", "a row of store does not match its checksum"),
-        ("DELETE FROM reign", "with its id is missing"),
-        ("DELETE FROM copy; DELETE FROM log", "with its id is missing"),
+        ("DELETE FROM reign", "a row is missing"),
+        ("DELETE FROM copy; DELETE FROM log", "a row is missing"),
         ("DELETE FROM store", "with its id is missing"),
-        ("DELETE FROM log WHERE number = (SELECT min(number) + 1 FROM log)", "with its id is missing"),
+        ("DELETE FROM log WHERE number = (SELECT min(number) + 1 FROM log)", "a row is missing"),
     ],
 )
 def test_a_damaged_file_is_refused(tmp_path: Path, statement: str, reported: str) -> None:
