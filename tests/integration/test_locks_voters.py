@@ -74,7 +74,7 @@ async def test_a_voter_without_its_disk_does_not_vote_until_it_is_let_in(voters:
     await voters.start("c")
     tokens.append(await voters.use("a"))
     await voters.stop("b")
-    with pytest.raises(NoQuorum, match="fewer than 2 of the voters a, b, c vote: .*no answer from b"):
+    with pytest.raises(NoQuorum, match="fewer than 2 of the voters a, b, c can vote: .*no answer from b"):
         async with voters.nodes["a"].lock("report", wait=0):
             pass
     await voters.start("b")

@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 
 from clusterkit import Fence, Node, NoQuorum, StaleToken, StateError, StoreError
-from clusterkit.locks import files
 from clusterkit.locks.one_machine import OneMachine
 from clusterkit.runtime import Threads
 from tests.support import forked
@@ -85,7 +84,8 @@ async def test_a_stopped_writer_is_named_and_reads_continue(sqlite):
 
 
 async def test_the_files_of_locks_and_fences_have_the_write_lock_too(tmp_path, monkeypatch):
-    monkeypatch.setattr(files, "_PATIENCE", 50)
+    monkeypatch.setattr("clusterkit.locks.fence.WRITE_TIMEOUT", 0.05)
+    monkeypatch.setattr("clusterkit.locks.one_machine.WRITE_TIMEOUT", 0.05)
     fence, registers = Fence(tmp_path / "fence.sqlite"), await OneMachine.open(Threads(1, "test"), tmp_path / "locks")
     async with running(HOLDER, tmp_path / "fence.sqlite") as holder:
         with pytest.raises(StateError, match=f"process {holder.pid} "), fence.admit("report", 1):

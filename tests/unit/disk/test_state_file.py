@@ -313,7 +313,7 @@ def test_a_name_that_no_node_can_have_is_refused(tmp_path: Path, name: str) -> N
 @pytest.mark.parametrize("version", [0, FORMAT + 1, -1])
 def test_another_format_is_refused(directory: Path, version: int) -> None:
     change(directory, f"PRAGMA user_version = {version}")
-    assert f"has format {version}: this clusterkit reads format {FORMAT} alone" in refused(directory)
+    assert f"has format {version}, but this clusterkit reads format {FORMAT}" in refused(directory)
 
 
 def test_a_sqlite_file_of_another_program_is_refused(tmp_path: Path) -> None:
