@@ -53,7 +53,10 @@ def test_all_keys_are_read() -> None:
         ('[t]\ncommand = "a"\ndirectory = 1', "task 't': directory is 1: it must be a string in quotes"),
         ('[t]\ncommand = "a"\nenvironment = "A=1"', "task 't': environment is 'A=1': it must be a table"),
         ('[t]\ncommand = "a"\nenvironment = {"A=B" = "1"}', "task 't': environment has a variable 'A=B'"),
-        ('[t]\ncommand = "a"\nenvironment = {A = true}', "task 't': environment.A is True: it must be a string in quotes"),
+        (
+            '[t]\ncommand = "a"\nenvironment = {A = true}',
+            "task 't': environment.A is True: it must be a string in quotes",
+        ),
         ('[t]\ncommand = "a"\nrestart = "often"', "restart is 'often': it must be one of always, on-failure, never"),
         ('[t]\ncommand = "a"\nstop_timeout = "5s"', "stop_timeout is '5s': it must be a number of seconds, 0 or more"),
         ('[t]\ncommand = "a"\nstop_timeout = inf', "stop_timeout is inf: it must be a number of seconds, 0 or more"),
