@@ -1,4 +1,4 @@
-"""Keeps the old names that programs written for earlier releases use: module paths and argument names.
+"""Keeps the old names that programs written for earlier releases use: module paths, arguments and errors.
 
 An import finder, placed after all others, handles the modules. For example, ``import clusterkit.core.hash_ring``
 returns the module object of `clusterkit.hashring.ring`. A module is loaded only when a program imports it.
@@ -166,6 +166,7 @@ MOVED = {
     "hashring.entries": "hashring.nodes",
     "hashring.replica_walk": "hashring.circle",
     "kernel.faults": "kernel.exceptions",
+    "keyed.pauses": "keyed.handover",
     "locks.files": "disk.sqlite",
     "registry.events": "registry.services",
     "ring.discovery": "gossip.discovery",
@@ -245,6 +246,13 @@ MOVED = {
     "wire.form_objects": "wire.codec_objects",
     "wire.form_values": "wire.codec_values",
 }
+
+FORMER_ERRORS = {
+    "clusterkit.errors:HostInUse": "clusterkit.errors:NameConflict",
+    "clusterkit.errors:LockQueueFull": "clusterkit.errors:LockTimeout",
+    "clusterkit.errors:TooManyWatches": "clusterkit.errors:MailboxFull",
+}
+"""Errors that were split off from their base class, each with that class. An earlier release receives the base class."""
 
 
 class FormerPaths:

@@ -10,7 +10,7 @@ from clusterkit.core.rng import Rng
 
 
 class Backoff:
-    """The delays between tries of one operation, in seconds.
+    """The delays between tries of one operation, in seconds. Without ``rng`` there is no jitter.
 
     >>> from random import Random
     >>> backoff = Backoff(first=0.1, limit=5.0, rng=Random(1))
@@ -19,9 +19,12 @@ class Backoff:
     >>> backoff.reset()
     >>> backoff.next() <= 0.1
     True
+    >>> steady = Backoff(first=1.0, limit=3.0)
+    >>> [steady.next() for _ in range(4)]
+    [1.0, 2.0, 3.0, 3.0]
     """
 
-    def __init__(self, first: float, limit: float, rng: Rng) -> None:
+    def __init__(self, first: float, limit: float, rng: Rng | None = None) -> None:
         self._first = min(first, limit)
         self._limit = limit
         self._rng = rng
@@ -29,7 +32,7 @@ class Backoff:
 
     def next(self) -> float:
         """Draw the delay before the next try and double the cap of the one after."""
-        delay = self._rng.uniform(0.0, self._cap)
+        delay = self._cap if self._rng is None else self._rng.uniform(0.0, self._cap)
         self._cap = min(self._limit, self._cap * 2)
         return delay
 

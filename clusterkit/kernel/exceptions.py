@@ -31,6 +31,7 @@ from clusterkit.core.module_names import shared_name
 from clusterkit.errors import CallError, RemoteError
 from clusterkit.kernel.error_classes import builtin_base, constructor_args, find_class, make
 from clusterkit.kernel.error_values import Placeholder, add_tags, is_exact, is_payload, remove_tags
+from clusterkit.moved import FORMER_ERRORS
 from clusterkit.wire.payload import PayloadError, decode, decode_without_messages, encode
 
 _TEXT_LIMIT = 16 << 10
@@ -80,8 +81,9 @@ def pack_exception(error: BaseException, limit: int = 1 << 20, *, trace: bool = 
 
 
 def _texts(error: BaseException, *, trace: bool) -> dict[str, Any]:
+    name = f"{module_of(error)}:{name_of(error)}"
     return {
-        "type": _short(f"{module_of(error)}:{name_of(error)}"),
+        "type": _short(FORMER_ERRORS.get(name, name)),
         "text": _short(text_of(error)),
         "traceback": _short(trace_of(error)) if trace else "",
     }
@@ -90,8 +92,9 @@ def _texts(error: BaseException, *, trace: bool) -> dict[str, Any]:
 def _fields(error: BaseException, left: list[int], deeper: int) -> dict[str, Any]:
     """Return all fields except the strings. ``exact`` holds the values that earlier releases would change or omit."""
     fields: dict[str, Any] = {}
-    if (home := shared_name(module_of(error))) != module_of(error):
-        fields["home"] = _short(f"{home}:{name_of(error)}")
+    home = f"{shared_name(module_of(error))}:{name_of(error)}"
+    if home != f"{module_of(error)}:{name_of(error)}" or home in FORMER_ERRORS:
+        fields["home"] = _short(home)
     if notes := notes_of(error):
         fields["notes"] = [_short(note) for note in notes[-_MAX_NOTES:]]
     attributes, exact = _attributes(error)

@@ -15,12 +15,14 @@ from collections.abc import Callable
 from typing import Any
 
 from clusterkit.actors.host import Host
+from clusterkit.core.backoff import Backoff
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import CallError, NoSuchServer
 from clusterkit.keyed.owners import ActorOwners
-from clusterkit.keyed.pauses import pauses
 from clusterkit.runtime import Tasks
 
+FIRST_PAUSE, LONGEST_PAUSE = 0.002, 0.1
+"""Seconds before a member is asked again. Most handovers take one save, and a killed member is down in milliseconds."""
 _TIMEOUT = 2.0  # seconds for an answer
 
 
@@ -54,16 +56,15 @@ class KeyHandover:
     async def wait_for(self, key: str, is_wanted: Callable[[], bool]) -> None:
         """Wait until no reachable member is running the actor of a key."""
         for member in list(self._unsettled):
-            for pause in pauses():
-                if not is_wanted() or await self._ask(member, "has_released", key) is not False:
-                    break
-                await asyncio.sleep(pause)
+            delays = Backoff(FIRST_PAUSE, LONGEST_PAUSE)
+            while is_wanted() and await self._ask(member, "has_released", key) is False:  # noqa: ASYNC110
+                await asyncio.sleep(delays.next())
 
     async def _settle(self, member: NodeId) -> None:
-        for pause in pauses():
-            if await self._ask(member, "is_settled", self._owners.digest, self._owners.absences[member.name]):
-                break
-            await asyncio.sleep(pause)
+        delays = Backoff(FIRST_PAUSE, LONGEST_PAUSE)
+        owners = self._owners
+        while not await self._ask(member, "is_settled", owners.digest, owners.absences[member.name]):  # noqa: ASYNC110
+            await asyncio.sleep(delays.next())
         del self._unsettled[member]
         if not self._unsettled:
             self._settled()

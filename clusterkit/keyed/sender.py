@@ -10,14 +10,15 @@ from math import inf
 from typing import Any
 
 from clusterkit.actors.host import Host
+from clusterkit.core.backoff import Backoff
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import CallError, CallTimeout, MailboxFull, NodeDown, NoSuchServer, ServerDown, TooManyActors
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.turns import inherited
 from clusterkit.keyed.copies import copied
+from clusterkit.keyed.handover import FIRST_PAUSE, LONGEST_PAUSE
 from clusterkit.keyed.holder import Location, shown_key
 from clusterkit.keyed.owners import ActorOwners
-from clusterkit.keyed.pauses import pauses
 from clusterkit.keyed.route import Route
 from clusterkit.runtime import clock
 from clusterkit.wire.signatures import Signature
@@ -127,7 +128,7 @@ class KeySender:
 
     async def locate(self, key: str, deadline: float, since: float) -> Address:
         """Return the address of a key's activation, and start it if necessary. For ``since``, see `_take_turn`."""
-        delays = pauses()
+        delays = Backoff(FIRST_PAUSE, LONGEST_PAUSE)
         while True:
             member = await self.owner(key, deadline)
             where, name = await self._ask(member, key, deadline, since)
@@ -136,15 +137,15 @@ class KeySender:
                 where, name = await self._ask(member, key, deadline, since)
             if where == "here":
                 return self._owners.address(member, name)
-            if self._now() + 2 * (pause := next(delays)) >= deadline:
+            if self._now() + 2 * (pause := delays.next()) >= deadline:
                 raise self._not_found(key, where)
             await asyncio.sleep(pause)
 
     async def owner(self, key: str, deadline: float) -> NodeId:
         """Return the owner of a key, as soon as any member holds the class. Raises `NoSuchServer`."""
-        delays = pauses()
+        delays = Backoff(FIRST_PAUSE, LONGEST_PAUSE)
         while (owner := self._owners.find(key)) is None:
-            if self.is_closing or self._now() + (pause := next(delays)) >= deadline:
+            if self.is_closing or self._now() + (pause := delays.next()) >= deadline:
                 await asyncio.sleep(0)  # a caller that retries in a loop must not starve the event loop
                 raise self._not_found(key, "elsewhere")
             await asyncio.sleep(pause)

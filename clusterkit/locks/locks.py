@@ -19,6 +19,7 @@ from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import call, cast
 from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
+from clusterkit.core.checks import check_seconds
 from clusterkit.core.text import is_visible
 from clusterkit.errors import ClusterError, ConfigError, UsageError
 from clusterkit.kernel.address import Address
@@ -302,6 +303,4 @@ def _check_name(name: str) -> str:
 
 
 def _check_wait(wait: float | None) -> float | None:
-    if wait is not None and (isinstance(wait, bool) or not isinstance(wait, int | float) or not wait >= 0):
-        raise ConfigError(f"wait is {wait!r:.80}: it must be a number of seconds, 0 to try once, or None")
-    return wait
+    return None if wait is None else check_seconds("wait", wait, allow_zero=True, allow_infinite=True)

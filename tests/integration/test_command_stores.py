@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from clusterkit import Client, ConfigError, Conflict, MailboxFull, Node, NoQuorum, message
+from clusterkit import Client, ConfigError, Conflict, MailboxFull, Node, NoQuorum, TooManyWatches, message
 from clusterkit.admin import stores as commands
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 
@@ -135,8 +135,9 @@ async def test_a_watch_that_nobody_reads_ends(
     second = await client.call("store", "watch", "carts", {"watch": first["watch"], "wait": 0.5})
     assert second["events"][0] == {"type": "Resynced"}
     monkeypatch.setattr(commands, "_MAX_WATCHES", 0)
-    with pytest.raises(MailboxFull, match="0 watches"):
+    with pytest.raises(MailboxFull, match="0 watches") as caught:
         await client.call("store", "watch", "carts")
+    assert type(caught.value) is TooManyWatches
 
 
 @pytest.mark.parametrize(
