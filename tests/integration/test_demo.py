@@ -1,4 +1,4 @@
-"""`clusterkit demo`: every step holds, a lie or a broken child is told, and no process outlives it."""
+"""`clusterkit demo`: its checks pass on a working cluster and fail on a broken one, and it leaves nothing behind."""
 
 import os
 import pty
@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 HERE = str(Path(__file__).parents[2])
-PATIENCE = 200.0
+TIMEOUT = 200.0
 STEP = "60"  # seconds for a step, on a busy machine
 _marks = iter(range(1_000_000))
 
@@ -27,10 +27,16 @@ class Demo:
         key, _, value = self.mark.partition("=")
         kept = {name: text for name, text in os.environ.items() if name not in {"NO_COLOR", "FORCE_COLOR", "COLUMNS"}}
         path = os.pathsep.join(filter(None, [path, HERE, os.environ.get("PYTHONPATH")]))
-        env = kept | {"PYTHONPATH": path, key: value, "TMPDIR": str(folder), "TERM": "xterm-256color"}
+        env = kept | {
+            "PYTHONPATH": path,
+            key: value,
+            "TMPDIR": str(folder),
+            "HOME": str(folder),
+            "TERM": "xterm-256color",
+        }
         self.reader, writer = pty.openpty() if terminal else os.pipe()
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "clusterkit", "demo", "--patience", STEP, *options],
+            [sys.executable, "-m", "clusterkit", "demo", "--step-timeout", STEP, *options],
             env=env,
             stdin=subprocess.DEVNULL,
             stdout=writer,
@@ -42,7 +48,7 @@ class Demo:
 
     def read(self, until: str = "") -> str:
         """Read to a text, or to the end."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while not (until and until in self.shown):
             assert select.select([self.reader], [], [], max(0.0, deadline - time.monotonic()))[0], self.shown
             try:
@@ -57,7 +63,7 @@ class Demo:
 
     def ends(self) -> tuple[int, str]:
         shown = self.read()
-        return self.process.wait(PATIENCE), shown
+        return self.process.wait(TIMEOUT), shown
 
     @property
     def children(self) -> list[int]:
@@ -81,7 +87,7 @@ class Demo:
         for pid in [*self.children, self.process.pid]:
             if self.process.poll() is None or pid != self.process.pid:
                 os.kill(pid, signal.SIGKILL)
-        self.process.wait(PATIENCE)
+        self.process.wait(TIMEOUT)
         os.close(self.reader)
 
 
@@ -101,166 +107,105 @@ def _demo(tmp_path: Path) -> Iterator[Starter]:
         each.end()
 
 
-@pytest.fixture(scope="module", name="five")
-def _five(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Demo, Path]]:
-    """One round with five nodes, which has ended, and the folder of its files."""
-    folder = tmp_path_factory.mktemp("five")
-    played = Demo("--once", folder=folder)
-    try:
-        played.ends()
-        yield played, folder
-    finally:
-        played.end()
-
-
 def sabotage(folder: Path, code: str) -> str:
-    """Make every Python of the demo run this first; returns the path that does it."""
+    """Return a PYTHONPATH entry that makes every node of the demo run ``code`` first."""
     folder = folder / "sabotage"
     folder.mkdir()
-    (folder / "sitecustomize.py").write_text(code)
+    (folder / "sitecustomize.py").write_text(f"import sys\nif 'start' in sys.orig_argv:\n    exec({code!r})\n")
     return str(folder)
 
 
-@pytest.mark.skipif(not Path("/proc").is_dir(), reason="children are found in /proc")
-def test_five_nodes_play_it_once_and_every_step_holds(five: tuple[Demo, Path]) -> None:
-    played, folder = five
-    shown = played.shown
-    assert played.process.returncode == 0, shown
-    for said in (
-        "all 5 list the same 5 members, all alive",
-        "25 of 25 calls answered, by the process that was called",
-        'the call it worked on: NodeDown, executed="maybe"',
-        "all 4 others list echo as down",
-        '4 new calls to it: NodeDown, executed="no"',
-        "all 4 others list echo as alive, in a new run",
-        "4 of 4 calls to it answered",
-        "all 4 others list bravo no more",
-        "alpha, the last, lists itself alone",
-        "4 processes ended with exit code 0",
-        "Every step held",
-    ):
-        assert said in shown, shown
-    assert "\x1b" not in shown
-    ended = re.search(r"([\d.]+) s  4 processes ended", shown)
-    assert ended is not None
-    assert float(ended[1]) < 9.0, "nodes that leave together held each other up"
-    assert not played.children
-    assert list(folder.iterdir()) == []
-
-
-def test_two_nodes_are_enough(demo: Starter) -> None:
-    played = demo("--once", "--nodes", "2")
+def test_all_checks_pass_and_nothing_is_left(demo: Starter, tmp_path: Path) -> None:
+    played = demo("--once")
     code, shown = played.ends()
     assert code == 0, shown
-    assert "4 of 4 calls answered" in shown
-    assert "alpha, the other one, lists bravo as down" in shown
+    assert re.findall(r"^(\d)\. ", shown, re.MULTILINE) == list("12345678")
+    shares = [int(count) for count in re.findall(r"  (\d+) carts$", shown, re.MULTILINE)]
+    assert (len(shares), sum(shares)) == (5, 200)
+    assert len(set(re.findall(r"as process (\d+)", shown))) == 6
+    assert "\x1b" not in shown
+    assert max(map(len, shown.splitlines())) <= 80
     assert not played.children
+    assert list(tmp_path.iterdir()) == []
 
 
-def test_the_restarted_node_has_another_process_and_run_and_its_old_address(five: tuple[Demo, Path]) -> None:
-    shown = five[0].shown
-    (first, before), (second, after) = re.findall(r"echo answers on (\S+), process (\d+)", shown)
-    assert first == second
-    assert before != after
-    run = re.search(r"run (\w{6}) is now run (\w{6}), still on port (\d+)", shown)
-    assert run is not None
-    assert run[1] != run[2]
-    assert first.endswith(f":{run[3]}")
-
-
-def test_on_a_terminal_a_table_lives_below(demo: Starter) -> None:
-    played = demo("--once", "--nodes", "3", terminal=True)
+@pytest.mark.slow
+def test_on_a_terminal_it_shows_a_table_and_repeats_until_a_signal(demo: Starter, tmp_path: Path) -> None:
+    played = demo("--nodes", "2", "--pause", "0", terminal=True)
+    played.read("Round 2 passed")
+    played.process.send_signal(signal.SIGTERM)
     code, shown = played.ends()
     assert code == 0, shown
     plain = re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", shown)
-    assert re.search(r"node\s+process\s+address\s+run\s+sees\s+A B C", plain)
+    assert re.search(r"node\s+process\s+address\s+sees\s+A B", plain)
     assert "no answer" in plain
-    assert "\x1b[?25h" in shown  # the cursor is back
+    assert "\x1b[?25h" in shown  # the cursor is visible again
     assert not played.children
+    assert list(tmp_path.iterdir()) == []
 
 
-def test_ctrl_c_ends_the_rounds_and_all_processes(demo: Starter) -> None:
-    played = demo("--nodes", "2", "--pause", "0.1", terminal=True)
-    played.read("Kill bravo")
-    played.process.send_signal(signal.SIGINT)
+@pytest.mark.slow
+@pytest.mark.parametrize(("which", "moment"), [(signal.SIGINT, "2. Shard"), (signal.SIGHUP, "1. Start")])
+def test_repeated_signals_leave_nothing(demo: Starter, tmp_path: Path, which: signal.Signals, moment: str) -> None:
+    played = demo("--once", "--nodes", "2")
+    played.read(moment)
+    played.process.send_signal(which)
+    played.process.send_signal(which)
     code, shown = played.ends()
-    assert code == 130, shown
-    assert "SIGINT: stopping all processes" in shown
+    assert code == 128 + which, shown
     assert "Traceback" not in shown
     assert not played.children
+    assert list(tmp_path.iterdir()) == []
 
 
-def test_rounds_go_on_until_it_is_told_to_end(demo: Starter) -> None:
-    played = demo("--nodes", "2", "--pause", "0.1", terminal=True)
-    played.read("Round 1 held")
-    played.process.send_signal(signal.SIGTERM)
-    code, shown = played.ends()
-    assert code == 0, shown
-    assert "Every step of 1 round held." in shown
-    assert not played.children
-
-
-def test_sigterm_in_the_middle_leaves_no_process(demo: Starter) -> None:
-    played = demo("--once", "--nodes", "2")
-    played.read("answers on")
-    played.process.send_signal(signal.SIGTERM)
-    code, shown = played.ends()
-    assert code == 128 + signal.SIGTERM, shown
-    assert not played.children
-
-
+@pytest.mark.slow
 def test_a_demo_that_is_killed_leaves_no_process(demo: Starter) -> None:
     played = demo("--once", "--nodes", "2")
-    played.read("2. Call")
+    played.read("2. Shard")
     played.process.kill()
     assert played.has_no_children(), played.children
 
 
-def test_a_child_that_cannot_start_is_told_with_its_log(demo: Starter, tmp_path: Path) -> None:
-    code = (
-        "import os, sys\nif any(each.startswith('bravo@') for each in sys.orig_argv):\n"
-        "    print('no bravo today', flush=True)\n    os._exit(1)\n"
-    )
-    played = demo("--once", "--nodes", "2", path=sabotage(tmp_path, code))
-    ended, shown = played.ends()
-    assert ended == 1, shown
-    assert "clusterkit: the process of bravo ended with exit code 1 before it listened" in shown
-    assert "what bravo printed last\nno bravo today" in shown
+@pytest.mark.slow
+def test_a_node_that_cannot_start_is_reported_with_its_log(demo: Starter, tmp_path: Path) -> None:
+    played = demo("--patience", STEP, path=sabotage(tmp_path, "import os; print('not today', flush=True); os._exit(7)"))
+    code, shown = played.ends()
+    assert code == 1, shown
+    assert re.search(r"clusterkit: alpha .* 7\n", shown)
+    assert "not today" in shown
     assert "Traceback" not in shown
-    kept = re.search(r"hint: the logs are kept in (\S+)", shown)
-    assert kept is not None
-    assert (Path(kept[1]) / "bravo.log").read_text() == "no bravo today\n"
+    [kept] = tmp_path.glob("clusterkit-demo-*")
+    assert str(kept) in shown
+    assert (kept / "alpha.log").read_text() == "not today\n"
     assert not played.children
 
 
-LIAR = """
-import sys
-if 'start' in sys.orig_argv:
-    from clusterkit.admin import server as command
-    tell = command.describe_member
-    command.describe_member = lambda member: tell(member) | {'state': 'alive'}
+FORGETFUL_CARTS = """
+from clusterkit.cli.demo.app import Cart
+async def init(self): self.items.clear()
+Cart.init = init
+"""
+JOB_RUNS_EVERYWHERE = """
+from clusterkit.node import Node
+async def once(self, name, job):
+    job()
+    return self.id.name == "alpha"
+Node.once = once
 """
 
 
-def test_nodes_that_never_notice_a_death_fail_the_demo(demo: Starter, tmp_path: Path) -> None:
-    played = demo("--once", "--nodes", "3", "--patience", "15", path=sabotage(tmp_path, LIAR))
-    ended, shown = played.ends()
-    assert ended == 1, shown
-    assert "clusterkit: it does not hold that alpha and bravo list charlie as down" in shown
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("fault", "step", "reason"),
+    [
+        pytest.param(JOB_RUNS_EVERYWHERE, "4", "job", id="job"),
+        pytest.param(FORGETFUL_CARTS, "5", "Ada", id="cart"),
+    ],
+)
+def test_a_broken_promise_fails_its_step(demo: Starter, tmp_path: Path, fault: str, step: str, reason: str) -> None:
+    played = demo("--once", "--nodes", "2", path=sabotage(tmp_path, fault))
+    code, shown = played.ends()
+    assert code == 1, shown
+    assert re.findall(r"^(\d)\. ", shown, re.MULTILINE)[-1] == step
+    assert re.search(f"^clusterkit: .*{reason}", shown, re.MULTILINE)
     assert not played.children
-
-
-MUTE = """
-import sys
-if 'start' in sys.orig_argv:
-    from clusterkit.cli.demo.app import Greeter
-    async def wrong(self, caller): return {'text': 'hello', 'name': 'alpha', 'pid': 1}
-    Greeter.hello = wrong
-"""
-
-
-def test_a_greeting_of_another_process_fails_the_demo(demo: Starter, tmp_path: Path) -> None:
-    played = demo("--once", "--nodes", "2", path=sabotage(tmp_path, MUTE))
-    ended, shown = played.ends()
-    assert ended == 1, shown
-    assert re.search(r"clusterkit: alpha called (alpha|bravo) \(process \d+\)", shown)

@@ -275,28 +275,35 @@ def start(settings: Settings, /, app: str | None, **options: Any) -> int:
 
 
 @click.command()
-@click.option("--once", is_flag=True, help="Run all steps once; exit code 1 if one fails.")
+@click.option("--once", is_flag=True, help="Run all steps once and exit, which is the default in a pipe.")
 @click.option(
     "--nodes", type=click.IntRange(2, 20), default=5, show_default=True, metavar="N", help="Number of processes."
 )
 @click.option(
-    "--patience",
+    "--step-timeout",
     type=Duration(0.1, 600),
     default=20.0,
     show_default=True,
     metavar="SECONDS",
-    help="Fail if a step takes longer than this.",
+    help="Fail if a check has to wait longer than this.",
 )
+@click.option("--patience", "former_timeout", type=Duration(0.1, 600), hidden=True)  # its former name
 @click.option(
     "--pause",
     type=Duration(0, 60),
     default=1.5,
     show_default=True,
     metavar="SECONDS",
-    help="Pause between two steps; none with --once.",
+    help="Pause between two steps. There is none with --once.",
 )
-def demo(*, once: bool, nodes: int, patience: float, pause: float) -> int:
-    """Run a small cluster on this machine, kill a node, and watch it recover."""
+def demo(*, once: bool, nodes: int, step_timeout: float, former_timeout: float | None, pause: float) -> int:
+    """Run a small cluster on this machine, and watch it keep its data while nodes are killed.
+
+    The demo shards shopping carts over several processes, publishes to a topic and runs a job once. Then it kills one
+    process, and finally all of them, and checks that no cart has lost an item. The exit code is 1 if a check fails.
+
+    On a terminal, it repeats until Ctrl-C. It needs no configuration, and deletes its files when it exits.
+    """
     from clusterkit.cli.demo.demo import run_demo
 
-    return run_demo(nodes=nodes, once=once, patience=patience, pause=pause)
+    return run_demo(nodes=nodes, once=once, timeout=former_timeout or step_timeout, pause=pause)

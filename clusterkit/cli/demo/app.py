@@ -1,63 +1,121 @@
-"""The app of the demo's nodes: a greeter that can also keep a call unanswered."""
+"""The application on each node of the demo: a shop with carts, a topic for announcements and a run-once job."""
 
 import asyncio
 import os
 import signal
 import sys
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 from clusterkit.actors.gen_server import GenServer, NoReply
-from clusterkit.actors.handlers import on
-from clusterkit.kernel.mailbox import From
+from clusterkit.actors.handlers import call
 from clusterkit.node import Node
+from clusterkit.topics.subscription import TopicMessage
 
-GREETER = "greeter"
+SHOP = "shop"
+"""The name of the `Shop` actor on every node."""
+
+_TOPIC = "announcements"
 
 
-class Greeter(GenServer):
-    """Greets, and names its process."""
+class Cart(GenServer):
+    """One customer's cart. It runs on whichever node owns the customer's key, and its fields are saved."""
 
-    async def init(self) -> None:
-        """Start without unanswered calls."""
-        self._held: list[From] = []
+    items: dict[str, int]
 
-    @on("hello")
-    async def hello(self, caller: str) -> dict[str, Any]:
-        """Greet a caller."""
-        me = self.node.id
-        return {"text": f"hello {caller}, this is {me.name}", "name": me.name, "pid": os.getpid()}
+    @call
+    async def add(self, item: str) -> dict[str, Any]:
+        """Add an item, and describe the cart."""
+        self.items[item] = self.items.get(item, 0) + 1
+        return await self.show()
 
-    @on("hold")
-    async def hold(self, _: Any, frm: From) -> None:
-        """Take a call and never answer it: work that is lost when the process dies."""
-        self._held.append(frm)
+    @call
+    async def show(self) -> dict[str, Any]:
+        """Return the items, and the node and process that the cart runs in."""
+        return {"items": dict(self.items), "node": self.node.id.name, "pid": os.getpid()}
+
+
+class Shop(GenServer):
+    """Uses the cluster as an application would, when the demo asks it to."""
+
+    def __init__(self, announcements: list[str]) -> None:
+        self._announcements = announcements
+        self._held = 0
+
+    @call
+    async def pid(self) -> int:
+        """Return the id of this process."""
+        return os.getpid()
+
+    @call
+    async def owners(self, customers: list[str]) -> list[str | None]:
+        """Return the node that owns each customer's cart, according to this node."""
+        return [owner and owner.name for owner in map(self.node.actors(Cart).owner, customers)]
+
+    @call
+    async def add(self, customers: list[str], item: str, timeout: float) -> list[dict[str, Any]]:
+        """Add an item to each customer's cart, wherever it runs."""
+        carts = self.node.actors(Cart).with_(timeout=timeout)
+        return await asyncio.gather(*(carts[customer].add(item) for customer in customers))
+
+    @call
+    async def show(self, customers: list[str], timeout: float) -> list[dict[str, Any]]:
+        """Describe each customer's cart, wherever it runs."""
+        carts = self.node.actors(Cart).with_(timeout=timeout)
+        return await asyncio.gather(*(carts[customer].show() for customer in customers))
+
+    @call
+    async def announce(self, text: str) -> None:
+        """Publish a message to all nodes."""
+        await self.node.topic(_TOPIC).publish(text)
+
+    @call
+    async def announcements(self) -> list[str]:
+        """Return the messages that this node's subscriber has received."""
+        return self._announcements
+
+    @call
+    async def run_job(self, name: str, file: str) -> bool:
+        """Run a job unless it has run before. Return whether it ran here."""
+        return await self.node.once(name, partial(_record_run, Path(file), self.node.id.name))
+
+    @call
+    async def hold(self) -> None:
+        """Accept a call and never reply, to stand for work that is in progress when the process dies."""
+        self._held += 1
         raise NoReply
 
-    @on("held")
-    async def held(self, _: Any) -> int:
-        """Return the number of unanswered calls."""
-        return len(self._held)
+    @call
+    async def held(self) -> int:
+        """Return the number of calls that `hold` has accepted."""
+        return self._held
+
+
+def _record_run(file: Path, name: str) -> None:
+    """Append a line to a file, so that the demo can count the runs of a job without relying on the cluster."""
+    with file.open("a") as runs:
+        runs.write(f"{name}\n")
 
 
 async def main(node: Node) -> None:
-    """Start the greeter; leave the ring when the process of the demo ends."""
-    await node.start(Greeter(), name=GREETER)
-    await _stdin_closed()
-    signal.raise_signal(signal.SIGTERM)
+    """Run the shop until the demo's process exits, even if that process is killed."""
+    announcements: list[str] = []
+    _stop_when_stdin_closes()
+    node.actors(Cart)
+    async with node.topic(_TOPIC).subscribe() as messages:
+        await node.start(Shop(announcements), name=SHOP)
+        async for message in messages:
+            if isinstance(message, TopicMessage):
+                announcements.append(message.value)  # noqa: PERF401 - the stream never ends
 
 
-async def _stdin_closed() -> None:
-    """Wait until stdin is closed, which happens when the demo ends."""
-    loop = asyncio.get_running_loop()
-    ended: asyncio.Future[None] = loop.create_future()
-    stdin = sys.__stdin__.fileno() if sys.__stdin__ is not None else 0
+def _stop_when_stdin_closes() -> None:
+    loop, stdin = asyncio.get_running_loop(), sys.stdin.fileno()
 
     def readable() -> None:
-        if not os.read(stdin, 4096) and not ended.done():
-            ended.set_result(None)
+        if not os.read(stdin, 4096):
+            loop.remove_reader(stdin)
+            signal.raise_signal(signal.SIGTERM)
 
     loop.add_reader(stdin, readable)
-    try:
-        await ended
-    finally:
-        loop.remove_reader(stdin)

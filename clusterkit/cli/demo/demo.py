@@ -1,11 +1,11 @@
-"""``clusterkit demo``: a cluster of real processes that loses a node and recovers.
+"""``clusterkit demo``: a shop on real processes that keeps its data when they are killed.
 
-Rules: no process outlives the demo, however it ends; a failed step ends it with exit
-code 1, and the logs are kept. The steps are in `clusterkit.cli.demo.play`.
+`clusterkit.cli.demo.play` has the steps, `clusterkit.cli.demo.cluster` runs the processes, and
+`clusterkit.cli.demo.app` is the application inside them. No process outlives the demo, however it exits. Its files are
+deleted too, unless a check fails: then the exit code is 1, and the logs are kept.
 """
 
 import asyncio
-import os
 import shutil
 import signal
 import tempfile
@@ -13,88 +13,70 @@ from pathlib import Path
 
 from clusterkit.cli.ask.cookie import new_cookie
 from clusterkit.cli.ask.failure import ExitCode, Failure
+from clusterkit.cli.ask.tables import counted
+from clusterkit.cli.demo.cluster import DemoCluster
 from clusterkit.cli.demo.play import Play
-from clusterkit.cli.demo.process import Broken, NodeProcess, child_environment, end_all
+from clusterkit.cli.demo.process import Broken
 from clusterkit.cli.demo.show import Show
-from clusterkit.cli.demo.watch import DemoWatch
+from clusterkit.moved import former_arguments
 from clusterkit.runtime import Tasks
-from clusterkit.signals import wait_for_signal
 
-_NAMES = [
-    "alpha",
-    "bravo",
-    "charlie",
-    "delta",
-    "echo",
-    "foxtrot",
-    "golf",
-    "hotel",
-    "india",
-    "juliett",
-    "kilo",
-    "lima",
-    "mike",
-    "november",
-    "oscar",
-    "papa",
-    "quebec",
-    "romeo",
-    "sierra",
-    "tango",
-]
+_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-def run_demo(*, nodes: int, once: bool, patience: float, pause: float) -> int:
-    """Run the demo; raises `Failure` if a step fails."""
-    folder = Path(tempfile.mkdtemp(prefix="clusterkit-demo-"))
-    try:
-        code = asyncio.run(_perform(folder, nodes, once=once, patience=patience, pause=pause))
-    except Broken as why:
-        raise Failure(ExitCode.REFUSED, "demo", str(why), f"the logs are kept in {folder}") from why
-    except BaseException:
-        shutil.rmtree(folder, ignore_errors=True)
-        raise
-    shutil.rmtree(folder, ignore_errors=True)
-    return code
-
-
-async def _perform(folder: Path, count: int, *, once: bool, patience: float, pause: float) -> int:
-    cookie = await new_cookie()
-    environment = child_environment(cookie, os.environ)
-    nodes = [NodeProcess(name, folder, environment) for name in _NAMES[:count]]
-    watch = DemoWatch(cookie, count)
-    tasks = Tasks("demo")
-    with Show(nodes, watch) as show:
-        play = Play(nodes, watch, show, patience)
-        signalled = tasks.spawn(wait_for_signal(), "signal")
-        played = tasks.spawn(_caught(play, once=once, pause=pause), "play")
+@former_arguments(patience="timeout")
+def run_demo(*, nodes: int, once: bool, timeout: float, pause: float) -> int:
+    """Run the demo and return its exit code. Raises `Failure` if a check fails."""
+    folder, keep = Path(tempfile.mkdtemp(prefix="clusterkit-demo-")), False
+    with asyncio.Runner() as runner:
+        signalled = _catch_signals(runner.get_loop())
         try:
-            await asyncio.wait({signalled, played}, return_when=asyncio.FIRST_COMPLETED)
-            signal.signal(signal.SIGINT, signal.SIG_DFL)  # a second Ctrl-C ends the demo and its processes at once
-            return _outcome(show, play, signalled, played)
+            return runner.run(_run(folder, nodes, signalled, once=once, timeout=timeout, pause=pause))
+        except Broken as error:
+            keep = True
+            raise Failure(ExitCode.REFUSED, "demo", str(error), f"the logs are kept in {folder}") from error
         finally:
-            await tasks.aclose()
-            await watch.aclose()
-            await end_all(nodes)
+            if not keep:
+                shutil.rmtree(folder, ignore_errors=True)
 
 
-async def _caught(play: Play, *, once: bool, pause: float) -> Broken | None:
-    try:
-        await (play.once() if once or not play.show.alive else play.for_ever(pause))
-    except Broken as why:
-        return why
-    return None
+def _catch_signals(loop: asyncio.AbstractEventLoop) -> asyncio.Future[signal.Signals]:
+    """Return a future for the first signal. Later ones are ignored until the loop closes, so the cleanup completes."""
+    signalled: asyncio.Future[signal.Signals] = loop.create_future()
+
+    def caught(which: signal.Signals) -> None:
+        if not signalled.done():
+            signalled.set_result(which)
+
+    for which in _SIGNALS:
+        loop.add_signal_handler(which, caught, which)
+    return signalled
 
 
-def _outcome(show: Show, play: Play, signalled: "asyncio.Task[str]", played: "asyncio.Task[Broken | None]") -> int:
-    show.clear()
-    if played.done():
-        if (why := played.result()) is not None:
-            play.tell_broken(why)
-            raise why
+async def _run(
+    folder: Path, count: int, signalled: asyncio.Future[signal.Signals], *, once: bool, timeout: float, pause: float
+) -> int:
+    async with DemoCluster(folder, count, await new_cookie(), timeout) as cluster:
+        with Show(cluster) as show:
+            play, tasks = Play(cluster, show), Tasks("demo", logged=False)
+            playing = tasks.spawn(play.repeat(pause) if show.is_terminal and not once else play.once(), "play")
+            try:
+                await asyncio.wait({signalled, playing}, return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                await tasks.aclose()
+        if playing.cancelled():
+            return _report_signal(show, play, signalled.result())
+        try:
+            await playing
+        except Broken as error:
+            show.failure(str(error))
+            raise
         return ExitCode.OK
-    show.say(f"\n{signalled.result()}: stopping all processes")
-    if play.rounds:
-        show.say(f"Every step of {play.rounds} round{'s' * (play.rounds > 1)} held.", "bold green")
-        return ExitCode.OK
-    return 128 + signal.Signals[signalled.result()]
+
+
+def _report_signal(show: Show, play: Play, which: signal.Signals) -> int:
+    show.say(f"\n{which.name}: stopping all processes")
+    if not play.rounds:
+        return 128 + which
+    show.say(f"All checks passed in {counted(play.rounds, 'complete round')}.", "bold green")
+    return ExitCode.OK

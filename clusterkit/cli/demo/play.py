@@ -1,273 +1,257 @@
-"""The steps of the demo: each announces itself, acts, and shows the result.
+"""The steps of the demo. Each one says what it is about to do, does it, and checks the outcome.
 
-Rules: results come from the answers of other processes and from exit codes, never
-from the demo's own actions; times are measured; every wait has a deadline.
+A fact is printed only after it has been checked against the replies of other processes, their exit codes or the files
+that they wrote. The demo keeps its own record of what each cart must contain. A failed check raises `Broken`.
 """
 
 import asyncio
 import signal
-import statistics
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from statistics import median
+from typing import Any
 
+from clusterkit.cli.ask.tables import counted
+from clusterkit.cli.demo.cluster import REPLICAS, DemoCluster, together
 from clusterkit.cli.demo.process import Broken, NodeProcess
-from clusterkit.cli.demo.show import Show, differing, listing
-from clusterkit.cli.demo.watch import CallResult, DemoWatch, Listed
-from clusterkit.runtime import Tasks, now
+from clusterkit.cli.demo.show import Show
+from clusterkit.runtime import now
 
-_LOOK = 0.01  # seconds between two requests whether something has begun
+_CARTS = 200
+_FEATURED = ("Ada", "Bob", "Cleo", "Dev", "Eva", "Finn", "Gus")  # one for each round, in turn
+_CUSTOMERS = [*_FEATURED, *(f"customer-{number}" for number in range(len(_FEATURED), _CARTS))]
 
 
 class Play:
-    """The steps, and the nodes that they use."""
+    """Runs the steps on a cluster, and reports them to ``show``."""
 
-    def __init__(self, nodes: Sequence[NodeProcess], watch: DemoWatch, show: Show, patience: float) -> None:
-        self.show = show
+    def __init__(self, cluster: DemoCluster, show: Show) -> None:
         self.rounds = 0
-        self._nodes = nodes
-        self._seed = nodes[0]
-        self._watch = watch
-        self._patience = patience
+        """The number of completed rounds."""
+
+        self._cluster = cluster
+        self._show = show
+        self._all = "both" if len(cluster.nodes) == 2 else f"all {len(cluster.nodes)}"
+        self._items = {customer: Counter[str]() for customer in _CUSTOMERS}  # what the carts must contain
+        self._owners: dict[str, str] = {}  # the node on which each cart last ran
 
     async def once(self) -> None:
-        """Run all steps, then stop the cluster."""
+        """Start the cluster, run one round, and shut the cluster down."""
         start = now()
-        await self._start_all()
-        await self._round(self._nodes[-1], self._nodes[1], pause=0.0)
-        await self._leave_all()
-        self.show.say(f"\nEvery step held: {self.show.facts} facts in {now() - start:.1f} s.", "bold green")
+        await self._start()
+        await self._round(pause=0.0)
+        await self._shut_down()
+        self._show.say(f"\nAll {self._show.facts} checks passed in {now() - start:.1f} s.", "bold green")
 
-    async def for_ever(self, pause: float) -> None:
-        """Run rounds, each with another node to kill, until cancelled."""
-        await self._start_all()
-        others = self._nodes[1:]
+    async def repeat(self, pause: float) -> None:
+        """Start the cluster, and run rounds until cancelled."""
+        await self._start()
         while True:
-            self.show.begin_round()
-            victim = others[-1 - self.rounds % len(others)]
-            leaver = others[-2 - self.rounds % len(others)] if len(others) > 1 else victim
-            await self._round(victim, leaver, pause=pause)
-            await self._come_back(leaver)
-            self.rounds += 1
-            self.show.say(f"\nRound {self.rounds} held. The next begins; Ctrl-C ends it.", "bold green")
+            await self._round(pause)
+            self._show.say(f"\nRound {self.rounds} passed. Starting the next one; press Ctrl-C to stop.", "bold green")
+            self._show.begin_round()
+
+    async def _round(self, pause: float) -> None:
+        for step in (self._fill_carts, self._announce, self._run_job, self._kill_owner, self._rejoin, self._kill_all):
             await asyncio.sleep(pause)
-
-    async def _round(self, victim: NodeProcess, leaver: NodeProcess, *, pause: float) -> None:
-        await self._call_all()
-        await asyncio.sleep(pause)
-        before = await self._kill(victim)
-        await asyncio.sleep(pause)
-        await self._restart(victim, before)
-        await asyncio.sleep(pause)
-        await self._leave(leaver)
-        await asyncio.sleep(pause)
-
-    def _deadline(self) -> float:
-        return now() + self._patience
-
-    def _others(self, than: NodeProcess) -> list[NodeProcess]:
-        return [node for node in self._nodes if node is not than and node.running]
-
-    def tell_broken(self, why: Broken) -> None:
-        """Show the failed step, and the logs of the processes."""
-        self.show.broken(str(why))
-        for node in self._nodes:
-            self.show.log(node.name, node.last_words())
+            await step()
+        self.rounds += 1
 
     # -- the steps
 
-    async def _start_all(self) -> None:
-        count, seed = len(self._nodes), self._seed
-        self.show.say(f"clusterkit demo: {count} processes, one cluster, no server in the middle.", "bold")
-        self.show.say("Every line with a mark is what those processes answered; times are measured.", "dim")
-        others = f"{count - 1} know" if count > 2 else "one knows"
-        self.show.step(f"Start {count} nodes", f"each a process of its own; {others} only {seed.name}'s address")
-        start, deadline = now(), self._deadline()
-        await self._start(seed, None, deadline)
-        async with _together() as group:
-            for node in self._nodes[1:]:
-                group.create_task(self._start(node, seed.address, deadline))
-        names = [node.name for node in self._nodes]
-        await self._watch.until(lambda: differing(self._watch.views, names), deadline)
-        self.show.fact(now() - start, f"all {count} list the same {count} members, all alive")
+    async def _start(self) -> None:
+        show, nodes = self._show, self._cluster.nodes
+        count, seed = len(nodes), nodes[0]
+        show.say(f"clusterkit demo: a shop on {count} processes, with no broker or database server.", "bold")
+        show.say("Each marked line is checked against the running processes, and timed.", "dim")
+        show.step(f"Start {count} nodes", f"Each is a separate process. To join, it needs only {seed.name}'s address.")
+        await self._cluster.start(self._report_started)
+        show.fact(f"{self._all} nodes have found each other")
+        milliseconds = [await self._time_call(caller, node) for caller in nodes for node in nodes if node is not caller]
+        show.fact(f"every node can call every other, in a median of {median(milliseconds):.1f} ms")
 
-    async def _start(self, node: NodeProcess, seed: str | None, deadline: float) -> None:
-        start = now()
-        await node.start(seed, deadline)
-        self._watch.follow(node)
-        await self._watch.until(lambda: self._unborn(node), deadline)
-        self.show.fact(now() - start, f"{node.name} answers on {node.address}, process {node.pid}")
+    async def _time_call(self, caller: NodeProcess, node: NodeProcess) -> float:
+        reply = await self._cluster.try_call(node, "pid", via=caller)
+        if reply.get("value") != node.pid:
+            raise Broken(f"{caller.name} called {node.name} (process {node.pid}), and got {reply}")
+        return float(reply["seconds"]) * 1000
 
-    def _unborn(self, node: NodeProcess) -> str:
-        if not node.running:
-            return f"the process of {node.name} ended with exit code {node.exit_code}"
-        return "" if node.name in self._watch.views else f"{node.name} does not answer on {node.address}"
+    def _report_started(self, node: NodeProcess) -> None:
+        self._show.fact(f"{node.name} is running on {node.address} as process {node.pid}")
 
-    async def _call_all(self) -> None:
-        nodes = [node for node in self._nodes if node.running]
-        self.show.step("Call a GenServer on every node, from every node")
-        start, answers = now(), []
-        for caller in nodes:
-            answers += await asyncio.gather(*(self._greeted(caller, to) for to in nodes))
-        took = [answer.seconds * 1000 for answer in answers]
-        self.show.fact(
-            now() - start, f"{len(answers)} of {len(nodes) ** 2} calls answered, by the process that was called"
+    async def _fill_carts(self) -> None:
+        cluster, show, node = self._cluster, self._show, self._cluster.nodes[0]
+        show.step(
+            f"Shard {_CARTS} shopping carts over the nodes",
+            "Each cart is an actor. The hash of its key decides which node runs it.",
         )
-        self.show.detail(f"one takes {statistics.median(took):.1f} ms, the slowest took {max(took):.1f} ms")
-        self.show.detail(f"{nodes[-1].name} reply {nodes[0].name}: {answers[len(nodes) - 1].value['text']!r}")
+        owners = await self._agree_on_owners()
+        show.fact(f"{self._all} nodes agree on the owner of every cart")
+        await self._add(node, _CUSTOMERS, "pear")
+        if strays := [customer for customer in _CUSTOMERS if self._owners[customer] != owners[customer]]:
+            raise Broken(f"the cart of {strays[0]} ran on {self._owners[strays[0]]}, not on {owners[strays[0]]}")
+        show.fact(f"{node.name} added a pear to every cart, and each call ran on the owner")
+        shares = Counter(self._owners.values())
+        show.bars({node.name: shares[node.name] for node in cluster.nodes}, "cart")
+        if cluster.is_replicated:
+            await cluster.until(self._under_replicated)
+            show.fact(f"every cart is stored on {REPLICAS} nodes")
+        else:
+            show.detail(f"replication needs {REPLICAS} nodes, so these two share a SQLite file")
 
-    async def _greeted(self, caller: NodeProcess, to: NodeProcess) -> CallResult:
-        """Call the greeter, and retry until it runs: it starts a moment after its node has joined."""
-        deadline = self._deadline()
-        answer = await self._watch.call(caller.name, to.name, "hello", caller.name)
-        while answer.error == "NoSuchServer" and now() < deadline:
-            await asyncio.sleep(_LOOK)
-            answer = await self._watch.call(caller.name, to.name, "hello", caller.name)
-        said = answer.value
-        if answer.error or (said["name"], said["pid"]) != (to.name, to.pid):
-            raise Broken(f"{caller.name} called {to.name} (process {to.pid}): {answer.error or said}")
-        return answer
+    async def _announce(self) -> None:
+        cluster, sender = self._cluster, self._cluster.nodes[-1]
+        text = f"Pears are {10 + self.rounds}% off"
+        self._show.step("Publish a message to a topic", f'Every node has a subscriber. {sender.name} sends "{text}".')
+        await cluster.call(sender, "announce", text)
 
-    async def _kill(self, victim: NodeProcess) -> Listed:
-        others, caller = self._others(victim), self._seed
-        before = self._watch.views[caller.name][victim.name]
-        self.show.step(f"Kill {victim.name}", f"kill -9 {victim.pid}, while it works on a call from {caller.name}")
-        holding = Tasks("hold")
-        try:
-            held = holding.spawn(self._watch.call(caller.name, victim.name, "hold", None, self._patience), "hold")
-            await self._holds(caller, victim)
-            start = now()
-            victim.send(signal.SIGKILL)
-            await asyncio.wait({held}, timeout=self._patience)
-            self._tell_refused([held.result()] if held.done() else [], 1, "maybe", "it may have run", now() - start)
-        finally:
-            await holding.aclose()
-        await self._all_list(others, victim, start, f"{victim.name} as down", self._down)
-        start = now()
-        answers = await asyncio.gather(*(self._watch.call(each.name, victim.name, "hello") for each in others))
-        self._tell_refused(answers, len(others), "no", "none ever left", now() - start)
-        return before
+        async def not_delivered() -> str:
+            counts = {name: seen.count(text) for name, seen in (await cluster.call_all("announcements")).items()}
+            return "; ".join(f"{name} received the message {n} times" for name, n in counts.items() if n != 1)
 
-    async def _holds(self, caller: NodeProcess, victim: NodeProcess) -> None:
-        deadline = self._deadline()
-        while not (await self._watch.call(caller.name, victim.name, "held")).value:
-            if now() >= deadline:
-                raise Broken(f"{victim.name} did not take the call of {caller.name}")
-            await asyncio.sleep(_LOOK)
+        await cluster.until(not_delivered)
+        self._show.fact(f"{self._all} nodes received it")
 
-    @staticmethod
-    def _down(listed: Listed | None) -> bool:
-        return listed is not None and not listed.alive
+    async def _run_job(self) -> None:
+        self._show.step("Run a job once", "All nodes try to send the daily report at the same moment.")
+        claimed, runs = await self._attempt_job()
+        if len(runs) != 1 or claimed != runs:
+            raise Broken(f"the job should run once, but it ran on {runs} and was claimed by {claimed}")
+        self._show.fact(f"the job ran exactly once, on {runs[0]}")
 
-    def _tell_refused(
-        self, answers: Sequence[CallResult], count: int, executed: str, meaning: str, seconds: float
-    ) -> None:
-        wrong = [each for each in answers if (each.error, each.executed) != ("NodeDown", executed)]
-        if wrong or len(answers) != count:
-            raise Broken(
-                f"calls to a dead node should end in NodeDown with executed={executed!r}: {wrong or 'no answer'}"
-            )
-        what = "the call it worked on" if executed == "maybe" else f"{count} new call{'s' * (count > 1)} to it"
-        self.show.fact(seconds, f'{what}: NodeDown, executed="{executed}", {meaning}')
+    async def _kill_owner(self) -> None:
+        cluster, show, customer = self._cluster, self._show, _FEATURED[self.rounds % len(_FEATURED)]
+        before = dict(self._owners)
+        victim = cluster.node(before[customer])
+        others = [node for node in cluster.nodes if node is not victim]
+        caller = others[0]
+        await self._add(caller, [customer], "apple")
+        show.step(
+            f"Kill the node that owns {customer}'s cart",
+            f"The cart holds {_describe(self._items[customer])}, on {victim.name}: kill -9 {victim.pid}",
+        )
+        reply, _ = await together([cluster.try_call(victim, "hold", via=caller), self._kill_during_call(victim)])
+        _check_node_down(reply, executed="maybe")
+        show.fact(f'a call in progress on {victim.name} raises NodeDown, executed="maybe"')
 
-    async def _all_list(
-        self,
-        others: Sequence[NodeProcess],
-        node: NodeProcess,
-        start: float,
-        what: str,
-        holds: Callable[[Listed | None], bool],
-    ) -> None:
-        """Wait until all other nodes list a node as expected, and show how long that took."""
-        noticed: dict[str, float] = {}
+        async def not_noticed() -> str:
+            views = {node.name: cluster.watch.views.get(node.name, {}) for node in others}
+            late = [
+                name for name, view in views.items() if victim.name not in view or view[victim.name].state != "down"
+            ]
+            return f"{victim.name} is not marked as down by {', '.join(late)}" if late else ""
 
-        def missing() -> str:
-            for each in others:
-                view = self._watch.views.get(each.name)
-                if view is not None and holds(view.get(node.name)):
-                    noticed.setdefault(each.name, self._watch.changed_at[each.name] - start)
-                else:
-                    noticed.pop(each.name, None)
-            late = [each.name for each in others if each.name not in noticed]
-            return f"it does not hold that {listing(late)} list {what}" if late else ""
+        await cluster.until(not_noticed)
+        show.fact(f"every other node has marked {victim.name} as down")
+        _check_node_down(await cluster.try_call(victim, "pid", via=caller), executed="no")
+        show.fact(f'a new call to {victim.name} raises NodeDown, executed="no"')
+        await self._check_carts(caller, [customer])
+        show.fact(f"{customer}'s cart now runs on {self._owners[customer]}, with {_describe(self._items[customer])}")
+        await self._add(caller, [customer], "plum")
+        show.fact(f"{customer} keeps shopping: {_describe(self._items[customer])}")
+        await self._check_carts(caller, _CUSTOMERS)
+        moved = [key for key in _CUSTOMERS if self._owners[key] != before[key]]
+        if moved != [key for key in _CUSTOMERS if before[key] == victim.name]:
+            raise Broken(f"only the carts of {victim.name} should move, but these did: {', '.join(moved)}")
+        show.fact(f"all {_CARTS} carts are intact, and only {victim.name}'s {len(moved)} have moved")
 
-        await self._watch.until(missing, self._deadline())
-        self.show.fact(max(noticed.values()), f"{_who(others)} {what}")
-        if len(others) > 1:
-            first = min(noticed, key=lambda name: noticed[name])
-            self.show.detail(f"the first to say so was {first}, after {noticed[first]:.2f} s")
+    async def _kill_during_call(self, victim: NodeProcess) -> None:
+        async def not_holding() -> str:
+            return "" if await self._cluster.call(victim, "held") else f"{victim.name} did not receive the call"
 
-    async def _restart(self, victim: NodeProcess, before: Listed) -> None:
-        others = self._others(victim)
-        self.show.step(f"Start {victim.name} again", "same name, same address, another process")
-        start = now()
-        await self._start(victim, self._seed.address, self._deadline())
+        await self._cluster.until(not_holding)
+        self._show.restart_clock()
+        await self._cluster.stop([victim], signal.SIGKILL)
 
-        def back(listed: Listed | None) -> bool:
-            return (
-                listed is not None
-                and listed.alive
-                and listed.port == before.port
-                and listed.incarnation > before.incarnation
-            )
+    async def _rejoin(self) -> None:
+        cluster = self._cluster
+        node = next(node for node in cluster.nodes if not node.running)
+        self._show.step(f"Start {node.name} again")
+        await cluster.start(self._report_started)
+        await self._agree_on_owners()
+        await self._check_carts(node, _CUSTOMERS)
+        if not (count := Counter(self._owners.values())[node.name]):
+            raise Broken(f"{node.name} has rejoined, but runs no carts")
+        self._show.fact(f"it has rejoined the cluster, and runs {counted(count, 'cart')} again")
 
-        await self._all_list(others, victim, start, f"{victim.name} as alive, in a new run", back)
-        names = sorted(each.name for each in self._nodes if each.running)
-        await self._watch.until(lambda: differing(self._watch.views, names), self._deadline())
-        after = self._watch.views[self._seed.name][victim.name]
-        self.show.detail(f"run {before.run} is now run {after.run}, still on port {after.port}")
-        start = now()
-        answers = await asyncio.gather(*(self._greeted(each, victim) for each in others))
-        self.show.fact(now() - start, f"{len(answers)} of {len(others)} calls to it answered, by process {victim.pid}")
+    async def _kill_all(self) -> None:
+        cluster, show, count = self._cluster, self._show, len(self._cluster.nodes)
+        customer = _FEATURED[self.rounds % len(_FEATURED)]
+        show.step(f"Kill {self._all} nodes, then restart them", "After kill -9, only the files on disk are left.")
+        await cluster.stop(cluster.nodes, signal.SIGKILL)
+        await cluster.start()
+        show.fact(f"{count} new processes have found each other")
+        await self._check_carts(cluster.nodes[-1], _CUSTOMERS)
+        show.fact(f"all {_CARTS} carts are intact")
+        show.detail(f"{customer}'s has {_describe(self._items[customer])}")
+        claimed, runs = await self._attempt_job()
+        if claimed or len(runs) != 1:
+            raise Broken(f"the job should not run again after the restart, but it has now run on {runs}")
+        show.fact("every node tried the daily report again, and it did not run twice")
 
-    async def _leave(self, leaver: NodeProcess) -> None:
-        others = self._others(leaver)
-        self.show.step(f"Stop {leaver.name}", "at SIGTERM it leaves, so nobody has to find out")
-        start = now()
-        leaver.send(signal.SIGTERM)
-        await self._all_list(others, leaver, start, f"{leaver.name} no more", lambda listed: listed is None)
-        await self._ended_well([leaver], start)
+    async def _shut_down(self) -> None:
+        cluster, (*others, leaver) = self._cluster, self._cluster.nodes
+        self._show.step("Shut down", "On SIGTERM, a node finishes its work and leaves the cluster.")
+        await together([cluster.stop([leaver], signal.SIGTERM), cluster.until_members(others)])
+        self._show.fact(f"{leaver.name} has left, and is no longer listed as a member")
+        await cluster.stop(others, signal.SIGTERM)
+        self._show.fact(f"{self._all} processes exited with code 0")
 
-    async def _ended_well(self, nodes: Sequence[NodeProcess], start: float) -> None:
-        deadline = self._deadline()
-        for node in nodes:
-            if (code := await node.ended(deadline)) != 0:
-                raise Broken(
-                    f"{node.name} should leave with exit code 0: {code if code is not None else 'it still runs'}"
-                )
-        whose = f"{nodes[0].name}'s process" if len(nodes) == 1 else f"{len(nodes)} processes"
-        self.show.fact(now() - start, f"{whose} ended with exit code 0")
+    # -- checks that several steps share
 
-    async def _come_back(self, leaver: NodeProcess) -> None:
-        self.show.step(f"Start {leaver.name} again", "so that the next round is complete")
-        start = now()
-        await self._start(leaver, self._seed.address, self._deadline())
-        names = [node.name for node in self._nodes]
-        await self._watch.until(lambda: differing(self._watch.views, names), self._deadline())
-        self.show.fact(now() - start, f"all {len(names)} list the same {len(names)} members, all alive")
+    async def _agree_on_owners(self) -> dict[str, str]:
+        """Wait until all running nodes name the same owner for every cart, and return those owners."""
+        answers: list[list[str]] = []
 
-    async def _leave_all(self) -> None:
-        others = self._others(self._seed)
-        self.show.step("Stop the others, then the last")
-        start = now()
-        for node in others:
-            node.send(signal.SIGTERM)
-        await self._watch.until(lambda: differing(self._watch.views, [self._seed.name]), self._deadline())
-        self.show.fact(now() - start, f"{self._seed.name}, the last, lists itself alone")
-        self._seed.send(signal.SIGTERM)
-        await self._ended_well([*others, self._seed], start)
+        async def disagreement() -> str:
+            answers[:] = (await self._cluster.call_all("owners", _CUSTOMERS)).values()
+            return "the nodes disagree on the owners of the carts" if answers.count(answers[0]) < len(answers) else ""
 
+        await self._cluster.until(disagreement)
+        return dict(zip(_CUSTOMERS, answers[0], strict=True))
 
-def _who(nodes: Sequence[NodeProcess]) -> str:
-    if len(nodes) == 1:
-        return f"{nodes[0].name}, the other one, lists"
-    return f"all {len(nodes)} others list"
+    async def _add(self, via: NodeProcess, customers: Sequence[str], item: str) -> None:
+        for customer in customers:
+            self._items[customer][item] += 1
+        self._compare(customers, await self._cluster.call(via, "add", customers, item, self._cluster.timeout))
+
+    async def _check_carts(self, via: NodeProcess, customers: Sequence[str]) -> None:
+        self._compare(customers, await self._cluster.call(via, "show", customers, self._cluster.timeout))
+
+    def _compare(self, customers: Sequence[str], carts: Sequence[Mapping[str, Any]]) -> None:
+        """Check that each cart has the expected items and replied from a running node, and record that node."""
+        processes = {(node.name, node.pid) for node in self._cluster.running}
+        for customer, cart in zip(customers, carts, strict=True):
+            if cart["items"] != (expected := dict(self._items[customer])):
+                raise Broken(f"the cart of {customer} should hold {expected}, but holds {cart['items']}")
+            if (cart["node"], cart["pid"]) not in processes:
+                raise Broken(f"the cart of {customer} replied from process {cart['pid']}, which is not a running node")
+            self._owners[customer] = cart["node"]
+
+    async def _under_replicated(self) -> str:
+        status = await self._cluster.request(self._cluster.nodes[0], "store", "status")
+        is_complete = status["keys"] >= _CARTS and status["can_stop"] and not status["under_replicated"]
+        return "" if is_complete else f"the carts are not fully replicated: {status}"
+
+    async def _attempt_job(self) -> tuple[list[str], list[str]]:
+        """Have all nodes attempt this round's job. Return the nodes that say they ran it, and all its recorded runs."""
+        name = f"daily-report-{self.rounds + 1}"
+        file = self._cluster.folder / f"{name}.txt"
+        file.touch()
+        replies = await self._cluster.call_all("run_job", name, str(file))
+        return [node for node, ran in replies.items() if ran], file.read_text().split()
 
 
-@asynccontextmanager
-async def _together() -> AsyncIterator[asyncio.TaskGroup]:
-    """Run tasks concurrently; the first failure cancels the others, and is raised alone."""
-    try:
-        async with asyncio.TaskGroup() as group:
-            yield group
-    except BaseExceptionGroup as failed:
-        raise failed.exceptions[0] from None
+def _check_node_down(reply: Mapping[str, Any], *, executed: str) -> None:
+    if (reply.get("error"), reply.get("executed")) != ("NodeDown", executed):
+        raise Broken(f"a call to a dead node should raise NodeDown with executed={executed!r}, but returned {reply}")
+
+
+def _describe(items: Mapping[str, int]) -> str:
+    """Describe the contents of a cart.
+
+    >>> _describe({"pear": 2, "apple": 1, "plum": 1})
+    '2 pears, 1 apple and 1 plum'
+    """
+    *first, last = (counted(count, item) for item, count in items.items())
+    return f"{', '.join(first)} and {last}" if first else last

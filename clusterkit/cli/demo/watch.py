@@ -1,22 +1,16 @@
-"""Poll the nodes of the demo for their members.
-
-All results that the demo prints come from these answers of other processes. A node that does
-not answer has no view.
-"""
+"""Keep a connection to each node of the demo, and poll it for its list of members."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from clusterkit.admin.client import Client
-from clusterkit.cli.demo.app import GREETER
-from clusterkit.cli.demo.process import Broken, NodeProcess
+from clusterkit.cli.demo.process import NodeProcess
 from clusterkit.errors import ClusterError
-from clusterkit.runtime import Tasks, now
+from clusterkit.runtime import Tasks
 
-_ANSWER = 2.0  # seconds for a node to list its members
-_PACE = 0.005  # seconds between two requests to a node, times the number of nodes
+_TIMEOUT = 60.0  # seconds for a reply; a dead node is noticed sooner, because its port refuses connections
+_INTERVAL_PER_NODE = 0.01  # seconds; with more nodes, each is polled less often
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,105 +23,75 @@ class Listed:
 
     @property
     def alive(self) -> bool:
-        """Whether the other node believes it alive."""
+        """Whether the other node considers it alive."""
         return self.state == "alive"
-
-    @property
-    def run(self) -> str:
-        """The last six hex digits of the incarnation.
-
-        >>> Listed(7022, 0x0C_A7_BA_AD_3F_9A_2C, "alive").run
-        '3f9a2c'
-        """
-        return f"{self.incarnation & 0xFFFFFF:06x}"
 
 
 View = Mapping[str, Listed]
 
 
-@dataclass(frozen=True, slots=True)
-class CallResult:
-    """The result of a call from one node to another: a value, or the name of an error."""
-
-    caller: str
-    to: str
-    seconds: float
-    value: Any = None
-    error: str = ""
-    executed: str = ""
+def differing(views: Mapping[str, View], names: Sequence[str]) -> str:
+    """Describe a node that does not list exactly these members as alive, or return "" if they all agree."""
+    for name in names:
+        view = views.get(name)
+        if view is None:
+            return f"{name} does not answer"
+        if list(view) != sorted(names):
+            return f"{name} lists {', '.join(view)} instead of {', '.join(sorted(names))}"
+        if down := [member for member, listed in view.items() if not listed.alive]:
+            return f"{name} lists {', '.join(down)} as down"
+    if len({tuple(views[name].items()) for name in names}) > 1:
+        return "the nodes list different addresses or incarnations"
+    return ""
 
 
 class DemoWatch:
-    """The latest answer of each node, and a connection to it."""
+    """The connection to each node, and its latest view. A node that does not respond has neither."""
 
     def __init__(self, cookie: str, count: int) -> None:
+        self.clients: dict[str, Client] = {}
         self.views: dict[str, View] = {}
-        self.changed_at: dict[str, float] = {}  # when the view of a node last changed
         self.changed: Callable[[], None] = lambda: None
-        self._cookie = cookie
-        self._pace = _PACE * count
-        self._clients: dict[str, Client] = {}
-        self._tasks = Tasks("watch")
-        self._news = asyncio.Event()
+        """Called after a view changes."""
 
-    def follow(self, process: NodeProcess) -> None:
-        """Poll a node from now on, also after a restart."""
-        self._tasks.spawn(self._follow(process), process.name)
+        self._cookie = cookie
+        self._interval = _INTERVAL_PER_NODE * count
+        self._tasks = Tasks("watch")
+        self._pollers: dict[str, asyncio.Task[None]] = {}
+
+    def follow(self, node: NodeProcess) -> None:
+        """Start polling a node that is listening."""
+        self._pollers[node.name] = self._tasks.spawn(self._follow(node), node.name)
+
+    async def forget(self, node: NodeProcess) -> None:
+        """Stop polling a node, so that nothing it reported outlives its process."""
+        if (poller := self._pollers.pop(node.name, None)) is not None:
+            poller.cancel()
+            await asyncio.wait({poller})
 
     async def aclose(self) -> None:
-        """Stop polling."""
+        """Stop polling all nodes."""
         await self._tasks.aclose()
 
-    async def _follow(self, process: NodeProcess) -> None:
+    async def _follow(self, node: NodeProcess) -> None:
         while True:
             try:
-                async with Client(process.host, process.port, cookie=self._cookie, expect=process.name) as client:
-                    self._clients[process.name] = client
-                    await self._listen(process.name, client)
+                async with Client(node.host, node.port, cookie=self._cookie, expect=node.name) as client:
+                    self.clients[node.name] = client
+                    await self._poll(node.name, client)
             except (OSError, ClusterError):
-                await asyncio.sleep(self._pace)
+                pass  # the checks notice that the view is missing
             finally:
-                self._clients.pop(process.name, None)
-                self._set_view(process.name, None)
+                self.clients.pop(node.name, None)
+                if self.views.pop(node.name, None) is not None:
+                    self.changed()
+            await asyncio.sleep(self._interval)
 
-    async def _listen(self, name: str, client: Client) -> None:
+    async def _poll(self, name: str, client: Client) -> None:
         while True:
-            listed = await client.call("members", timeout=_ANSWER)
-            self._set_view(
-                name, {each["name"]: Listed(each["port"], each["incarnation"], each["state"]) for each in listed}
-            )
-            await asyncio.sleep(self._pace)
-
-    def _set_view(self, name: str, view: View | None) -> None:
-        if self.views.get(name) == view:
-            return
-        if view is None:
-            self.views.pop(name, None)
-        else:
-            self.views[name] = view
-        self.changed_at[name] = now()
-        self._news.set()
-        self.changed()
-
-    async def until(self, missing: Callable[[], str], deadline: float) -> None:
-        """Wait until ``missing`` returns nothing; raises `Broken` with its text at ``deadline``."""
-        while why := missing():
-            self._news.clear()
-            try:
-                async with asyncio.timeout_at(deadline):
-                    await self._news.wait()
-            except TimeoutError:
-                raise Broken(why) from None
-
-    async def call(self, caller: str, to: str, event: str, data: Any = None, timeout: float = 5.0) -> CallResult:
-        """Let one node call the greeter of another, and return the result."""
-        client = self._clients.get(caller)
-        if client is None:
-            raise Broken(f"{caller} does not answer")
-        start = now()
-        try:
-            said = await client.call("ask", to, GREETER, event, data, timeout, timeout=timeout + 1.0)
-        except ClusterError as error:
-            raise Broken(f"{caller}, asked to call {to}, does not answer: {type(error).__name__}: {error}") from error
-        seconds = said.get("seconds", now() - start)
-        return CallResult(caller, to, seconds, said.get("value"), said.get("error", ""), said.get("executed", ""))
+            members = await client.call("members", timeout=_TIMEOUT)
+            view = {row["name"]: Listed(row["port"], row["incarnation"], row["state"]) for row in members}
+            if self.views.get(name) != view:
+                self.views[name] = view
+                self.changed()
+            await asyncio.sleep(self._interval)

@@ -3,8 +3,7 @@
 import pytest
 
 from clusterkit.cli.demo.process import child_environment
-from clusterkit.cli.demo.show import differing, listing
-from clusterkit.cli.demo.watch import Listed, View
+from clusterkit.cli.demo.watch import Listed, View, differing
 
 A, B = Listed(1, 11, "alive"), Listed(2, 22, "alive")
 BOTH = {"a": A, "b": B}
@@ -27,10 +26,6 @@ def test_views_that_agree_leave_nothing_to_say() -> None:
 )
 def test_views_that_differ_are_named(views: dict[str, View], said: str) -> None:
     assert said in differing(views, ["a", "b"])
-
-
-def test_names_are_listed_as_people_do() -> None:
-    assert [listing(["a"]), listing(["a", "b"]), listing(["a", "b", "c"])] == ["a", "a and b", "a, b and c"]
 
 
 def test_children_learn_nothing_of_another_cluster() -> None:

@@ -1,0 +1,170 @@
+"""The demo's cluster: start, call, kill and stop node processes. It prints nothing, and knows none of the demo's steps.
+
+Every wait is limited to ``timeout`` seconds, and raises `Broken` with the reason if that is not enough. When the
+``async with`` block exits, no process is left.
+"""
+
+import asyncio
+import os
+import signal
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from pathlib import Path
+from typing import Any, Self, TypeVar
+from urllib.parse import quote
+
+from clusterkit.cli.demo.app import SHOP
+from clusterkit.cli.demo.process import POLL_INTERVAL, Broken, NodeProcess, child_environment
+from clusterkit.cli.demo.watch import DemoWatch, differing
+from clusterkit.errors import ClusterError
+from clusterkit.runtime import now, uninterrupted
+
+T = TypeVar("T")
+
+REPLICAS = 3
+_NAMES = (
+    "alpha bravo charlie delta echo foxtrot golf hotel india juliett "
+    "kilo lima mike november oscar papa quebec romeo sierra tango"
+)
+_MARGIN = 1.0  # seconds added at each hop, so that the innermost timeout expires first and its error is reported
+_KILL_TIMEOUT = 10.0  # seconds
+
+
+class DemoCluster:
+    """``count`` nodes that run `clusterkit.cli.demo.app` and keep all their files in ``folder``."""
+
+    def __init__(self, folder: Path, count: int, cookie: str, timeout: float) -> None:
+        self.folder = folder
+        self.timeout = timeout
+        self.is_replicated = count >= REPLICAS
+        """Whether the nodes replicate the data. Two nodes would lose their quorum in a crash, so they share SQLite."""
+
+        self.watch = DemoWatch(cookie, count)
+        names = _NAMES.split()[:count]
+        environment = child_environment(cookie, os.environ)
+        if self.is_replicated:
+            environment["CLUSTERKIT_VOTERS"] = ",".join(names[:REPLICAS])
+        else:
+            environment["CLUSTERKIT_DATABASE"] = f"sqlite:///{quote(str(folder))}/shop.db"
+        self.nodes = [NodeProcess(name, folder, environment, ["--state-dir", str(folder / name)]) for name in names]
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    @uninterrupted
+    async def aclose(self) -> None:
+        """Kill all remaining processes. Their data is about to be deleted, so they have nothing to hand over."""
+        for node in self.nodes:
+            node.send(signal.SIGKILL)
+        await self.watch.aclose()
+        for node in self.nodes:
+            await node.wait(now() + _KILL_TIMEOUT)
+
+    @property
+    def running(self) -> list[NodeProcess]:
+        """The nodes whose processes are running."""
+        return [node for node in self.nodes if node.running]
+
+    def node(self, name: str) -> NodeProcess:
+        """Return the node with this name."""
+        return next(node for node in self.nodes if node.name == name)
+
+    # -- starting and stopping
+
+    async def start(self, started: Callable[[NodeProcess], object] = lambda _: None) -> None:
+        """Start every node that is not running, and wait until all nodes agree on the members.
+
+        ``started`` is called for each of them as soon as its app responds.
+        """
+        deadline = now() + self.timeout
+        stopped = [node for node in self.nodes if not node.running]
+        seed = (self.running or self.nodes)[0]
+        if not seed.port:  # the first start: the other nodes need the port that the seed is given
+            await seed.start(None, deadline)
+
+        async def start_node(node: NodeProcess) -> None:
+            if not node.running:
+                await node.start(None if node is seed else seed.address, deadline)
+            self.watch.follow(node)
+            await self.until(lambda: self._not_ready(node))
+            started(node)
+
+        await together(map(start_node, stopped))
+        await self.until_members(self.nodes)
+
+    async def _not_ready(self, node: NodeProcess) -> str:
+        node.check_running()
+        if node.name not in self.watch.views:
+            return f"{node.name} does not answer on {node.address}"
+        reply = await self.try_call(node, "pid")
+        return "" if reply.get("value") == node.pid else f"the app on {node.name} is not ready: {reply}"
+
+    async def stop(self, nodes: Sequence[NodeProcess], which: signal.Signals) -> None:
+        """Signal some nodes simultaneously, and check that they exit the way that signal should make them."""
+        for node in nodes:
+            node.send(which)
+        deadline, expected = now() + self.timeout, -which if which is signal.SIGKILL else 0
+        for node in nodes:
+            await self.watch.forget(node)
+        for node in nodes:
+            if (code := await node.wait(deadline)) != expected:
+                outcome = "is still running" if code is None else f"exited with code {code}"
+                raise Broken(f"after {which.name}, {node.name} {outcome}")
+
+    # -- requests
+
+    async def request(self, node: NodeProcess, command: str, *args: Any) -> Any:
+        """Send an administrative request to a node."""
+        if (client := self.watch.clients.get(node.name)) is None:
+            raise Broken(f"{node.name} does not answer")
+        try:
+            return await client.call(command, *args, timeout=self.timeout + 2 * _MARGIN)
+        except ClusterError as error:
+            raise Broken(f"a request to {node.name} failed: {type(error).__name__}: {error}") from error
+
+    async def try_call(self, node: NodeProcess, method: str, *args: Any, via: NodeProcess | None = None) -> Any:
+        """Call the `Shop` on a node, optionally from another node. Return its ``value``, or its ``error``, in a dict."""
+        return await self.request(via or node, "ask", node.name, SHOP, method, None, self.timeout + _MARGIN, list(args))
+
+    async def call(self, node: NodeProcess, method: str, *args: Any) -> Any:
+        """Call the `Shop` on a node, and return its reply."""
+        reply = await self.try_call(node, method, *args)
+        if not reply["ok"]:
+            raise Broken(f"{method} failed on {node.name}: {reply['error']}: {reply['message']}")
+        return reply["value"]
+
+    async def call_all(self, method: str, *args: Any) -> dict[str, Any]:
+        """Call the `Shop` on all running nodes concurrently, and return the replies by node name."""
+        nodes = self.running
+        replies = await together(self.call(node, method, *args) for node in nodes)
+        return {node.name: reply for node, reply in zip(nodes, replies, strict=True)}
+
+    # -- waiting
+
+    async def until(self, problem: Callable[[], Awaitable[str]]) -> None:
+        """Wait until ``problem`` returns an empty string. At the timeout, raise `Broken` with its latest result."""
+        deadline = now() + self.timeout
+        while reason := await problem():
+            if now() >= deadline:
+                raise Broken(reason)
+            await asyncio.sleep(POLL_INTERVAL)
+
+    async def until_members(self, nodes: Sequence[NodeProcess]) -> None:
+        """Wait until each of these nodes lists exactly these nodes, all alive."""
+
+        async def problem() -> str:
+            return differing(self.watch.views, [node.name for node in nodes])
+
+        await self.until(problem)
+
+
+async def together(work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+    """Run coroutines concurrently and return their results. The first error cancels the others and is raised."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(coroutine) for coroutine in work]
+    except BaseExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    return [task.result() for task in tasks]
