@@ -1,7 +1,7 @@
-"""The metrics of a node: their names, types, labels and help texts. Each has the label ``node`` too, before the others.
+"""The names, types, labels and help strings of a node's metrics. Every metric also has ``node`` as its first label.
 
-Names follow https://prometheus.io/docs/practices/naming: base units in the name, ``_total`` for counters. The values of
-each label come from a list in the code, the names of classes and handlers, or the members: never from a message.
+Names follow https://prometheus.io/docs/practices/naming: the base unit is in the name, and counters end in ``_total``.
+Label values come from a fixed list or from the names of classes, handlers and members, never from a message.
 """
 
 from typing import Final, Literal, NamedTuple
@@ -26,32 +26,30 @@ METRICS: Final = (
     Metric(
         "clusterkit_call_duration_seconds",
         "histogram",
-        "Time that handlers of calls ran, without the time in the mailbox.",
+        "Time spent in call handlers, excluding the time in the mailbox.",
         ("actor", "handler"),
     ),
     Metric(
         "clusterkit_call_errors_total", "counter", "Calls whose handler raised or is missing.", ("actor", "handler")
     ),
     Metric("clusterkit_calls_expired_total", "counter", "Calls not started because their deadline had passed."),
-    Metric("clusterkit_calls_cancelled_total", "counter", "Calls given up by their callers."),
-    Metric("clusterkit_late_replies_total", "counter", "Answers that came after their caller had given up."),
+    Metric("clusterkit_calls_cancelled_total", "counter", "Calls cancelled by their callers."),
+    Metric("clusterkit_late_replies_total", "counter", "Replies that arrived after their caller had given up."),
     # actors and their queues
     Metric("clusterkit_actors", "gauge", "Running actors of each class.", ("actor",)),
     Metric("clusterkit_actor_crashes_total", "counter", "Actors that crashed and were not restarted."),
     Metric("clusterkit_actor_restarts_total", "counter", "Restarts by supervisors."),
     Metric("clusterkit_messages_handled_total", "counter", "Messages that actors took from their mailboxes."),
-    Metric("clusterkit_mailbox_messages", "gauge", "Messages that wait in the mailboxes of a class.", ("actor",)),
-    Metric(
-        "clusterkit_mailbox_fullest_ratio", "gauge", "Longest queue of a class, from 0 to its limit, 1.", ("actor",)
-    ),
-    Metric("clusterkit_mailbox_overflows_total", "counter", "Messages that a full mailbox did not take, or dropped."),
+    Metric("clusterkit_mailbox_messages", "gauge", "Messages waiting in the mailboxes of a class.", ("actor",)),
+    Metric("clusterkit_mailbox_fullest_ratio", "gauge", "Fill level of a class's fullest mailbox, 0 to 1.", ("actor",)),
+    Metric("clusterkit_mailbox_overflows_total", "counter", "Messages that a full mailbox rejected or dropped."),
     Metric("clusterkit_dead_letters_total", "counter", "Messages that were not delivered.", ("reason",)),
     # the event loop
     Metric("clusterkit_loop_stalls_total", "counter", "Times that the event loop was blocked."),
     Metric("clusterkit_loop_stalled_seconds_total", "counter", "Time that the event loop was blocked."),
     # the process
-    Metric("clusterkit_process_cpu_seconds_total", "counter", "Processor time of the process of this node."),
-    Metric("clusterkit_process_memory_bytes", "gauge", "Resident memory of the process of this node, on Linux."),
+    Metric("clusterkit_process_cpu_seconds_total", "counter", "CPU time of this node's process."),
+    Metric("clusterkit_process_memory_bytes", "gauge", "Resident memory of this node's process, on Linux."),
     # other nodes
     Metric("clusterkit_link_up", "gauge", "Whether a connection to another node is open.", ("peer",)),
     Metric("clusterkit_outbox_messages", "gauge", "Messages to a node that it has not acknowledged.", ("peer",)),
@@ -63,35 +61,33 @@ METRICS: Final = (
     Metric("clusterkit_accept_pauses_total", "counter", "Pauses in accepting, because no file descriptor was left."),
     # topics
     Metric("clusterkit_topic_published_total", "counter", "Messages published on this node."),
-    Metric("clusterkit_topic_received_total", "counter", "Messages of topics that came from other nodes."),
+    Metric("clusterkit_topic_received_total", "counter", "Topic messages received from other nodes."),
     Metric(
         "clusterkit_topic_lost_total",
         "counter",
-        "Messages that subscribers of this node missed: on their way, or because a subscriber was slow.",
+        "Messages that this node's subscribers missed, either in transit or because a subscriber was slow.",
         ("reason",),
     ),
-    Metric(
-        "clusterkit_topic_outbox_messages", "gauge", "Messages of topics that wait to be sent to a node.", ("peer",)
-    ),
+    Metric("clusterkit_topic_outbox_messages", "gauge", "Topic messages waiting to be sent to a node.", ("peer",)),
     Metric("clusterkit_topic_subscribers", "gauge", "Subscribers on this node."),
-    Metric("clusterkit_topic_unread_messages", "gauge", "Messages that wait for the subscribers of this node."),
-    Metric("clusterkit_topic_slowest_subscriber_messages", "gauge", "Messages that wait for the slowest subscriber."),
+    Metric("clusterkit_topic_unread_messages", "gauge", "Messages waiting for this node's subscribers."),
+    Metric("clusterkit_topic_slowest_subscriber_messages", "gauge", "Messages waiting for the slowest subscriber."),
     # locks
     Metric("clusterkit_locks_held", "gauge", "Locks that this node holds."),
-    Metric("clusterkit_locks_waiting", "gauge", "Blocks of this node that wait for a lock."),
-    Metric("clusterkit_locks_entered_total", "counter", "Locks that this node got."),
-    Metric("clusterkit_locks_lost_total", "counter", "Locks that this node lost while a block held them."),
-    # stores; a node that takes no part in any has none of these
+    Metric("clusterkit_locks_waiting", "gauge", "Callers on this node that are waiting for a lock."),
+    Metric("clusterkit_locks_entered_total", "counter", "Locks that this node acquired."),
+    Metric("clusterkit_locks_lost_total", "counter", "Locks that this node lost while holding them."),
+    # stores; these are absent on a node that takes no part in any store
     Metric(
         "clusterkit_store_keys",
         "gauge",
-        "Keys of stores that this node holds, and of those the ones it leads.",
+        "Store keys that this node holds a replica of, and how many of them it leads.",
         ("role",),
     ),
     Metric(
         "clusterkit_store_partitions",
         "gauge",
-        "Partitions of stores that this node holds, and of those the ones it leads.",
+        "Store partitions that this node holds a replica of, and how many of them it leads.",
         ("role",),
     ),
     Metric(
@@ -107,7 +103,7 @@ METRICS: Final = (
     Metric(
         "clusterkit_store_operations_total",
         "counter",
-        "Reads and writes of one key by the program of this node, without stale reads.",
+        "Single-key reads and writes by this node's program, excluding stale reads.",
         ("operation", "outcome"),
     ),
 )
