@@ -39,7 +39,9 @@ class Cart(GenServer):
 class Shop(GenServer):
     """Uses the cluster as an application would, when the demo asks it to."""
 
-    def __init__(self, announcements: list[str]) -> None:
+    def __init__(self, node: Node, announcements: list[str]) -> None:
+        self._node = node
+        self._carts = node.actors(Cart)
         self._announcements = announcements
         self._held = 0
 
@@ -51,18 +53,18 @@ class Shop(GenServer):
     @call
     async def owners(self, customers: list[str]) -> list[str | None]:
         """Return the node that owns each customer's cart, according to this node."""
-        return [owner and owner.name for owner in map(self.node.actors(Cart).owner, customers)]
+        return [owner.name if owner else None for owner in map(self._carts.owner, customers)]
 
     @call
     async def add(self, customers: list[str], item: str, timeout: float) -> list[dict[str, Any]]:
         """Add an item to each customer's cart, wherever it runs."""
-        carts = self.node.actors(Cart).with_(timeout=timeout)
+        carts = self._carts.with_(timeout=timeout)
         return await asyncio.gather(*(carts[customer].add(item) for customer in customers))
 
     @call
     async def show(self, customers: list[str], timeout: float) -> list[dict[str, Any]]:
         """Describe each customer's cart, wherever it runs."""
-        carts = self.node.actors(Cart).with_(timeout=timeout)
+        carts = self._carts.with_(timeout=timeout)
         return await asyncio.gather(*(carts[customer].show() for customer in customers))
 
     @call
@@ -78,7 +80,7 @@ class Shop(GenServer):
     @call
     async def run_job(self, name: str, file: str) -> bool:
         """Run a job unless it has run before. Return whether it ran here."""
-        return await self.node.once(name, partial(_record_run, Path(file), self.node.id.name))
+        return await self._node.once(name, partial(_record_run, Path(file), self.node.id.name))
 
     @call
     async def hold(self) -> None:
@@ -102,9 +104,8 @@ async def main(node: Node) -> None:
     """Run the shop until the demo's process exits, even if that process is killed."""
     announcements: list[str] = []
     _stop_when_stdin_closes()
-    node.actors(Cart)
     async with node.topic(_TOPIC).subscribe() as messages:
-        await node.start(Shop(announcements), name=SHOP)
+        await node.start(Shop(node, announcements), name=SHOP)
         async for message in messages:
             if isinstance(message, TopicMessage):
                 announcements.append(message.value)  # noqa: PERF401 - the stream never ends

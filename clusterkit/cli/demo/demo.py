@@ -10,6 +10,7 @@ import shutil
 import signal
 import tempfile
 from pathlib import Path
+from typing import Any
 
 from clusterkit.cli.ask.cookie import new_cookie
 from clusterkit.cli.ask.failure import ExitCode, Failure
@@ -61,7 +62,8 @@ async def _run(
             play, tasks = Play(cluster, show), Tasks("demo", logged=False)
             playing = tasks.spawn(play.repeat(pause) if show.is_terminal and not once else play.once(), "play")
             try:
-                await asyncio.wait({signalled, playing}, return_when=asyncio.FIRST_COMPLETED)
+                outcomes: set[asyncio.Future[Any]] = {signalled, playing}
+                await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
             finally:
                 await tasks.aclose()
         if playing.cancelled():

@@ -130,7 +130,8 @@ class Play:
             f"Kill the node that owns {customer}'s cart",
             f"The cart holds {_describe(self._items[customer])}, on {victim.name}: kill -9 {victim.pid}",
         )
-        reply, _ = await together([cluster.try_call(victim, "hold", via=caller), self._kill_during_call(victim)])
+        work = [cluster.try_call(victim, "hold", via=caller), self._kill_during_call(victim)]
+        reply: Any = (await together(work))[0]
         _check_node_down(reply, executed="maybe")
         show.fact(f'a call in progress on {victim.name} raises NodeDown, executed="maybe"')
 
