@@ -18,12 +18,12 @@ from clusterkit.store.protocol.operations import KeyOperation, Outcome
 
 
 class Backend(Protocol):
-    """The storage of one node. A ``timeout`` of None stands for `Config.call_timeout`."""
+    """The storage of one node. A ``timeout`` of None means `Config.call_timeout`."""
 
     max_value: int
     """The size limit of a packed value, in bytes."""
     operations: Counter[tuple[str, int]]
-    """How many operations have ended, by kind and outcome."""
+    """How many operations have finished, by kind and outcome."""
 
     @property
     def is_used(self) -> bool:
@@ -72,4 +72,4 @@ class Backend(Protocol):
         """Count the replicas and keys on this node; None if it has none."""
 
     async def aclose(self) -> None:
-        """End listings and watches. Single operations must continue until the node's actors have stopped."""
+        """Stop listings and watches. Single operations must continue until the node's actors have stopped."""

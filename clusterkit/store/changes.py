@@ -1,10 +1,12 @@
-"""What a watcher of a store gets: first what is there, then `Synced`, then each change. Pure.
+"""The events of a watch (the current values, then `Synced`, then each change), and the queue of a `LocalWatch`.
 
-The state is read from the table as the reader takes it, so it costs no memory. Changes of keys that the reader
-has passed wait until after `Synced`; those of later keys are in the state that is still to come.
+This module is pure. The initial state is read from the table as the reader consumes it, so it costs no memory. Changes
+to keys that the reader has passed wait until after `Synced`. Changes to later keys are part of the state that is still
+to come.
 
-A reader that falls behind gets the last value of each key. Then at most one change waits for each key that exists or that
-the reader knows, with the value that the table has too: a key that came and went in the meantime costs nothing.
+A reader that falls behind gets only the latest value of each key. At most one change then waits for each key that
+exists or that the reader knows, and it shares its value with the table. A key that was created and deleted in the
+meantime costs nothing.
 """
 
 from collections import deque
@@ -14,14 +16,14 @@ from typing import Any, TypeAlias
 from clusterkit.store.limits import unpack
 from clusterkit.store.table import Record, Table, TableChange, version_of
 
-MAX_CHANGES = 1_000  # changes that wait for a reader before it gets only the last of each key
+MAX_CHANGES = 1_000  # changes that may wait for a reader before it gets only the latest for each key
 MAX_WAITING = 16 << 20  # bytes of their values
-_KNOWN = Record(b"", 0)  # stands for what the reader has of a key, so that old values are freed
+_KNOWN = Record(b"", 0)  # a placeholder for the reader's record of a key, so that old values are freed
 
 
 @dataclass(frozen=True, slots=True)
 class KeyPut:
-    """A key has this value: it was written, or was there when the watch began."""
+    """A key has this value, because it was just written or because it existed when the watch began."""
 
     key: str
     value: Any
@@ -38,20 +40,23 @@ class KeyDeleted:
 
 @dataclass(frozen=True, slots=True)
 class Synced:
-    """All that was there when the watch began has been reported. From now on come changes."""
+    """All keys that existed when the watch began have been reported. Only changes follow."""
 
 
 @dataclass(frozen=True, slots=True)
 class Resynced:
-    """Changes are missing: forget what you know. What is there follows, then `Synced`. Only in a ring's store."""
+    """Some changes were missed, so discard your state. All current values follow, then `Synced`.
+
+    A `LocalStore` never sends this event.
+    """
 
 
 StoreEvent: TypeAlias = KeyPut | KeyDeleted | Synced | Resynced
-SYNCED = TableChange("", None, None)  # stands for `Synced` in the queue: no key is empty
+SYNCED = TableChange("", None, None)  # represents `Synced` in the queue; no real key is empty
 
 
 def event_of(change: TableChange) -> StoreEvent:
-    """Return what programs get for a change."""
+    """Convert a change to the event that programs receive."""
     if change.after is not None:
         return KeyPut(change.key, unpack(change.after.packed, change.key), version_of(change.after))
     return Synced() if change == SYNCED else KeyDeleted(change.key, change.expired)
@@ -77,7 +82,7 @@ class WatchQueue:
         self._merged: dict[str, TableChange] = {}  # the last change of each key, once the reader is behind
 
     def __len__(self) -> int:
-        """Count the changes that wait."""
+        """Count the waiting changes."""
         return len(self._changes) + len(self._merged)
 
     def put(self, event: TableChange) -> None:
@@ -90,8 +95,8 @@ class WatchQueue:
         self._changes.append(event._replace(before=event.before and _KNOWN))
         self._size += _size(event)
         if len(self._changes) > self._limit or self._size > MAX_WAITING:
-            for each in self._changes:
-                self._merge(each)
+            for change in self._changes:
+                self._merge(change)
             self._changes.clear()
             self._size = 0
 
@@ -104,7 +109,7 @@ class WatchQueue:
             self._merged.pop(change.key, None)
 
     def take(self) -> TableChange | None:
-        """Remove and return the next change; None when the reader has all."""
+        """Remove and return the next change, or None if the reader is up to date."""
         if self._passed is not None:
             return self._take_state(self._passed)
         if self._merged:

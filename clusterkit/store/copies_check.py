@@ -1,7 +1,7 @@
-"""Refuses a store that is used with another ``copies`` than the one under which it has its data.
+"""Refuses to use a store with a different ``copies`` from the one under which its data was written.
 
-Each number of copies has its own partitions, so such a store would look empty. The check must never stand in the way of an
-operation that would work: it refuses only when it is certain, and operations wait for it only briefly, and only at first.
+Each number of copies has its own partitions, so such a store would look empty. The check must never obstruct an
+operation that would work. It refuses only when it is certain, and only the first operations wait for it, briefly.
 """
 
 import asyncio
@@ -20,7 +20,10 @@ _SHARE = 0.2  # of an operation's timeout, if that is less
 
 
 async def find_other_copies(backend: Backend, name: str, copies: int) -> list[int]:
-    """Return the numbers of copies under which a store has data, unless it has some under ``copies``. Raises `NoQuorum`."""
+    """Return the other numbers of copies under which a store has data, unless it has data under ``copies``.
+
+    Raises `NoQuorum`.
+    """
     others = [number for number in await backend.copies_in_use() if number != copies]
     if not others or await _has_data(backend, name, copies):
         return []
@@ -40,7 +43,8 @@ async def _has_data(backend: Backend, name: str, copies: int) -> bool:
 def wrong_copies(name: str, copies: int, found: list[int]) -> ConfigError:
     """Return the error for a store that has its data under other numbers of copies."""
     return ConfigError(
-        f"store {name!r} has its data under copies={' and '.join(map(str, found))}, and would be empty with copies={copies}:"
+        f"store {name!r} has its data under copies={' and '.join(map(str, found))},"
+        f" and would be empty with copies={copies}:"
         f" use copies={found[0]} (--copies on the command line), or another name"
     )
 
@@ -62,11 +66,11 @@ class CopiesCheck:
         self._is_stopped = False
 
     async def confirm(self, probe: KeyOperation | None, timeout: float | None) -> float:
-        """Raise `ConfigError` if the store has its data elsewhere. Return what is left of an operation's timeout.
+        """Raise `ConfigError` if the store has its data elsewhere. Return the remainder of an operation's timeout.
 
-        If there is no quick answer, the cluster may still be starting. Then ``probe``, a read in the partition that the
-        operation needs, waits as the operation would, and raises its error. After that the check has one more chance.
-        Operations that need no quorum have no probe.
+        If there is no quick answer, the cluster may still be starting. In that case ``probe``, a read in the partition
+        that the operation needs, waits as the operation would and raises the same error. The check then gets one more
+        chance. Operations that need no quorum have no probe.
         """
         self._kernel.check_loop()
         if timeout is None and probe is not None:
@@ -89,7 +93,7 @@ class CopiesCheck:
         return max(2 * wait, began + timeout - now())
 
     def stop(self) -> None:
-        """Start no more tasks, because the node is closing. A refusal stands."""
+        """Start no more tasks, because the node is closing. An earlier refusal remains in force."""
         self._is_stopped = True
         self.has_passed = not self._found
 

@@ -38,8 +38,8 @@ def add(key: str, value: Any, amount: float) -> Any:
 class Receipt(NamedTuple):
     """A write with an unknown outcome, and the result of one increment in it. It travels in `NoQuorum.request`.
 
-    Sending that write again settles the question. It is acknowledged if it was applied or still can be, and after a
-    conflict it is certain that the increment has not counted.
+    Sending that write again settles the outcome. It is acknowledged if it was applied or still can be. After a conflict
+    it is certain that the increment has not counted.
     """
 
     key: str

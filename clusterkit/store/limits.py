@@ -1,9 +1,9 @@
-"""What a store accepts. A key, value or time outside these limits is an error at the call, and nothing is written."""
+"""The limits of a store. An invalid key, value or ttl raises an error at the call, and nothing is written."""
 
 from collections.abc import Iterable, Mapping
-from math import isfinite
 from typing import Any
 
+from clusterkit.core.checks import check_seconds
 from clusterkit.errors import ConfigError, MessageTooLarge, ValueUnreadable
 from clusterkit.wire.payload import PayloadError, decode, encode
 from clusterkit.wire.signatures import UNTYPED
@@ -13,7 +13,7 @@ MAX_VALUE = 1 << 20  # bytes when packed
 
 
 def check_key(key: str) -> str:
-    """Return a key: text of 1 byte to 1 KiB in UTF-8.
+    """Validate and return a key, which must be a string of 1 byte to 1 KiB in UTF-8.
 
     >>> check_key("ada")
     'ada'
@@ -32,43 +32,39 @@ def check_key(key: str) -> str:
 
 
 def check_keys(keys: Iterable[str]) -> list[str]:
-    """Return several keys in their order, each once.
+    """Validate several keys, and return them in order without duplicates.
 
     >>> check_keys(["bob", "ada", "bob"])
     ['bob', 'ada']
     """
     if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
-        raise ConfigError(f"keys is {keys!r:.80}: give a list of keys")
+        raise ConfigError(f"keys is {keys!r:.80}: it must be a list of keys")
     return list(dict.fromkeys(map(check_key, keys)))
 
 
 def pack_many(values: Mapping[str, Any], maximum: int = MAX_VALUE) -> dict[str, bytes]:
     """Check the keys of a mapping and pack its values."""
     if not isinstance(values, Mapping):
-        raise ConfigError(f"values is a {type(values).__name__}: give a dictionary of keys and their values")
+        raise ConfigError(f"values is a {type(values).__name__}: it must be a dictionary of keys and their values")
     return {check_key(key): pack(value, maximum) for key, value in values.items()}
 
 
 def check_prefix(prefix: str) -> str:
-    """Return the text with which keys begin; all keys begin with the empty one."""
+    """Validate and return a key prefix. The empty prefix matches all keys."""
     if not isinstance(prefix, str):
         raise ConfigError(f"a prefix is a str, not {type(prefix).__name__}: {prefix!r:.80}")
     return prefix
 
 
 def check_ttl(ttl: float | None) -> float | None:
-    """Return a time to live in seconds, greater than 0; None if the value does not expire."""
-    if ttl is None:
-        return None
-    if isinstance(ttl, bool) or not isinstance(ttl, int | float) or not isfinite(ttl) or ttl <= 0:
-        raise ConfigError(f"ttl is {ttl!r}: it must be a number of seconds greater than 0, or None")
-    return float(ttl)
+    """Validate and return a time to live in seconds, or None if the value does not expire."""
+    return None if ttl is None else float(check_seconds("ttl", ttl))
 
 
 def check_version(version: str | None) -> str | None:
-    """Return the version that a write is for; None for any."""
+    """Validate and return the version that a write expects, or None for any version."""
     if version is not None and not isinstance(version, str):
-        raise ConfigError(f"version is {version!r:.80}: give the version of an item, or None to write over any")
+        raise ConfigError(f"version is {version!r:.80}: pass the version of an item, or None to overwrite any version")
     return version
 
 
@@ -85,7 +81,7 @@ def pack(value: Any, maximum: int = MAX_VALUE) -> bytes:
 
 
 def unpack(packed: bytes, key: str = "") -> Any:
-    """Unpack a key's value, a new object each time; raises `ValueUnreadable` if its classes are unknown or changed."""
+    """Unpack a value into a new object. Raises `ValueUnreadable` if its classes are unknown or have changed."""
     try:
         return decode(packed, "value", UNTYPED.result)
     except PayloadError as error:

@@ -1,7 +1,8 @@
-"""`LocalStore`: a store of one process, in a file or in memory.
+"""`LocalStore`: a store for one process, in a file or in memory.
 
-Callers queue their writes. One task takes all that wait, lets a `Batch` decide them in order, has a thread write the batch to
-the file in one transaction, and then makes it visible and answers. So many callers share one sync of the disk.
+Callers queue their writes. One task takes all waiting writes, applies them in order to a `Batch`, has a thread write
+the batch to the file in one transaction, and then makes it visible and answers the callers. Many callers therefore
+share one disk sync.
 """
 
 import asyncio
@@ -42,23 +43,25 @@ _Outcome: TypeAlias = tuple[Any, BaseException | None]
 _Answer: TypeAlias = tuple[asyncio.Future[_Outcome], _Outcome]
 _MAX_BATCH = 1_000  # writes in one transaction
 _SAVE_CLOCK = 60.0  # seconds between saves of the clock while a value has a ttl
-_RETRY = 30.0  # seconds until values expire after the disk was full
+_RETRY = 30.0  # seconds before expiry is tried again after the disk was full
 _IDLE = 10.0  # seconds that the thread waits for more work
 _CLOSE = 60.0  # seconds to wait for a disk that hangs
-_TICK = 0.001  # seconds, so that a rounded time of expiry is over when the writer wakes
+_TICK = 0.001  # seconds, so that a rounded expiry time has passed when the writer wakes
 logger = logging.getLogger("clusterkit.store")
 
 
 class LocalStore:
-    """Values by key, for one process: ``async with LocalStore("carts.sqlite") as carts``; without a path, in memory.
+    """Values by key, for one process: ``async with LocalStore("carts.sqlite") as carts``.
 
-    A write returns when it is on disk: it survives a crash of the program, of the system and a power cut, as far as the disk
-    keeps what it has synced. In memory, nothing survives. Reads see all writes that have returned.
+    A write returns when it is on disk. It survives a crash of the program or the system and a power failure, provided
+    that the disk keeps what it has synced. Without a path the store is in memory, and nothing survives. Reads see all
+    writes that have returned.
 
-    Keys are text of 1 byte to 1 KiB. Values are what messages can carry without an annotation (docs/types.md), up to 1 MiB when
-    packed. All of them are also in memory. Values that you get are yours to change.
+    Keys are strings of 1 byte to 1 KiB. A value can be anything that a message can carry without an annotation
+    (docs/types.md), up to 1 MiB when packed. All values are also kept in memory. Each read returns a new copy, which
+    you may modify.
 
-    Raises `StoreError` when the file cannot be used. A cancelled write may have happened.
+    Raises `StoreError` when the file cannot be used. A cancelled write may still have been applied.
     """
 
     def __init__(self, path: str | os.PathLike[str] | None = None) -> None:
@@ -72,16 +75,16 @@ class LocalStore:
         self._writer: asyncio.Task[None] | None = None
         self._closed = False
         self._failure: StoreError | None = None
-        self._offset = 0.0  # of the store's clock to the loop's
+        self._offset = 0.0  # the store's clock minus the loop's clock
         self._saved_at = self._retry_at = 0.0  # on the store's clock
 
     def __repr__(self) -> str:
         return f"<LocalStore {str(self._path) if self._path else 'in memory'}: {len(self._table)} keys>"
 
     async def __aenter__(self) -> Self:
-        """Open the file and read it; create it if only its folder exists. Raises `StoreError`."""
+        """Open and read the file. If only its folder exists, create it. Raises `StoreError`."""
         if self._writer is not None or self._closed:
-            raise UsageError("a LocalStore is opened once: create a new one")
+            raise UsageError("a LocalStore can be opened only once: create a new one")
         try:
             await self._begin()
         except asyncio.CancelledError:
@@ -94,7 +97,7 @@ class LocalStore:
         if self._path is not None:
             self._file, self._table = await self._threads.run(partial(_open, self._path))
             self._offset = self._saved_at = self._file.clock
-        else:  # versions that programs remember of a former run fit nothing in this one
+        else:  # so that a version from an earlier run never matches one in this run
             self._table = Table(revision=int(wall_time() * 1e6))
         self._offset -= now()
         self._tasks = Tasks("store")
@@ -105,7 +108,7 @@ class LocalStore:
 
     @uninterrupted
     async def aclose(self) -> None:
-        """Finish the writes that wait, and close the file. May be called twice."""
+        """Finish the pending writes, and close the file. May be called twice."""
         self._closed = True
         self._wake.set()
         if self._writer is None:
@@ -113,7 +116,7 @@ class LocalStore:
         done, _ = await asyncio.wait({self._writer}, timeout=_CLOSE)
         await self._tasks.aclose()
         if not done:
-            raise StoreError(f"the disk of {self!r} does not answer: its last writes may be missing", executed="maybe")
+            raise StoreError(f"the disk of {self!r} does not respond: its last writes may be lost", executed="maybe")
 
     @property
     def is_in_memory(self) -> bool:
@@ -123,11 +126,11 @@ class LocalStore:
     # -- reading
 
     async def get(self, key: str, default: Any = None) -> Any:
-        """Return the value of a key, or ``default`` for a missing one."""
+        """Return the value of a key, or ``default`` if the key is missing."""
         return self.get_now(key, default)
 
     def get_now(self, key: str, default: Any = None) -> Any:
-        """Return what `get` does, to a function that cannot wait."""
+        """Like `get`, for code that cannot await."""
         self._check()
         record = self._table.get(check_key(key))
         return default if record is None else unpack(record.packed, key)
@@ -144,11 +147,11 @@ class LocalStore:
         return item_of(self._table.get(check_key(key)), self._clock(), key)
 
     def items(self, prefix: str = "", *, after: str = "") -> AsyncIterator[tuple[str, Any]]:
-        """Iterate over the keys that begin with ``prefix`` and their values, in the order of the keys.
+        """Iterate over the keys that begin with ``prefix`` and their values, sorted by key.
 
-        With ``after``, the last key that you have, it goes on behind that one. Keys that are written or deleted in the
-        meantime may be missing or not; all others come once. Raises `ValueUnreadable`, whose ``key`` can be given as
-        ``after``.
+        Pass the last key that you have as ``after`` to resume after that key. A key that is written or deleted during
+        the iteration may or may not appear. Every other key appears exactly once. Raises `ValueUnreadable`, whose
+        ``key`` can be passed as ``after``.
         """
         self._check()
         return self._items(check_prefix(prefix), check_prefix(after))
@@ -164,7 +167,7 @@ class LocalStore:
             self._check()
 
     def watch(self, prefix: str = "") -> LocalWatch:
-        """Watch the keys that begin with ``prefix``: what is there, `Synced`, then each change.
+        """Watch the keys that begin with ``prefix``: first their current values, then `Synced`, then each change.
 
         Use it in ``async with``; see `LocalWatch`.
         """
@@ -188,12 +191,15 @@ class LocalStore:
     ) -> str:
         """Write a value and return its version.
 
-        With the ``version`` of an `Item`, it writes only if the key still has it, and else raises `Conflict`. The value
-        expires after ``ttl`` seconds; without one it stays, whatever the former value had. Time counts only while the store is
-        open, and up to a minute before a crash may not count: so a value may live longer, and never shorter.
+        If you pass the ``version`` of an `Item`, the write happens only if the key still has that version, and raises
+        `Conflict` otherwise.
 
-        With a `Lock` as ``fence``, or its name and token, it raises `StaleToken` if a later holder has written to this store. A
-        lock that is known to be lost raises `LockLost`.
+        The value expires after ``ttl`` seconds. Without a ``ttl`` it stays, even if the previous value had one. Time
+        counts only while the store is open, and up to a minute before a crash may not be counted. A value may therefore
+        live longer than its ``ttl``, but never shorter.
+
+        ``fence`` is a `Lock`, or a lock's name and token. The write then raises `StaleToken` if a later holder has
+        written to this store, and `LockLost` if the lock is known to be lost.
         """
         key, packed, ttl, version = check_key(key), pack(value), check_ttl(ttl), check_version(version)
         return await self._write(lambda batch: batch.put(key, packed, ttl, version), fence)
@@ -206,10 +212,10 @@ class LocalStore:
         return await self._write(lambda batch: {key: batch.put(key, packed[key], ttl, None) for key in packed}, fence)
 
     def put_now(self, key: str, value: Any) -> None:
-        """Write a value in memory, from a function that cannot wait. Raises `UsageError` for a store with a file."""
+        """Write a value in memory, from code that cannot await. Raises `UsageError` for a store with a file."""
         self._check()
         if self._path is not None:
-            raise UsageError(f"{self!r} has to wait for the disk: await put()")
+            raise UsageError(f"{self!r} has to wait for the disk: use await put()")
         before = self._table.put(check_key(key), pack(value))
         if self._listeners.wants(TableChange):
             self._listeners.notify(TableChange(key, before, self._table.get(key)))
@@ -217,14 +223,14 @@ class LocalStore:
     async def update(
         self, key: str, function: Callable[[Any], Any], *, ttl: float | None = None, fence: Fencing | None = None
     ) -> Any:
-        """Replace a value by what ``function`` returns for it, and return the new value.
+        """Replace a value with the result of calling ``function`` on it, and return the new value.
 
-        The function gets None for a missing key. No other write comes between. It must not block or be async, and should
-        have no other effects: a store of several nodes may call it again. The value keeps its time of expiry, unless you give
-        a ``ttl``. ``fence`` is as in `put`.
+        The function receives None for a missing key, and no other write can intervene. It must not block or be async.
+        It should have no side effects, because a replicated `Store` may call it more than once. The value keeps its
+        expiry time unless you pass a ``ttl``. ``fence`` works as in `put`.
         """
         if iscoroutinefunction(function):
-            raise UsageError("update needs a plain function, not an async one: await what it needs before")
+            raise UsageError("update needs a plain function, not an async one: await what it needs before the update")
         key, ttl = check_key(key), check_ttl(ttl)
         context = copy_context()  # of the caller, not of the writer
         return await self._write(
@@ -253,7 +259,7 @@ class LocalStore:
         return result
 
     async def delete(self, key: str, *, version: str | None = None, fence: Fencing | None = None) -> None:
-        """Delete a key; a missing one is no error. ``version`` and ``fence`` are as in `put`."""
+        """Delete a key. A missing key is not an error. ``version`` and ``fence`` work as in `put`."""
         key, version = check_key(key), check_version(version)
         await self._write(lambda batch: batch.delete(key, version), fence)
 
@@ -330,7 +336,7 @@ class LocalStore:
         answers: list[_Answer] = []
         while self._waiting and len(answers) < _MAX_BATCH:
             done, write = self._waiting.popleft()
-            if not done.done():  # else its caller was cancelled
+            if not done.done():  # otherwise its caller was cancelled
                 answers.append((done, _try(write, batch)))
         try:
             needs_clock = not answers and self._table.next_expiry is not None
@@ -356,9 +362,9 @@ class LocalStore:
             self._saved_at = batch.now
 
     def _fail(self, error: BaseException) -> StoreError:
-        """Keep the error for all later calls, unless the disk was full: then later writes may succeed."""
+        """Keep the error for all later calls, unless the disk was full, in which case later writes may succeed."""
         if not isinstance(error, StoreError):
-            error = StoreError(f"{self!r} was stopped while it wrote: {error!r}", executed="maybe")
+            error = StoreError(f"{self!r} was stopped during a write: {error!r}", executed="maybe")
         if error.reason == "full":
             self._retry_at = self._clock() + _RETRY
         else:
@@ -379,7 +385,7 @@ def _open(path: Path) -> tuple[StoreFile, Table]:
 
 
 def _again(failure: StoreError) -> StoreError:
-    """Return the error for a call that came after the one that failed: it has done nothing."""
+    """Return the error for a call after the one that failed. Such a call has had no effect."""
     return StoreError(str(failure), reason=failure.reason)
 
 

@@ -1,7 +1,7 @@
-"""The back end that keeps stores in the ring.
+"""The backend that keeps stores in the ring.
 
-A node takes part when its program uses a store, when another member does, and from its start if its state directory has
-replicas.
+A node starts to take part when its program uses a store or when another member does. If its state directory has
+replicas, it takes part from the start.
 """
 
 import asyncio
@@ -54,7 +54,7 @@ OVERHEAD = 4_096  # bytes of a message besides one value
 
 
 class RingBackend:
-    """Implements `clusterkit.store.backend.Backend`. ``merges`` has the stores whose readers merge siblings."""
+    """Implements `clusterkit.store.backend.Backend`. ``merges`` names the stores whose readers merge siblings."""
 
     service: RingService
     """Set when the node takes part, as are the next two."""
@@ -74,8 +74,8 @@ class RingBackend:
         self._merges = merges
         self._now = clock()
         self._has_service = self._is_closing = self._is_closed = False
-        self._is_open = False  # for operations, without further checks
-        self._prefix = b""  # of the write ids of this node, drawn for the first one
+        self._is_open = False  # whether operations may proceed without further checks
+        self._prefix = b""  # of this node's write ids; chosen at the first write
         self._numbers = count(1)
         node.ring.presence.follow(self._member_changed)
         if has_file(self._directory):
@@ -85,7 +85,7 @@ class RingBackend:
 
     @property
     def is_used(self) -> bool:
-        """Whether this node takes part in the stores of its ring: all members do as soon as one uses them."""
+        """Whether this node takes part in its ring's stores. All members do as soon as one of them uses a store."""
         return self._server is not None
 
     def _member_changed(self, name: str) -> None:
@@ -97,7 +97,7 @@ class RingBackend:
                 self._begin(self._try_disk)
 
     def _begin(self, open_disk: OpenDisk) -> Process:
-        """Take part from now on: the actor opens the disk first."""
+        """Take part from now on. The actor first opens the disk."""
         if self._server is None:
             self._server = self._node.spawn(StoreServer(partial(self._open, open_disk)), SERVER)
         return self._server
@@ -114,7 +114,7 @@ class RingBackend:
         return service
 
     async def _try_disk(self) -> Disk | StoreError | None:
-        """Open the disk of a node that runs already. If that fails, the node continues without replicas."""
+        """Open the disk of a node that is already running. If that fails, the node continues without replicas."""
         try:
             return await open_disk(self._directory, self._kernel.id.name)
         except ClusterError as error:
@@ -152,7 +152,7 @@ class RingBackend:
 
     async def _take_part(self) -> None:
         if self._is_closed:
-            raise UsageError(f"node {self._kernel.id.name} is closing or closed: its stores are over")
+            raise UsageError(f"node {self._kernel.id.name} is closing or closed, so its stores cannot be used")
         self._kernel.check_loop()
         if not self._has_service:
             await asyncio.shield(self._begin(self._try_disk).started)
@@ -169,7 +169,7 @@ class RingBackend:
             await asyncio.wait([self._gathering], timeout=timeout)
 
     async def _gather(self) -> None:
-        """Wait until the other members take part too, so that there is one store, replicated from its first write on."""
+        """Wait until the other members take part too, so that there is one store, replicated from its first write."""
         member, ring = self.service.member, self._node.ring
         best, deadline, limit = 0, now() + _GATHER, now() + _MAX_GATHER
         while ring.is_discovering or ring.awaits_seeds or member.presence.unpublished() or self._is_linking():
@@ -200,7 +200,10 @@ class RingBackend:
         return self._prefix + next(self._numbers).to_bytes(6)
 
     async def do(self, operation: KeyOperation, timeout: float | None = None) -> Outcome:
-        """Do an operation wherever its partition is led. Raises `NoQuorum`, or `StoreError` if all depends on a failed disk."""
+        """Run an operation on the leader of its partition.
+
+        Raises `NoQuorum`, or `StoreError` if the only replicas are on this node's failed disk.
+        """
         deadline = self._now() + (self._kernel.config.call_timeout if timeout is None else timeout)
         if not self._is_open or get_ident() != self._kernel.home.thread or task_of(self._kernel.loop) is None:
             await self._ready(timeout)
@@ -229,7 +232,7 @@ class RingBackend:
             raise StoreError(str(failure), reason=failure.reason, executed="maybe" if is_sent else "no")
 
     def submit(self, operation: KeyOperation, timeout: float, callback: OnOutcome) -> None:
-        """Start what `do` does, on the node's loop. ``callback`` gets the outcome or the error later, and must not raise."""
+        """Start `do` on the node's loop. ``callback`` later gets the outcome or the error, and must not raise."""
         pending = PendingOperation(operation, self._now() + timeout, callback, self._tried)
         if not (self._is_open and self.service.router.send(operation, pending.deadline, pending)):
             report_to(callback, self._retries.spawn(self.do(operation, timeout), "operation"))
@@ -248,7 +251,7 @@ class RingBackend:
         return None if replica is None else replica.entries
 
     async def stale(self, part: int, key: str) -> Outcome:
-        """Read a key from any one replica. If none is known to have the partition, only a quorum can say that it is missing."""
+        """Read a key from any one replica. If none is known to have the partition, fall back to a quorum read."""
         if not self._is_open:
             await self._ready()
         member = self.service.member
@@ -289,7 +292,7 @@ class RingBackend:
         return await self._readers.status(scope)
 
     def holding(self) -> Holding | None:
-        """Count what this node holds; None if it takes no part. O(partitions)."""
+        """Count this node's replicas and keys, or return None if it does not take part. O(partitions)."""
         if not self._has_service:
             return None
         member = self.service.member
@@ -308,7 +311,7 @@ class RingBackend:
         )
 
     async def recovery_plan(self) -> RecoveryPlan:
-        """Return what `recover` would give up."""
+        """Return the replicas that `recover` would give up."""
         await self._ready()
         return await self.service.recovery.plan()
 
@@ -328,10 +331,10 @@ class RingBackend:
                 KeyOperation("delete", CATALOG, key), now() + self._readers.timeout, None
             )
 
-    # -- the end
+    # -- closing
 
     async def aclose(self) -> None:
-        """End listings and watches. Single operations continue, since actors may save their state when they stop."""
+        """Stop listings and watches. Single operations continue, because actors may save their state when they stop."""
         self._is_closing = True
         if self._has_service:
             self._views.close()
@@ -340,7 +343,7 @@ class RingBackend:
             await self._end()
 
     async def _end(self) -> None:
-        """Take no more operations: all actors of the program have stopped."""
+        """Accept no more operations. All of the program's actors have stopped by now."""
         self._is_closed = True
         self._is_open = False
         if self._has_service:

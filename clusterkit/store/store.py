@@ -27,22 +27,23 @@ from clusterkit.store.table import Item
 from clusterkit.store.updates import Access, Edit, Updates
 
 _ANY_KEY = "-"  # listings and watches need all partitions
-_MAX_AT_ONCE = 500  # operations of one `get_many` or `put_many`; each such group has the whole timeout
+_MAX_CONCURRENT = 500  # operations of one `get_many` or `put_many`; each such group has the whole timeout
 
 
 class Store:
     """Values by key, shared by the members of a ring: ``node.store("carts")``.
 
-    Each key has replicas on three members, or as many as ``copies`` says. A write returns when a majority of them has it, and a
-    read asks a majority: it sees every write that has returned. So all goes on while one of the three is away. Without a
-    majority the methods raise `NoQuorum`, after `Config.call_timeout` seconds.
+    Each key has replicas on three members, or on as many as ``copies`` says. A write returns when a majority of the
+    replicas has it. A read also asks a majority, so it sees every write that has returned. The store therefore keeps
+    working while one of three replicas is away. Without a majority, the methods raise `NoQuorum` after
+    `Config.call_timeout` seconds.
 
-    In memory, a write is lost when the majority that has it ends at once. Members with a state directory have it on disk: it
-    also survives that all of them stop, or lose their power, at the same time.
+    Without a state directory, a write is lost if the majority that has it stops at the same time. Members with a state
+    directory keep it on disk, where it survives even if all of them stop or lose power together.
 
-    When two sides of a ring that each had a majority meet again, the later value of a key is served, the others are
-    `Item.siblings` until the next write, and `StoreConflict` is reported. With ``merge``, which is "set", "counter", "map" or a
-    function of the earlier and the later value, readers get one value that is made of them.
+    If two sides of a ring that each had a majority meet again, the later value of a key is served, the other values
+    remain as `Item.siblings` until the next write, and a `StoreConflict` is reported. With ``merge``, readers get a
+    single merged value instead. ``merge`` is "set", "counter", "map", or a function of the earlier and the later value.
     """
 
     def __init__(
@@ -72,7 +73,7 @@ class Store:
         return f"<Store {self.name!r}>"
 
     def ring_key(self, key: str) -> str:
-        """Return the place of a key on the hash ring: ``node.ring.range(place)`` are the members that should hold it."""
+        """Return a key's position on the hash ring. ``node.ring.range(position)`` lists its preferred holders."""
         return ring_key_of(self._place(key)[1])
 
     def _operation(self, kind: str, key: str, *rest: Any) -> KeyOperation:
@@ -80,10 +81,10 @@ class Store:
         return KeyOperation(kind, part, whole, *rest)
 
     async def get(self, key: str, default: Any = None, *, stale: bool = False) -> Any:
-        """Return the value of a key, or ``default`` for a missing one. Raises `NoQuorum`.
+        """Return the value of a key, or ``default`` if the key is missing. Raises `NoQuorum`.
 
-        With ``stale`` any one replica is enough, if possible this node's own, which costs no message. It may miss the last writes, or
-        have one that no majority has yet and that may still be lost.
+        With ``stale``, a single replica answers. This node's own replica is preferred, which needs no message. A stale
+        read may miss the latest writes, or return a write that no majority has yet and that may still be lost.
         """
         whole, part = self._place(key)
         if stale:
@@ -110,11 +111,11 @@ class Store:
     async def _do_many(
         self, keys: Sequence[str], operations: Sequence[KeyOperation], fence: Fencing | None
     ) -> list[Outcome]:
-        """Do operations concurrently, so that the back end batches them. Raise the first error when none is running."""
+        """Run operations concurrently, so that the backend batches them. Raise the first error after all finish."""
         outcomes: list[Outcome] = []
-        for start in range(0, len(operations), _MAX_AT_ONCE):
+        for start in range(0, len(operations), _MAX_CONCURRENT):
             timeout = await self._confirm(keys[start])
-            group = operations[start : start + _MAX_AT_ONCE]
+            group = operations[start : start + _MAX_CONCURRENT]
             results = await asyncio.gather(
                 *(self._write(operation, fence, timeout=timeout) for operation in group), return_exceptions=True
             )
@@ -135,7 +136,7 @@ class Store:
         return self._item(key, await self._backend.do(operation, timeout))
 
     async def _confirm(self, key: str = _ANY_KEY) -> float | None:
-        """Raise `ConfigError` if this store has its data under another ``copies``. Return what is left of the timeout."""
+        """Raise `ConfigError` if this store has its data under another ``copies``. Return the remaining timeout."""
         if self._check.has_passed:
             return self._timeout
         return await self._check.confirm(self._operation("get", key), self._timeout)
@@ -144,11 +145,12 @@ class Store:
         return item_of(outcome, lambda packed: self._unpack(packed, key), self._merge)
 
     def items(self, prefix: str = "", *, after: str = "") -> AsyncIterator[tuple[str, Any]]:
-        """Iterate over the keys that begin with ``prefix`` and their values, in the order of the keys.
+        """Iterate over the keys that begin with ``prefix`` and their values, sorted by key.
 
-        With ``after``, the last key that you have, it goes on behind that one. They are read in pages, each from a majority:
-        it has every write that returned before the page was asked for. Keys that are written or deleted in the meantime may be
-        missing or not; all others come once. Raises `NoQuorum`, and `ValueUnreadable`, whose ``key`` can be given as ``after``.
+        Pass the last key that you have as ``after`` to resume after that key. Keys are read in pages, each from a
+        majority, so a page includes every write that returned before it was requested. A key that is written or deleted
+        during the iteration may or may not appear. Every other key appears exactly once. Raises `NoQuorum`, and
+        `ValueUnreadable`, whose ``key`` can be passed as ``after``.
         """
         return self._items(self._scope(prefix), check_prefix(after) and self._prefix + after)
 
@@ -168,9 +170,9 @@ class Store:
         return self._item(update.key[len(self._prefix) :], (OK, update.packed, update.version, None, update.siblings))
 
     def watch(self, prefix: str = "") -> RingWatch:
-        """Watch the keys that begin with ``prefix``: what is there, `Synced`, then each change.
+        """Watch the keys that begin with ``prefix``: first their current values, then `Synced`, then each change.
 
-        Use it in ``async with``; see `RingWatch`. All watchers of a node share one stream of changes.
+        Use it in ``async with``; see `RingWatch`. All watchers on a node share one stream of changes.
         """
         return RingWatch(partial(self._watch, self._scope(prefix)), self._event_of)
 
@@ -187,13 +189,13 @@ class Store:
     async def status(self) -> StoreStatus:
         """Return whether all keys have their replicas, and whether a member may be stopped.
 
-        In a rolling restart, wait for it before you stop the next member::
+        In a rolling restart, wait for ``can_stop`` before you stop the next member::
 
             while not (await node.store.status()).can_stop:
                 await asyncio.sleep(1)
 
-        ``node.store.status()`` is about all stores, and this method about those with as many ``copies`` as this one.
-        ``can_stop`` is never True with fewer than three copies or members.
+        ``node.store.status()`` covers all stores, and this method covers the stores with the same ``copies`` as this one.
+        ``can_stop`` is never True with fewer than three replicas or members.
         """
         return await self._backend.status(self._scope(""))
 
@@ -207,17 +209,19 @@ class Store:
         retry: NoQuorum | None = None,
         fence: Fencing | None = None,
     ) -> str:
-        """Write a value and return its version, when a majority of the key's replicas has it.
+        """Write a value, and return its version once a majority of the key's replicas has it.
 
-        With the ``version`` of an `Item`, it writes only if the key still has it, and else raises `Conflict`. The value
-        expires after ``ttl`` seconds; without one it stays until it is deleted, whatever the former value had.
+        If you pass the ``version`` of an `Item`, the write happens only if the key still has that version, and raises
+        `Conflict` otherwise. The value expires after ``ttl`` seconds. Without a ``ttl`` it stays until it is deleted,
+        even if the previous value had one.
 
-        With a `Lock` as ``fence``, or its name and token, it raises `StaleToken` if a later holder had written to this store
-        before the call, or writes to this key first. That costs a second question to a majority. A lock that is known to be lost
-        raises `LockLost`.
+        ``fence`` is a `Lock`, or a lock's name and token. The write then raises `StaleToken` if a later holder wrote to
+        this store before the call, or writes to this key first. This costs a second round trip to a majority. If the
+        lock is known to be lost, it raises `LockLost`.
 
-        Raises `NoQuorum`. With that error as ``retry`` the same write is done once, whether or not it had happened. Do it soon:
-        the replicas remember the last 1,000 writes of each partition, or fewer large ones.
+        Raises `NoQuorum`. Pass that error as ``retry`` to repeat the write; it is applied exactly once, whether or not
+        the first attempt succeeded. Retry soon, because the replicas remember only the last 1,000 writes of each
+        partition, and fewer if they are large.
         """
         request = self._request(retry)
         packed = pack(value, self._backend.max_value)
@@ -231,10 +235,10 @@ class Store:
     async def put_many(
         self, values: Mapping[str, Any], *, ttl: float | None = None, fence: Fencing | None = None
     ) -> dict[str, str]:
-        """Write several values as `put` does, with one message for each member or one commit. Return their versions.
+        """Write several values as `put` does, with one message per member or one commit. Return their versions.
 
-        An invalid key or value raises before anything is written. It is not a transaction: readers may see some of the values
-        before the others, and after `NoQuorum` or `StaleToken` some may have been written.
+        An invalid key or value raises an error before anything is written. This is not a transaction: readers may see
+        some values before others, and after `NoQuorum` or `StaleToken` some may have been written.
         """
         ttl, packed = check_ttl(ttl), pack_many(values, self._backend.max_value)
         if fence is not None:
@@ -246,7 +250,7 @@ class Store:
     async def delete(
         self, key: str, *, version: str | None = None, retry: NoQuorum | None = None, fence: Fencing | None = None
     ) -> None:
-        """Delete a key; a missing one is no error. ``version``, ``retry`` and ``fence`` are as in `put`."""
+        """Delete a key. A missing key is not an error. ``version``, ``retry`` and ``fence`` work as in `put`."""
         operation = self._operation("delete", key, None, None, check_version(version), self._request(retry))
         timeout = self._timeout if self._check.has_passed or _is_repeated(retry) else await self._confirm(key)
         self._written(key, await self._write(operation, fence, retry, timeout=timeout))
@@ -254,17 +258,17 @@ class Store:
     async def update(
         self, key: str, function: Callable[[Any], Any], *, ttl: float | None = None, fence: Fencing | None = None
     ) -> Any:
-        """Replace a value by what ``function`` returns for it, and return the new value.
+        """Replace a value with the result of calling ``function`` on it, and return the new value.
 
-        The function gets None for a missing key. It is called again when another write came between, so it should have no
-        other effects. What it raises, this raises, and nothing is written. The value keeps its time of expiry, unless you give a
-        ``ttl``. After `NoQuorum` the write may have happened: read the value before you repeat it. ``fence`` is
-        as in `put`.
+        The function receives None for a missing key. It is called again if another write intervenes, so it should have
+        no side effects. If it raises an exception, nothing is written and the exception propagates. The value keeps its
+        expiry time unless you pass a ``ttl``. ``fence`` works as in `put`. After `NoQuorum` the write may have been
+        applied, so read the value before you repeat the update.
 
         Concurrent updates of one key on one node share a write, so watchers may see only the last of their values.
         """
         if iscoroutinefunction(function):
-            raise UsageError("update needs a plain function, not an async one: await what it needs before")
+            raise UsageError("update needs a plain function, not an async one: await what it needs before the update")
         return await self._update(key, Edit(lambda item: function(item.value), check_ttl(ttl), fence))
 
     @overload
@@ -298,11 +302,11 @@ class Store:
         retry: NoQuorum | None = None,
         fence: Fencing | None = None,
     ) -> float:
-        """Add ``amount``, which may be negative, to a number atomically, and return the new number.
+        """Atomically add ``amount``, which may be negative, to a number, and return the new number.
 
-        A missing key counts as 0, and only then does ``ttl`` apply: later increments do not move the time of expiry. Raises
-        `UsageError` if the value is not a number. With a `NoQuorum` of this method as ``retry``, the amount is added once,
-        whether or not the first call had added it. ``fence`` is as in `put`.
+        A missing key counts as 0. ``ttl`` applies only to a missing key, so later increments do not move the expiry
+        time. Raises `UsageError` if the value is not a number. If you pass a `NoQuorum` from this method as ``retry``,
+        the amount is added exactly once, whether or not the first call added it. ``fence`` works as in `put`.
         """
         amount, ttl = check_amount(amount), check_ttl(ttl)
         if retry is not None and retry.request and (receipt := await self._settle(key, retry, fence)) is not None:
@@ -339,9 +343,9 @@ class Store:
     async def _write_fenced(
         self, operation: KeyOperation, name: str, token: int, timeout: float | None, *, is_repeated: bool
     ) -> Outcome:
-        """Present a token to the partition of its name, which sees those of all keys, and then with the write.
+        """Present a token to the partition of the lock's name, which sees the tokens for all keys, then with the write.
 
-        A repeated write has passed the first step, and only its own partition knows whether it happened.
+        A repeated write has already passed the first step, and only its own partition knows whether it was applied.
         """
         first = self._operation("fence", name)
         for step in (operation,) if is_repeated or first.part == operation.part else (first, operation):
@@ -357,12 +361,12 @@ class Store:
         if outcome[0] == CONFLICT:
             item = self._item(key, outcome)
             state = f"has version {item.version}" if item.exists else "does not exist"
-            raise Conflict(f"{key!r:.80} {state}, and the write was for another one: read it again", item)
+            raise Conflict(f"{key!r:.80} {state}, but the write expected another version: read it again", item)
         return outcome[2]
 
 
 def item_of(outcome: Outcome, unpack: Callable[[bytes], Any], merge: Merge | None) -> Item:
-    """Return what a reader gets for the outcome of a read."""
+    """Convert the outcome of a read to an `Item`, merging its siblings if there is a rule."""
     _, packed, version, left, siblings = outcome
     if packed is None:
         return Item(None, "", exists=False)
@@ -373,7 +377,7 @@ def item_of(outcome: Outcome, unpack: Callable[[bytes], Any], merge: Merge | Non
     if merge is None:
         return Item(values[0], version, left, siblings=tuple(values[1:]))
     bases = [entry.base for entry in entries if entry.base is not None]
-    base = min(bases, key=lambda each: each.stamp, default=None)
+    base = min(bases, key=lambda entry: entry.stamp, default=None)
     value = merged(merge, values[::-1], unpack(base.packed) if base else None)
     return Item(value, version, left)
 

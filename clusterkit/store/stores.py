@@ -34,7 +34,7 @@ logger = logging.getLogger("clusterkit.store")
 
 
 class StoreFactory:
-    """Makes the `Store` objects of a node or a client, on one back end."""
+    """Creates the `Store` objects of a node or a client, on one backend."""
 
     def __init__(self, kernel: Kernel, backend: Backend, merges: dict[str, Merge], *, has_database: bool) -> None:
         self.backend = backend
@@ -42,18 +42,18 @@ class StoreFactory:
         self._kernel = kernel
         self._merges = merges
         self._has_database = has_database
-        self._copies: dict[str, int] = {}  # of the stores that do not have the usual number
+        self._copies: dict[str, int] = {}  # for the stores that do not use the default number
         self._updates = Updates(kernel, backend)
         self._checks: dict[tuple[str, int], CopiesCheck] = {}
         self._tasks = Tasks(f"stores/{kernel.id.name}")
         self._is_closing = False
 
     def __call__(self, name: str, *, copies: int = USUAL_COPIES, merge: Merge | None = None) -> Store:
-        """Return a store by name; all members that use the same name share it.
+        """Return a store by name. All members that use the same name share it.
 
-        Each key has ``copies`` copies on as many members, fewer in a smaller ring. All members must give the same number:
-        operations raise `ConfigError` if the store has its data under another one.
-        ``merge`` says what a reader gets when a key has two values: see `Store`. Raises `ConfigError` for an invalid name.
+        Each key has ``copies`` replicas on different members, or fewer in a smaller ring. All members must pass the
+        same number: operations raise `ConfigError` if the store has its data under another one. ``merge`` decides what
+        a reader gets when a key has conflicting values; see `Store`. Raises `ConfigError` for an invalid name.
         """
         check_store(name, copies)
         if (merge := check_merge(merge)) is not None:
@@ -63,9 +63,9 @@ class StoreFactory:
         return Store(self.backend, name, copies, merge, updates=self._updates, check=self._check_of(name, copies))
 
     def find(self, name: str, copies: int | None, timeout: float) -> Store:
-        """Return a store for somebody who asks from outside, with values of unknown classes as plain data.
+        """Return a store for an external caller, which reads values of unknown classes as plain data.
 
-        Without ``copies`` it has as many as in this node's program, or the usual number. Raises `ConfigError`.
+        ``copies`` defaults to the number that this node's program uses, or to the usual number. Raises `ConfigError`.
         """
         if copies is None and isinstance(name, str):
             copies = self._copies.get(name)
@@ -96,11 +96,11 @@ class StoreFactory:
 
     @property
     def is_used(self) -> bool:
-        """Whether this node takes part in the stores of its ring: all members do as soon as one uses them."""
+        """Whether this node takes part in its ring's stores. All members do as soon as one of them uses a store."""
         return self.backend.is_used
 
     async def aclose(self) -> None:
-        """End listings and watches. Single operations continue, since actors may save their state when they stop."""
+        """Stop listings and watches. Single operations continue, because actors may save their state when they stop."""
         self._is_closing = True
         for check in self._checks.values():
             check.stop()
@@ -109,13 +109,14 @@ class StoreFactory:
 
 
 class Stores(StoreFactory):
-    """The stores of a node: call it with a name to get a `Store`. All members hold replicas as soon as one uses a store.
+    """The stores of a node. Call this object with a name to get a `Store`.
 
-    A node with a ``database`` keeps its stores there instead, and ignores ``copies``: see docs/storage.md.
+    All members hold replicas as soon as one of them uses a store. A node with a ``database`` keeps its stores there
+    instead, and ignores ``copies``; see docs/storage.md.
 
-    A node with a state directory keeps its replicas there, in ``store.sqlite``; otherwise they are in memory. If it starts with a
-    file that cannot be used, `Node.open` raises `StoreError`. If the file fails later, the node logs an error and holds no
-    replicas until it is restarted; its program continues to use the replicas of the other members.
+    A node with a state directory keeps its replicas there, in ``store.sqlite``, and other nodes keep them in memory. If
+    that file cannot be used at the start, `Node.open` raises `StoreError`. If it fails later, the node logs an error
+    and holds no replicas until it is restarted, while its program continues to use the replicas on other members.
     """
 
     def __init__(self, node: Host) -> None:
@@ -129,18 +130,18 @@ class Stores(StoreFactory):
 
     @property
     def operations(self) -> Counter[tuple[str, int]]:
-        """How many reads and writes of one key this node's program has made, by kind and outcome; without stale reads."""
+        """This node's single-key reads and writes, counted by kind and outcome. Stale reads are not counted."""
         return self.backend.operations
 
     @property
     def may_have_data(self) -> bool:
-        """Whether a read could find anything: the stores are in use, or this node is outside its ring and cannot tell."""
+        """Whether a read could find anything: the stores are in use, or this node is cut off and cannot know."""
         return self.is_used or bool(self._ring.exclusion) or self._ring.has_former_ring
 
     async def status(self) -> StoreStatus:
-        """Return how well all stores are replicated: as `Store.status`, whatever their numbers of copies.
+        """Return how well all stores are replicated, like `Store.status` but for every number of copies.
 
-        Where no member has used a store yet, any one may be stopped.
+        If no member has used a store yet, any one member may be stopped.
         """
         if not self.is_used:
             return StoreStatus(0, 0, 0, 0, 0, can_stop=True)
@@ -151,11 +152,12 @@ class Stores(StoreFactory):
         return await list_stores(self.backend, timeout)
 
     async def export(self, file: File, *, progress: Progress | None = None) -> BackupReport:
-        """Write a backup of all stores, actors by key, fences and `Node.once` records while the cluster runs.
+        """Write a backup of all stores, actors by key, fences and `Node.once` records while the cluster is running.
 
-        ``file`` is a path, which is replaced only by a complete archive, or a binary file. ``progress`` is called with the number
-        of keys so far and the expected total. The archive has every write that returned before the call, unless a later one
-        replaced it. Raises `ArchiveError`, and `NoQuorum` if any key cannot be read.
+        ``file`` is a path or a binary file. A path is replaced only once the archive is complete. ``progress`` is
+        called with the number of keys so far and the expected total. The archive contains every write that returned
+        before the call, unless a later write replaced it. Raises `ArchiveError`, and `NoQuorum` if any key cannot be
+        read.
         """
         self._kernel.check_loop()
         async with aclosing(self.backup_source.blocks()) as blocks:
@@ -169,10 +171,11 @@ class Stores(StoreFactory):
         copies: Mapping[str, int] | None = None,
         progress: Progress | None = None,
     ) -> BackupReport:
-        """Restore an archive of `export`. Its keys replace those that exist, unless ``keep_existing``; other keys stay.
+        """Restore an archive written by `export`. Keys that are not in the archive are left alone.
 
-        ``copies`` gives stores, by name, another number of copies than they had. A truncated or damaged archive raises
-        `ArchiveError` before anything is written. After `NoQuorum` the import is incomplete, and may be repeated.
+        The archive's keys replace existing ones, unless ``keep_existing`` is set. ``copies`` maps store names to a new
+        number of copies. A truncated or damaged archive raises `ArchiveError` before anything is written. After
+        `NoQuorum` the import is incomplete, and can safely be repeated.
         """
         self._kernel.check_loop()
         target, copies = self.backup_target, copies or {}
@@ -184,10 +187,10 @@ class Stores(StoreFactory):
         return RecoveryPlan() if ring is None else await ring.recovery_plan()
 
     async def recover(self, plan: RecoveryPlan, *, timeout: float = 60.0) -> None:
-        """Give up the members of a plan, and let its partitions continue from the best data that the others have.
+        """Give up on the members of a plan, and let its partitions continue from the best data on the other members.
 
-        Acknowledged writes may be lost, and `StoreDataLoss` is reported. If a member returns after all, its data is merged.
-        Raises `NoQuorum` if partitions still have no leader after ``timeout`` seconds.
+        Acknowledged writes may be lost, and `StoreDataLoss` is reported. If a member returns after all, its data is
+        merged. Raises `NoQuorum` if partitions still have no leader after ``timeout`` seconds.
         """
         if plan and (ring := self._replicated()) is not None:
             await ring.recover(plan, timeout)
@@ -202,7 +205,7 @@ class Stores(StoreFactory):
         return self.backend if isinstance(self.backend, RingBackend) and self.is_used else None
 
     def holding(self) -> Holding | None:
-        """Count the replicas and keys on this node; None if it takes no part. O(partitions)."""
+        """Count the replicas and keys on this node, or return None if it does not take part. O(partitions)."""
         return self.backend.holding()
 
 

@@ -1,13 +1,13 @@
-"""The values of a store, and the rules by which they change. Pure: the time comes in as an argument.
+"""The values of a `LocalStore`, and the rules by which they change. This module is pure: the time is an argument.
 
 Rules:
 
-- A `Batch` decides writes in order, each on top of the earlier ones. `Table.apply` makes them visible all at once, after
-  they are on disk. So what a reader has seen is never lost.
-- Each write has a revision, greater than all earlier ones, also those of other and of deleted keys. A version is a revision
-  as text; the version of a missing key is empty. Programs only compare versions.
-- A value expires by a delete that the store itself writes at the first batch after its time. Reading looks at no clock, so
-  a value that has expired does not come back after a crash.
+- A `Batch` applies writes in order, each on top of the earlier ones. `Table.apply` makes them visible together, after
+  they are on disk, so a value that a reader has seen is never lost.
+- Each write has a revision that is higher than all earlier ones, including revisions of other keys and deleted keys. A
+  version is a revision as a string, and the version of a missing key is empty. Programs only compare versions.
+- A value expires through a delete that the store writes in the first batch after its expiry time. Reads never look at a
+  clock, so an expired value cannot come back after a crash.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -22,11 +22,11 @@ from clusterkit.store.counters import add
 from clusterkit.store.limits import pack, unpack
 from clusterkit.store.protocol.fencing import stale_token
 
-MAX_EXPIRED = 1_000  # values that expire in one batch; the next batch has more
+MAX_EXPIRED = 1_000  # values that expire in one batch; the rest follow in the next
 
 
 class Record(NamedTuple):
-    """What a store keeps for a key. ``expires`` is a time of the store's own clock."""
+    """The stored record of a key. ``expires`` is a time on the store's own clock."""
 
     packed: bytes
     revision: int
@@ -34,7 +34,7 @@ class Record(NamedTuple):
 
 
 class TableChange(NamedTuple):
-    """One write: what a key had before and has after it; None for nothing."""
+    """One write: the record of a key before and after it. None means that the key is missing."""
 
     key: str
     before: Record | None
@@ -44,31 +44,32 @@ class TableChange(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """A value with what the store knows of it.
+    """A value with its metadata.
 
-    A missing key has the value None and ``exists=False``; a `put` with its version writes only if it is still missing.
+    A missing key has the value None and ``exists=False``. A `put` with that item's version writes only if the key is
+    still missing.
     """
 
     value: Any
     version: str
-    """Changes with each write. Compare it, pass it to `put` and `delete`, and read nothing else from it."""
+    """Changes with every write. It is opaque: compare it, or pass it to `put` or `delete`."""
 
     ttl: float | None = None
-    """Seconds until the value expires; None for never."""
+    """Seconds until the value expires, or None if it never does."""
 
     exists: bool = True
 
     siblings: tuple[Any, ...] = ()
-    """Earlier values that were written on another side of a partition, until the next write. Only in a ring's store."""
+    """Conflicting values from another side of a network split, until the next write. Only in a ring's store."""
 
 
 def version_of(record: Record | None) -> str:
-    """Return the version of what a key has."""
+    """Return the version of a record, or "" for a missing key."""
     return str(record.revision) if record else ""
 
 
 def item_of(record: Record | None, now: float, key: str = "") -> Item:
-    """Return what a key has, for programs."""
+    """Convert a record to an `Item`."""
     if record is None:
         return Item(None, "", exists=False)
     ttl = None if record.expires is None else max(0.0, record.expires - now)
@@ -92,7 +93,7 @@ class Batch:
     def __init__(self, records: Mapping[str, Record], marks: Mapping[str, int], revision: int, now: float) -> None:
         self.changes: list[TableChange] = []
         self.latest: dict[str, Record | None] = {}
-        """What each changed key has after the batch; None for a deleted one."""
+        """The record of each changed key after the batch, or None if it was deleted."""
         self.revision = revision
         self.now = now
         self.marks: dict[str, int] = {}
@@ -101,7 +102,7 @@ class Batch:
         self._marks = marks
 
     def admit(self, name: str, token: int) -> None:
-        """Remember the token of a writer; raises `StaleToken` if a higher one came before."""
+        """Record the token of a writer. Raises `StaleToken` if a higher one was seen before."""
         highest = self.marks.get(name) or self._marks.get(name, 0)
         if token < highest:
             raise stale_token(name, token, highest)
@@ -109,18 +110,18 @@ class Batch:
             self.marks[name] = token
 
     def get(self, key: str) -> Record | None:
-        """Return what a key has after the writes so far."""
+        """Return the record of a key after the writes so far."""
         return self.latest[key] if key in self.latest else self._records.get(key)
 
     def put(self, key: str, packed: bytes, ttl: float | None, version: str | None) -> str:
-        """Write a value and return its version; raises `Conflict` if the key has not the given version."""
+        """Write a value and return its version. Raises `Conflict` if the key does not have the given version."""
         self._check(key, version)
         return self._put(key, packed, None if ttl is None else self.now + ttl)
 
     def update(self, key: str, function: Callable[[Any], Any], ttl: float | None) -> Any:
-        """Write what ``function`` returns for the current value, None for a missing key, and return it.
+        """Call ``function`` on the current value (None for a missing key), then write and return the result.
 
-        Without a ``ttl`` the value expires when the former one would have.
+        Without a ``ttl``, the value keeps its expiry time.
         """
         record = self.get(key)
         value = function(unpack(record.packed, key) if record else None)
@@ -135,7 +136,7 @@ class Batch:
         return self.update(key, lambda value: add(key, value, amount), None)
 
     def delete(self, key: str, version: str | None) -> None:
-        """Delete a key if there is one; raises `Conflict` if it has not the given version."""
+        """Delete a key if it exists. Raises `Conflict` if it does not have the given version."""
         self._check(key, version)
         self._delete(key, expired=False)
 
@@ -149,7 +150,8 @@ class Batch:
             state = f"has version {version_of(current)}" if current else "does not exist"
             expected = f"version {version}" if version else "a missing key"
             raise Conflict(
-                f"{key!r:.80} {state}, and the write was for {expected}: read it again", item_of(current, self.now, key)
+                f"{key!r:.80} {state}, but the write expected {expected}: read it again",
+                item_of(current, self.now, key),
             )
 
     def _put(self, key: str, packed: bytes, expires: float | None) -> str:
@@ -184,7 +186,7 @@ class Table:
         return len(self._records)
 
     def get(self, key: str) -> Record | None:
-        """Return what a key has; None for a missing one."""
+        """Return the record of a key, or None if it is missing."""
         return self._records.get(key)
 
     def following(self, prefix: str, after: str) -> tuple[str, Record] | None:
@@ -199,7 +201,7 @@ class Table:
         return self._expiries[0][0] if self._expiries else None
 
     def put(self, key: str, packed: bytes) -> Record | None:
-        """Write a value that does not expire, without a batch, which takes four times as long. Return what the key had."""
+        """Write a value without a ttl, four times as fast as through a batch. Return the previous record."""
         before = self._records.get(key)
         if before is not None and before.expires is not None:
             self._expiries.remove((before.expires, key))
@@ -208,9 +210,9 @@ class Table:
         return before
 
     def begin(self, now: float) -> Batch:
-        """Begin a batch, first with the deletes of what has expired."""
+        """Begin a batch, which starts with the deletes of expired values."""
         batch = Batch(self._records, self._marks, self._revision, now)
-        for _, key in takewhile(lambda each: each[0] <= now, islice(self._expiries, MAX_EXPIRED)):
+        for _, key in takewhile(lambda expiry: expiry[0] <= now, islice(self._expiries, MAX_EXPIRED)):
             batch.expire(key)
         return batch
 

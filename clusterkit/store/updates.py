@@ -82,7 +82,7 @@ class _Update:
         self._context = copy_context()
 
     def apply(self, current: Outcome, limit: int) -> tuple[Any, bytes]:
-        """Call the function on a value of its own; return the new value, also packed."""
+        """Call the function on its own copy of the value. Return the new value and its packed form."""
         self.tries += 1
         return self._context.run(self._apply, current, limit)
 
@@ -104,7 +104,7 @@ class Updates:
     def __init__(self, kernel: Kernel, backend: Backend) -> None:
         self._kernel = kernel
         self._backend = backend
-        self._tasks = Tasks(f"updates/{kernel.id.name}")  # they end with their last update, or when the back end closes
+        self._tasks = Tasks(f"updates/{kernel.id.name}")  # they finish with their last update, or on closing
         self._queues: dict[KeyOperation, _KeyQueue] = {}
         self._recent: dict[KeyOperation, float] = {}  # when this node last updated a key
         self._rng = rng(f"updates:{kernel.id.name}")
@@ -187,7 +187,7 @@ class _KeyQueue:
             current, must_queue = conflict, must_queue or wasted >= _MAX_WASTED
 
     async def _try(self, batch: list[_Update], current: Outcome) -> Outcome | None:
-        """Apply the functions to a committed value and write the result. After a conflict, return what the key has."""
+        """Apply the functions to a committed value and write the result. After a conflict, return the key's state."""
         results, write = self._combine(batch, current)
         if write is None:
             return None
@@ -222,7 +222,7 @@ class _KeyQueue:
                 continue
             try:
                 value, packed = update.apply(current, self._backend.max_value)
-            except BaseException as error:  # noqa: BLE001 - its caller raises it; in this task, SystemExit would end the loop
+            except BaseException as error:  # noqa: BLE001 - its caller raises it; here, SystemExit would stop the loop
                 if results:
                     results[update] = _Result(error=error)
                 else:
@@ -259,7 +259,7 @@ class _KeyQueue:
         return current, not isinstance(turn, BaseException) and turn[1] is not None
 
     async def _take_turn(self, timeout: float) -> None:
-        """Wait until the turn is free and take it, or renew it. A node that has waited long enough takes it anyway."""
+        """Wait until the turn is free and take it, or renew it. After waiting long enough, take it anyway."""
         backoff, deadline = self._new_backoff(), now() + _TURN
         while True:
             version = self._turn if now() < deadline else None

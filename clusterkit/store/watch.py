@@ -1,4 +1,4 @@
-"""A reader of a store's changes: ``async with store.watch("a") as changes: async for change in changes``."""
+"""`LocalWatch`: reads the changes of a `LocalStore`."""
 
 from collections.abc import Callable
 from typing import Self
@@ -10,10 +10,10 @@ from clusterkit.store.table import TableChange
 
 
 class LocalWatch:
-    """A `KeyPut` for each key that is there, then `Synced`, then a `KeyPut` or `KeyDeleted` for each change.
+    """Yields a `KeyPut` for each existing key, then `Synced`, then a `KeyPut` or `KeyDeleted` for each change.
 
-    A reader that is too slow misses intermediate values, and never the last one of a key. The iteration ends when the store
-    closes, and raises `StoreError` if the store failed. Read it from one task only.
+    A slow reader misses intermediate values, but never the latest value of a key. The iteration stops when the store
+    closes, and raises `StoreError` if the store has failed. Read it from one task only.
     """
 
     def __init__(self, begin: Callable[[], EventStream[TableChange]], check: Callable[[], None]) -> None:
@@ -22,7 +22,7 @@ class LocalWatch:
         self._stream: EventStream[TableChange] | None = None
 
     async def __aenter__(self) -> Self:
-        """Begin. Raises `UsageError` if this watch was entered before."""
+        """Start watching. Raises `UsageError` if this watch was entered before."""
         if self._stream is not None:
             raise UsageError("this watch was entered before; call watch() again")
         self._stream = self._begin()

@@ -138,5 +138,5 @@ async def test_a_closed_node_has_no_stores(start_node: NodeFactory) -> None:
     store = node.store("x")
     await store.put("n", 1)
     await node.aclose()
-    with pytest.raises(UsageError, match="its stores are over"):
+    with pytest.raises(UsageError, match="closing or closed"):
         await store.get("n")

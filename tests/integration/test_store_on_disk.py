@@ -154,7 +154,7 @@ async def test_files_that_cannot_be_used_are_refused_when_the_node_starts(start:
     await c.aclose(leave=False)
     file.write_bytes(older)
     for _ in range(3):  # a supervisor starts it again and again
-        with pytest.raises(StoreError, match="is an older copy of the file that this node used last"):
+        with pytest.raises(StoreError, match="is an older copy"):
             await start("c")
     file.write_bytes(older[: len(older) // 2])
     with pytest.raises(StoreError, match="is damaged") as caught:
@@ -174,7 +174,7 @@ async def test_a_member_with_a_full_disk_stands_aside(start: Start, caplog: pyte
     await spoil(nodes[2], "PRAGMA max_page_count = 1")  # sqlite reports the same error for a full disk
     await fill(nodes[2], "x" * 2_000)  # through the others, once its own disk is full
     assert await read(nodes[2]) == ["x" * 2_000] * len(KEYS)
-    assert "holds no replicas any more, until it is restarted: no space left for the store" in caplog.text
+    assert "until it is restarted: no space left for the store" in caplog.text
     assert nodes[2].store.holding().partitions == 0
     assert candidates(nodes[0]) == {"a", "b"}
     await nodes[2].aclose(leave=False)

@@ -11,7 +11,7 @@ class LockHistory(Protocol):
     """The state of locks that outlives their holders. All methods raise `ConfigError` in a cluster that cannot have locks."""
 
     async def check(self) -> None:
-        """Make sure that the place of the locks can be used."""
+        """Make sure that the lock backend can be used."""
 
     def done_jobs(self) -> AsyncIterator[list[tuple[str, float]]]:
         """Iterate over pages of the jobs that are done, with their Unix times. A page may be empty."""
@@ -30,7 +30,7 @@ class ActorImports(Protocol):
         """Return what to write for a value of an archive, in order. The value itself comes last."""
 
     async def announce(self, stores: Iterable[str]) -> None:
-        """Tell all members that these stores have changed behind their actors' backs."""
+        """Notify all members that these stores were changed from outside their actors."""
 
 
 class _Locks(Protocol):

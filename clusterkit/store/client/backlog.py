@@ -1,10 +1,11 @@
-"""What a watcher of a ring's store has still to read: first what is there, then `Synced`, then each change. Pure.
+"""The unread updates of a watcher: first the current values, then `Synced`, then each change. This module is pure.
 
-The state comes in pages, in the order of the keys, when the reader has read the last one. Changes of keys that it has passed wait
-until after `Synced`; those of later keys are in the pages that are still to come.
+The initial state arrives in pages, sorted by key, and a page is fetched when the reader has consumed the previous one.
+Changes to keys that the reader has passed wait until after `Synced`. Changes to later keys are part of the pages that
+are still to come.
 
-A reader that falls behind gets the last value of each key. When these take too much memory too, they are dropped, and the
-state comes again after `Resynced`.
+A reader that falls behind gets only the latest value of each key. If even these take too much memory, they are dropped,
+and the whole state is sent again after `Resynced`.
 """
 
 from collections import deque
@@ -12,8 +13,8 @@ from collections import deque
 from clusterkit.store.changes import MAX_CHANGES, MAX_WAITING
 from clusterkit.store.client.pages import KeyUpdate, Page
 
-SYNCED = KeyUpdate(0, "", None)  # stands for `Synced`: no key is empty
-RESYNCED = KeyUpdate(1, "", None)  # stands for `Resynced`
+SYNCED = KeyUpdate(0, "", None)  # represents `Synced`; no real key is empty
+RESYNCED = KeyUpdate(1, "", None)  # represents `Resynced`
 
 
 class WatchBacklog:
@@ -32,8 +33,8 @@ class WatchBacklog:
         self._max_size = size
         self._state: deque[KeyUpdate] = deque()
         self._passed = ""  # the last key of the last page
-        self._is_reading = True  # the state: more pages follow
-        self._is_asking = False  # for a page
+        self._is_reading = True  # whether more pages of the state follow
+        self._is_asking = False  # whether a page is being fetched
         self._is_synced = False
         self._is_lost = False  # changes are missing
         self._changes: deque[KeyUpdate] = deque()
@@ -41,27 +42,27 @@ class WatchBacklog:
         self._size = 0  # bytes of the changes in both
 
     def __len__(self) -> int:
-        """Count the changes that wait."""
+        """Count the waiting changes."""
         return len(self._changes) + len(self._merged)
 
     # -- the state
 
     @property
     def needs_page(self) -> bool:
-        """Whether the reader has read all but the next page of the state."""
+        """Whether the reader has consumed everything up to the next page of the state."""
         return self._is_reading and not self._state
 
     def begin_page(self) -> str:
-        """Return the key after which the next page begins. From now on all changes wait, until it is there."""
+        """Return the key after which the next page begins. All changes are held until that page arrives."""
         self._is_asking = True
         return self._passed
 
     def cancel_page(self) -> None:
-        """Give up the page that was begun."""
+        """Abandon the page that is being fetched."""
         self._is_asking = False
 
     def end_page(self, page: Page) -> None:
-        """Add a page. All changes that were made before it was read have been put here."""
+        """Add a page. All changes that were made before it was read must already have been added with `put`."""
         self._is_asking = False
         self._state.extend(page.updates)
         waiting = [*self._changes, *self._merged.values()]
@@ -73,7 +74,7 @@ class WatchBacklog:
         self._is_reading = page.last != ""
 
     def _is_in(self, page: Page, update: KeyUpdate) -> bool:
-        """Return whether this page or a later one has a change."""
+        """Return whether this page or a later one includes a change."""
         if update.key <= self._passed:
             return False
         if page.last and update.key > page.last:
@@ -84,12 +85,12 @@ class WatchBacklog:
     # -- changes
 
     def put(self, update: KeyUpdate) -> None:
-        """Add a change; those of one partition come in order."""
+        """Add a change. The changes of one partition arrive in order."""
         if not self._is_lost and (self._is_asking or not self._is_reading or update.key <= self._passed):
             self._wait(update)
 
     def lose(self) -> None:
-        """Note that changes are missing: the state comes again."""
+        """Note that changes were missed, so that the whole state is sent again."""
         self._is_lost = True
         self._clear()
 
@@ -118,7 +119,7 @@ class WatchBacklog:
     # -- the reader
 
     def take(self) -> KeyUpdate | None:
-        """Remove and return the next update; None if a page is needed, or when the reader has all."""
+        """Remove and return the next update, or None if a page is needed or the reader is up to date."""
         if self._state:
             return self._state.popleft()
         if self._is_reading:

@@ -1,9 +1,10 @@
-"""The changes of one store, for all its watchers on this node.
+"""The changes of one store, for all of its watchers on this node.
 
-A feed asks each member that holds copies, over and over, for the changes since the last answer. It knows how far it is in each
-partition, whoever leads it, so the next leader continues where the last one ended.
+A feed keeps asking each member that holds replicas for the changes since its last answer. It tracks its position in
+each partition independently of the leader, so a new leader continues where the previous one stopped.
 
-A watcher that enters reads the state in pages. The feed has all changes from then on, so it has those that a page has not.
+A new watcher reads the initial state in pages. The feed receives all changes from then on, so it has every change that
+a page lacks.
 """
 
 import asyncio
@@ -13,56 +14,31 @@ from typing import Any, Protocol
 
 from clusterkit.errors import ClusterError
 from clusterkit.runtime import Tasks, now, until
-from clusterkit.store.client.backlog import WatchBacklog
 from clusterkit.store.client.news import Progress, covering, news_in
 from clusterkit.store.client.pages import KeyUpdate, Page, Position, Scope
+from clusterkit.store.client.watch import Watcher
 
 logger = logging.getLogger("clusterkit.store")
 _POLL = 10.0  # seconds that a member may wait for changes
-_TICK = 0.25  # seconds between two looks for members
+_TICK = 0.25  # seconds between two checks for new members
 _PAUSE = 0.01  # seconds before the next try when an answer had nothing new
 
 
 class Members(Protocol):
-    """The members that hold copies."""
+    """The members that hold replicas. It is a protocol because its implementation imports this module."""
 
     timeout: float
     """Seconds that a majority may take to answer."""
 
     @property
     def names(self) -> list[str]:
-        """Those that can be reached now."""
+        """The members that can be reached now."""
 
     async def changes(self, name: str, seconds: float, copies: int, prefixes: list[str], stamps: Sequence[int]) -> Any:
-        """Ask a member for the changes after some stamps, and wait that long for them. Raises `ClusterError`."""
+        """Ask a member for the changes after some stamps, waiting up to ``seconds``. Raises `ClusterError`."""
 
     async def page(self, scope: Scope, after: str | None) -> Page:
         """Return the first keys after one, or only the positions if it is None. Raises `NoQuorum`."""
-
-
-class Reader:
-    """One watcher of a feed, for the keys that begin with ``prefix``."""
-
-    def __init__(self, feed: "Feed", prefix: str) -> None:
-        self.prefix = prefix
-        self.backlog = WatchBacklog()
-        self.is_due = asyncio.Event()
-        """Set when there may be something to read."""
-        self._feed = feed
-
-    async def next(self) -> KeyUpdate | None:
-        """Return the next update, as soon as there is one; None when the node closes."""
-        while (update := self.backlog.take()) is None and not self._feed.is_closed:
-            if self.backlog.needs_page:
-                await self._feed.read(self)
-            else:
-                self.is_due.clear()
-                await self.is_due.wait()
-        return update
-
-    async def aclose(self) -> None:
-        """Leave the feed."""
-        await self._feed.leave(self)
 
 
 class Feed:
@@ -76,17 +52,17 @@ class Feed:
         self._beginning = asyncio.Lock()
         self._tasks = Tasks(f"watch {scope.prefix!r}")
         self._polls: dict[str, asyncio.Task[None]] = {}
-        self._readers: dict[str, dict[Reader, None]] = {}  # by prefix
+        self._watchers: dict[str, dict[Watcher, None]] = {}  # by prefix
         self._lengths: set[int] = set()  # of the prefixes
         self._wanted: tuple[str, ...] = ()  # the prefixes that members are asked for
         self.is_closed = False
 
     # -- watchers
 
-    async def enter(self, prefix: str) -> Reader:
-        """Let a watcher have the state, and then all changes. Raises `NoQuorum`."""
-        reader = Reader(self, prefix)
-        self._readers.setdefault(prefix, {})[reader] = None
+    async def enter(self, prefix: str) -> Watcher:
+        """Add a watcher, which gets the current state and then all changes. Raises `NoQuorum`."""
+        watcher = Watcher(self, prefix)
+        self._watchers.setdefault(prefix, {})[watcher] = None
         self._lengths.add(len(prefix))
         try:
             async with self._beginning:
@@ -95,34 +71,34 @@ class Feed:
                     self._progress = Progress(page.positions)
                     self._tasks.spawn(self._follow_members(), "members")
         except BaseException:
-            await self.leave(reader)
+            await self.leave(watcher)
             raise
         if not prefix.startswith(self._wanted):
-            self._wanted = covering(self._readers)
+            self._wanted = covering(self._watchers)
             self._ask_again()
-        return reader
+        return watcher
 
-    async def leave(self, reader: Reader) -> None:
-        """Let a watcher have no more updates."""
-        readers = self._readers[reader.prefix]
-        del readers[reader]
-        if not readers:
-            del self._readers[reader.prefix]
-            self._lengths = {len(prefix) for prefix in self._readers}
-        if not self._readers:
+    async def leave(self, watcher: Watcher) -> None:
+        """Remove a watcher."""
+        watchers = self._watchers[watcher.prefix]
+        del watchers[watcher]
+        if not watchers:
+            del self._watchers[watcher.prefix]
+            self._lengths = {len(prefix) for prefix in self._watchers}
+        if not self._watchers:
             self._on_unused(self._scope)
             await self.aclose()
 
     async def aclose(self) -> None:
-        """End all watches."""
+        """Stop all watches."""
         self.is_closed = True
         self._wake()
         await self._tasks.aclose()
 
     def _wake(self) -> None:
-        for readers in self._readers.values():
-            for reader in readers:
-                reader.is_due.set()
+        for watchers in self._watchers.values():
+            for watcher in watchers:
+                watcher.is_due.set()
 
     # -- changes
 
@@ -137,7 +113,7 @@ class Feed:
                 self._polls[name] = self._tasks.spawn(self._follow(name), name)
 
     def _ask_again(self) -> None:
-        """Ask all members for other prefixes than before."""
+        """Restart the polls of all members, because the prefixes have changed."""
         for poll in self._polls.values():
             poll.cancel()
         self._polls.clear()
@@ -172,33 +148,33 @@ class Feed:
     def _put(self, updates: Sequence[KeyUpdate]) -> None:
         for update in updates:
             for length in self._lengths:
-                for reader in self._readers.get(update.key[:length], ()):
-                    reader.backlog.put(update)
-                    reader.is_due.set()
+                for watcher in self._watchers.get(update.key[:length], ()):
+                    watcher.backlog.put(update)
+                    watcher.is_due.set()
 
     def _lose(self) -> None:
-        """Let the state come again: changes are missing."""
-        for readers in self._readers.values():
-            for reader in readers:
-                reader.backlog.lose()
+        """Send the whole state again, because changes were missed."""
+        for watchers in self._watchers.values():
+            for watcher in watchers:
+                watcher.backlog.lose()
         self._wake()
 
     # -- the state
 
-    async def read(self, reader: Reader) -> None:
+    async def read(self, watcher: Watcher) -> None:
         """Add the next page of the state to a watcher's backlog, unless no majority answers."""
-        backlog = reader.backlog
+        backlog = watcher.backlog
         try:
-            page = await self._members.page(self._scope._replace(prefix=reader.prefix), backlog.begin_page())
+            page = await self._members.page(self._scope._replace(prefix=watcher.prefix), backlog.begin_page())
             await until(now() + self._members.timeout, self._reach(page.positions))
             backlog.end_page(page)
         except TimeoutError as error:
-            logger.warning("a watch of %r waits for a majority: %s", reader.prefix, error)
+            logger.warning("a watch of %r waits for a majority: %s", watcher.prefix, error)
         finally:
             backlog.cancel_page()
 
     async def _reach(self, positions: Mapping[int, Position]) -> None:
-        """Take all changes up to there."""
+        """Fetch all changes up to these positions."""
         assert self._progress is not None
         if self._progress.enter_branches(positions):
             self._lose()

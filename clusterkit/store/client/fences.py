@@ -1,4 +1,4 @@
-"""Lists the fences of the ring's stores: the highest token that each store has seen of each lock."""
+"""Lists the fences of the ring's stores: the highest token that each store has seen for each lock."""
 
 from collections.abc import Awaitable, Callable
 
@@ -15,7 +15,7 @@ async def read_fences(
     after: str,
     timeout: float | None,
 ) -> list[NamedToken]:
-    """Implement `Backend.fences` on marks, of which each partition has its own; see `clusterkit.store.protocol.fencing`."""
+    """Implement `Backend.fences` from the marks of all partitions; see `clusterkit.store.protocol.fencing`."""
     tokens: dict[str, int] = {}
     last = MARK + after
     while last and not tokens:

@@ -1,8 +1,8 @@
-"""What has changed in partitions since somebody last asked. Pure.
+"""The changes in partitions since a reader last asked. This module is pure.
 
-A reader keeps the stamp of the last change that it has seen of each partition, whoever leads it. Any leader continues from
-there, because stamps grow and each leader begins with all changes that count. Only where a majority of the copies was lost for
-good does another branch begin, in which earlier changes may be missing.
+For each partition, a reader keeps the stamp of the last change that it has seen. Any leader can continue from there,
+because stamps only grow and each leader starts with all committed changes. The exception is a partition that
+permanently lost a majority of its replicas. It starts a new branch, in which earlier changes may be missing.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -14,12 +14,12 @@ from clusterkit.store.protocol.entries import NO_TERM, Term
 from clusterkit.store.protocol.replica import Replica
 
 _FIELDS = 8
-_MAX_PREFIXES = 32  # that are sent with each question
+_MAX_PREFIXES = 32  # that are sent with each request
 _NOTHING = Position(NO_TERM, 0)
 
 
 def covering(prefixes: Collection[str]) -> tuple[str, ...]:
-    """Return prefixes for all keys that begin with one of these: the same, or if they are many, what they have in common.
+    """Return prefixes that cover all of these: the same ones, or their common prefix if there are many.
 
     >>> covering(["cart:ada", "cart:bob"]), covering([f"cart:{number}" for number in range(100)])
     (('cart:ada', 'cart:bob'), ('cart:',))
@@ -43,15 +43,15 @@ class StoreNews(NamedTuple):
 
 
 class NewsBuilder:
-    """The news for a reader that has seen the changes up to ``stamps``, of the keys that begin with one of ``prefixes``.
+    """The news for a reader that has seen the changes up to ``stamps``, for the keys with one of ``prefixes``.
 
-    They fit into ``room`` bytes, apart from a single large value; the reader asks again for the rest.
+    The news fits into ``room`` bytes, except for a single large value. The reader asks again for the rest.
     """
 
     def __init__(self, prefixes: tuple[str, ...], stamps: Sequence[int], room: int) -> None:
         self.news: dict[int, StoreNews] = {}
         self.is_urgent = False
-        """Whether the reader waits for this, and does not only learn how far it is."""
+        """Whether there are changes that the reader is waiting for, rather than only new positions."""
         self._prefixes = prefixes
         self._stamps = dict(zip(stamps[::2], stamps[1::2], strict=True))
         self._room = room
@@ -106,7 +106,7 @@ class Progress:
     def __init__(self, positions: Mapping[int, Position]) -> None:
         self._positions = dict(positions)
         self.steps = 0
-        """Counts how often the reader has come further."""
+        """Counts how many times the reader has advanced."""
 
     @property
     def stamps(self) -> list[int]:
@@ -114,7 +114,7 @@ class Progress:
         return [field for part, position in self._positions.items() for field in (part, position.stamp)]
 
     def has_reached(self, positions: Mapping[int, Position]) -> bool:
-        """Return whether the reader has seen all changes up to there."""
+        """Return whether the reader has seen all changes up to these positions."""
         mine = self._positions
         return all(part in mine and mine[part].stamp >= position.stamp for part, position in positions.items())
 
@@ -130,7 +130,7 @@ class Progress:
         return position.term.branch != known.branch and position.term.ballot > known.ballot
 
     def take(self, news: StoreNews) -> list[KeyUpdate] | None:
-        """Return the updates that the reader has not seen; None if changes are missing before the next ones."""
+        """Return the updates that the reader has not seen, or None if changes were missed."""
         part, since, position, updates = news
         if self.enter_branches({part: position}):
             return None
@@ -138,7 +138,7 @@ class Progress:
         if position.stamp <= known.stamp or position.term.branch != (known.term.branch or position.term.branch):
             return []  # from another leader, or before it was outvoted
         if updates is None and since != known.stamp:
-            return []  # another leader has told them in the meantime
+            return []  # another leader has reported them in the meantime
         self._positions[part] = position
         self.steps += 1
-        return None if updates is None else [each for each in updates_in(updates) if each.stamp > known.stamp]
+        return None if updates is None else [update for update in updates_in(updates) if update.stamp > known.stamp]

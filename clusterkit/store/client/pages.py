@@ -1,7 +1,8 @@
-"""The keys of a store in order, over all partitions. Pure.
+"""Lists the keys of a store in order, across all partitions. This module is pure.
 
-Each member reads a page from the partitions that it leads: the first keys after the last page. `Gathering` makes one page of
-theirs, which ends where the first of them ends. It is complete when each partition that exists was read at its leader.
+Each member reads a page from the partitions that it leads: the first keys after the previous page. `Gathering` combines
+their pages into one, which ends where the shortest of them ends. It is complete when every existing partition has been
+read at its leader.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -14,11 +15,11 @@ from clusterkit.store.protocol.operations import outcome_of
 from clusterkit.store.protocol.replica import Replica
 
 PAGE_KEYS = 1_000  # of one member
-_UPDATE = 100  # bytes beside key and value
+_UPDATE = 100  # bytes in addition to key and value
 
 
 class Scope(NamedTuple):
-    """The keys that begin with ``prefix``, which has the name of their store in front, among all with so many copies."""
+    """The keys that begin with ``prefix``, which includes the store's name, in the partitions for ``copies``."""
 
     copies: int
     prefix: str
@@ -29,7 +30,7 @@ ALL = Scope(0, "")
 
 
 class KeyUpdate(NamedTuple):
-    """What a key has now. A deleted key has no ``packed`` value."""
+    """The current state of a key. A deleted key has no ``packed`` value."""
 
     part: int
     key: str
@@ -37,12 +38,12 @@ class KeyUpdate(NamedTuple):
     version: str = ""
     siblings: list[Any] | None = None
     stamp: int = 0
-    """That of the change; 0 in a page."""
+    """The stamp of the change, or 0 in a page."""
     expired: bool = False
 
     @property
     def size(self) -> int:
-        """About how many bytes it has."""
+        """Its approximate size in bytes."""
         size = _UPDATE + len(self.key) + len(self.packed or b"")
         if self.siblings:
             size += sum(len(packed) + (len(base[0]) if base else 0) for packed, *_, base in self.siblings)
@@ -59,7 +60,7 @@ class Position(NamedTuple):
 def update_of(
     part: int, key: str, entry: StoreEntry | None, now: float, stamp: int = 0, *, expired: bool = False
 ) -> KeyUpdate:
-    """Return what a key has, as an update."""
+    """Convert an entry to an update."""
     _, packed, version, _, siblings = outcome_of(entry, now)
     return KeyUpdate(part, key, packed, version, siblings, stamp, expired)
 
@@ -76,9 +77,10 @@ def updates_in(fields: Sequence[Any]) -> Iterator[KeyUpdate]:
 def page_of(
     copies: Mapping[int, Replica], prefix: str, after: str, now: float, room: int
 ) -> tuple[list[KeyUpdate], str]:
-    """Return what the first keys after one have, and the last of these keys; empty if there are no more.
+    """Return the first keys after ``after``, and the last of these keys ("" if there are no more).
 
-    They fit into ``room`` bytes, apart from a single large value. O(partitions) for the first key, and O(log partitions) for each.
+    They fit into ``room`` bytes, except for a single large value. The first key costs O(partitions), and each further
+    key O(log partitions).
     """
     start = max(prefix, after)
     found: list[KeyUpdate] = []
@@ -100,30 +102,30 @@ def _keys(part: int, replica: Replica, start: str, after: str) -> Iterator[tuple
 
 
 class MemberPage(NamedTuple):
-    """What one member read, as it sends it."""
+    """The page that one member read, in the form in which it is sent."""
 
     holder: str
     known: Sequence[int]
     """The partitions of which it has a replica. Only release 0.1 reads this."""
     read: Sequence[Any]
-    """Those that it leads, each with the number, leader and branch of its term, and its last stamp."""
+    """The partitions that it leads, each with the number, leader and branch of its term, and its last stamp."""
     fields: Sequence[Any]
     """Updates, flat."""
     last: str
 
 
 class Page(NamedTuple):
-    """Some keys in order, and what they have."""
+    """Some keys in order, with their values."""
 
     updates: list[KeyUpdate]
     positions: dict[int, Position]
-    """How far each partition had come when it was read."""
+    """The position of each partition when it was read."""
     last: str
-    """The last key that was looked for; empty if there are no more."""
+    """The last key that the page covers, or "" if there are no more."""
 
 
 class Gathering:
-    """The pages of all members, until each of ``parts`` was read."""
+    """Collects the pages of all members, until each of ``parts`` has been read."""
 
     def __init__(self, parts: Iterable[int]) -> None:
         self._missing = list(parts)
@@ -143,7 +145,7 @@ class Gathering:
         return self._missing
 
     def page(self) -> Page:
-        """Return one page. A partition that changed its leader, and was read at both, counts at the later one."""
+        """Return the combined page. If a partition was read at two leaders, the later leader counts."""
         last = min((page.last for page in self._pages if page.last), default="")
         updates = [
             update

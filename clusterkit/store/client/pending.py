@@ -1,4 +1,4 @@
-"""Operations that end in a callback, for callers that would else need a task for each write."""
+"""Operations that report to a callback, for callers that would otherwise need a task for each write."""
 
 import asyncio
 from collections.abc import Callable
@@ -10,7 +10,7 @@ OnOutcome = Callable[[Outcome | BaseException], object]
 
 
 class PendingOperation:
-    """The `clusterkit.store.client.batcher.Recipient` of a first try. ``tried`` decides whether its outcome goes to ``callback``."""
+    """The `Recipient` of a first attempt. ``tried`` decides whether its outcome goes to ``callback``."""
 
     __slots__ = ("_is_done", "_tried", "callback", "deadline", "operation")
 
@@ -28,17 +28,17 @@ class PendingOperation:
         self._is_done = False
 
     def done(self) -> bool:
-        """Return whether the first try has an outcome."""
+        """Return whether the first attempt has an outcome."""
         return self._is_done
 
     def set_result(self, outcome: Outcome) -> None:
-        """Take that outcome."""
+        """Receive that outcome."""
         self._is_done = True
         self._tried(self, outcome)
 
 
 def report_to(callback: OnOutcome, task: asyncio.Task[Outcome]) -> None:
-    """Give a callback the outcome or the error of a task."""
+    """Pass the outcome or the error of a task to a callback."""
 
     def ended(_: object) -> None:
         if task.cancelled():

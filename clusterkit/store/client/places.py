@@ -8,7 +8,7 @@ from clusterkit.store.protocol.placement import PARTITIONS, partition_of
 
 
 def key_places(name: str, copies: int) -> Callable[[str], tuple[str, int]]:
-    """Return a function that gives a key of a store as the back end has it, and its partition."""
+    """Return a function that maps a store's key to its full backend key and its partition."""
     prefix, first = f"{name}\0", partition_of(copies, 0)
 
     def place(key: str) -> tuple[str, int]:

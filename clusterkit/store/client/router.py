@@ -1,4 +1,4 @@
-"""Sends operations to the members that lead their partitions, and again when those change."""
+"""Sends operations to the leaders of their partitions, and resends them when a leader changes."""
 
 import asyncio
 from collections import defaultdict
@@ -14,14 +14,14 @@ from clusterkit.store.protocol.operations import MOVED, KeyOperation, Outcome
 from clusterkit.store.protocol.placement import CATALOG
 
 _FIRST_RETRY, _LAST_RETRY = 0.005, 0.25  # seconds
-_HOPS = 3  # members that name another one, before one of them must campaign itself
+_HOPS = 3  # redirections from member to member before one of them must campaign itself
 
 
 class StoreRouter:
-    """Does operations, wherever their partitions are led.
+    """Runs operations on the leaders of their partitions.
 
-    ``claim(name, parts, insist)`` asks a member who leads some partitions, and ``work(name, ...)`` starts operations there.
-    ``waiting_for(part)`` names the members without which a partition cannot be used.
+    ``claim(name, parts, insist)`` asks a member who leads some partitions, and ``work(name, ...)`` starts operations on
+    that member. ``waiting_for(part)`` names the members without which a partition cannot be used.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class StoreRouter:
         return True
 
     def close(self) -> None:
-        """End all operations that wait."""
+        """Fail all waiting operations."""
         self._is_closed = True
         self._leaders.clear()
         for batcher in self._batchers.values():
@@ -65,7 +65,7 @@ class StoreRouter:
             self._found(part, "")
 
     async def try_again(self, operation: KeyOperation, deadline: float, outcome: Outcome | None) -> Outcome:
-        """Do an operation whose leader was not the right one, or is not known. ``outcome`` is that of `send`.
+        """Retry an operation whose leader was wrong or unknown. ``outcome`` is the result of `send`.
 
         Raises `NoQuorum` if no quorum of the replicas has answered by the deadline.
         """
@@ -97,11 +97,11 @@ class StoreRouter:
         return part in self._leaders
 
     def forget(self, part: int) -> None:
-        """Look for the leader of a partition again when it is needed."""
+        """Forget the leader of a partition, so that it is looked up again when it is needed."""
         self._leaders.pop(part, None)
 
     async def leader(self, part: int) -> str:
-        """Return the member that led a partition when it was last asked; empty if none can be found now."""
+        """Return the last known leader of a partition, or "" if none can be found now."""
         if part not in self._leaders:
             await asyncio.shield(self._search(part))
         return self._leaders.get(part, "")
@@ -112,7 +112,7 @@ class StoreRouter:
             await asyncio.wait(searches)
 
     def _search(self, part: int) -> "asyncio.Future[None]":
-        """Return a future that is done when a search has ended. Searches that begin together share their messages."""
+        """Return a future for a leader search. Searches that start together share their messages."""
         if (done := self._finding.get(part)) is None:
             done = self._finding[part] = asyncio.get_running_loop().create_future()
             self.forget(part)
@@ -157,12 +157,12 @@ def _no_quorum(operation: KeyOperation, silent: tuple[str, ...], *, is_sent: boo
     cause = f"{', '.join(silent)} did not answer" if silent else "they have no leader yet"
     is_write = operation.kind in ("put", "delete")
     if is_write and is_sent:
-        effect = "the write may have happened: `retry=error` repeats it without a second version"
+        effect = "the write may have happened: `retry=error` repeats it without applying it twice"
     else:
         effect = "nothing was written" if is_write else "try again when they are back"
     key = operation.key.partition("\0")[2]
     return NoQuorum(
-        f"no majority of the replicas of {key!r:.80} in time: {cause}; {effect}",
+        f"no majority of the replicas of {key!r:.80} answered in time: {cause}; {effect}",
         silent=silent,
         executed="maybe" if is_write and is_sent else "no",
         request=operation.request,

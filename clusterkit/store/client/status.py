@@ -1,4 +1,4 @@
-"""Whether all partitions have their replicas, from what each member reports about its own. Pure."""
+"""Works out whether all partitions have their replicas, from each member's report on its own. This module is pure."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -14,13 +14,13 @@ from clusterkit.store.protocol.quorum import voters_of
 class StoreStatus:
     """How well a store is replicated.
 
-    Its keys are in up to 256 partitions, which it shares with the other stores that have as many ``copies``.
+    Its keys are spread over up to 256 partitions, which it shares with the other stores that have the same ``copies``.
     """
 
     keys: int
     partitions: int
     under_replicated: int
-    """Partitions with fewer up-to-date replicas than they should have, because a member is down or still catching up."""
+    """Partitions with fewer up-to-date replicas than they should have, because a member is down or catching up."""
 
     moving: int
     """Partitions whose replicas are moving to other members."""
@@ -38,7 +38,7 @@ class StoreStatus:
     """The members that the unavailable partitions are waiting for."""
 
     losses: tuple[Loss, ...] = field(default=(), compare=False)
-    """When partitions continued without a quorum in the last 24 hours, unless an operator has acknowledged it."""
+    """The times in the last 24 hours when partitions continued without a quorum, unless they were acknowledged."""
 
 
 class Holding(NamedTuple):
@@ -82,15 +82,15 @@ def health_of(reports: Collection[Report]) -> dict[int, PartitionHealth | None]:
             terms[report.holder, part] = number, leader
     health: dict[int, PartitionHealth | None] = dict.fromkeys(part for _, part in terms)
     for report in reports:
-        for part, keys, its_sets, followers in report.led:
-            sets, term = tuple(map(tuple, its_sets)), terms[report.holder, part]
+        for part, keys, replica_sets, followers in report.led:
+            sets, term = tuple(map(tuple, replica_sets)), terms[report.holder, part]
             current = {replica for replica in (report.holder, *followers) if terms.get((replica, part)) == term}
             health[part] = PartitionHealth(keys, sets, frozenset(current & voters_of(sets).keys()))
     return health
 
 
 def status_of(health: Mapping[int, PartitionHealth | None], view: View, copies: Mapping[int, int]) -> StoreStatus:
-    """Sum up some partitions. ``copies`` has the number of voters that each should have."""
+    """Summarize some partitions. ``copies`` has the number of voters that each should have."""
     working = {part: partition for part, partition in health.items() if partition is not None}
     unavailable = len(health) - len(working)
     return StoreStatus(
@@ -111,7 +111,7 @@ def status_of(health: Mapping[int, PartitionHealth | None], view: View, copies: 
 
 
 def is_under_replicated(view: View, part: int, copies: int, sets: ReplicaSets, current: Iterable[str]) -> bool:
-    """Return whether a partition has fewer up-to-date voters than it has voters, or than there are members for it."""
+    """Return whether a partition has fewer up-to-date voters than it should and could have."""
     possible = max(len(sets[0]), len(view.candidates(part, sets)))
     return len(voters_of(sets).keys() & current) < min(copies, possible)
 

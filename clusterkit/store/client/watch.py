@@ -1,31 +1,69 @@
-"""A reader of the changes of a ring's store: ``async with store.watch("a") as changes: async for change in changes``."""
+"""`RingWatch`: reads the changes of a `Store`."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Protocol, Self
 
 from clusterkit.errors import UsageError
 from clusterkit.runtime import uninterrupted
 from clusterkit.store.changes import Resynced, StoreEvent, Synced
-from clusterkit.store.client.backlog import RESYNCED, SYNCED
+from clusterkit.store.client.backlog import RESYNCED, SYNCED, WatchBacklog
 from clusterkit.store.client.pages import KeyUpdate
 
 
 class Source(Protocol):
-    """Where the updates come from."""
+    """A source of updates for one watch."""
 
     async def next(self) -> KeyUpdate | None:
-        """Return the next update, as soon as there is one; None when the node closes."""
+        """Return the next update as soon as there is one, or None when the node closes."""
 
     async def aclose(self) -> None:
-        """Let no more updates come."""
+        """Stop receiving updates."""
+
+
+class WatchedFeed(Protocol):
+    """The changes of one store on one node, from the ring or from a database."""
+
+    is_closed: bool
+
+    async def read(self, watcher: "Watcher", /) -> None:
+        """Try to add the next page of the initial state to a watcher's backlog."""
+
+    async def leave(self, watcher: "Watcher", /) -> None:
+        """Remove a watcher."""
+
+
+class Watcher:
+    """The `Source` for one watcher of a feed, for the keys that begin with ``prefix``."""
+
+    def __init__(self, feed: WatchedFeed, prefix: str) -> None:
+        self.prefix = prefix
+        self.backlog = WatchBacklog()
+        self.is_due = asyncio.Event()
+        """Set when there may be something to read."""
+        self._feed = feed
+
+    async def next(self) -> KeyUpdate | None:
+        """Return the next update as soon as there is one, or None when the node closes."""
+        while (update := self.backlog.take()) is None and not self._feed.is_closed:
+            if self.backlog.needs_page:
+                await self._feed.read(self)
+            else:
+                self.is_due.clear()
+                await self.is_due.wait()
+        return update
+
+    async def aclose(self) -> None:
+        """Leave the feed."""
+        await self._feed.leave(self)
 
 
 class RingWatch:
-    """A `KeyPut` for each key that is there, then `Synced`, then a `KeyPut` or `KeyDeleted` for each change.
+    """Yields a `KeyPut` for each existing key, then `Synced`, then a `KeyPut` or `KeyDeleted` for each change.
 
-    A reader that is too slow misses intermediate values, and never the last one of a key. If changes were lost, all comes again:
-    `Resynced`, a `KeyPut` for each key that is there, `Synced`; what did not come again was deleted. The iteration waits while no
-    majority answers, and ends when the node closes. Read it from one task only.
+    A slow reader misses intermediate values, but never the latest value of a key. If changes were missed, the watch
+    starts over with `Resynced`, a `KeyPut` for each existing key, and `Synced`. Any key that does not appear again was
+    deleted. The iteration waits while no majority answers, and stops when the node closes. Read it from one task only.
     """
 
     def __init__(self, begin: Callable[[], Awaitable[Source]], event_of: Callable[[KeyUpdate], StoreEvent]) -> None:
@@ -35,7 +73,7 @@ class RingWatch:
         self._source: Source | None = None
 
     async def __aenter__(self) -> Self:
-        """Begin. Raises `NoQuorum`, and `UsageError` if this watch was entered before."""
+        """Start watching. Raises `NoQuorum`, or `UsageError` if this watch was entered before."""
         if self._has_begun:
             raise UsageError("this watch was entered before; call watch() again")
         self._has_begun = True

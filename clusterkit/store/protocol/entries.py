@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from clusterkit.clocks.vector import VectorClock
 
-RECORD = 96  # bytes of a change besides its key and value
+RECORD = 96  # bytes of a change in addition to its key and value
 
 ReplicaSets = tuple[tuple[str, ...], ...]
 """The configuration of a partition: one set of voters, or during a change the new set followed by the old ones."""
@@ -84,7 +84,7 @@ def written(
 
 
 def version_of(entry: StoreEntry | None) -> str:
-    """Return the version of what a key has: different for each write, and empty for a missing key.
+    """Return the version of an entry, which differs for each write and is empty for a missing key.
 
     >>> version_of(StoreEntry(b"", Term(3, "a/5f", "1.a"), 255)), version_of(None)
     ('ff.3.a/5f', '')
@@ -106,5 +106,5 @@ def size_of(change: Change) -> int:
     if entry is None:
         return size
     if entry.siblings or entry.base:
-        size += sum(RECORD + len(each.packed) for each in (*entry.siblings, entry.base) if each)
+        size += sum(RECORD + len(version.packed) for version in (*entry.siblings, entry.base) if version)
     return size + len(entry.packed)

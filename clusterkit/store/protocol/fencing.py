@@ -1,11 +1,12 @@
-"""How a store refuses the writes of a former holder of a lock. Pure.
+"""How a store rejects writes from a former holder of a lock. This module is pure.
 
-A store keeps a *mark* for each name of a lock: the highest token that came with a write. In a ring each partition has its own
-marks, so that its leader compares and writes in one step. Rules:
+A store keeps a *mark* for each lock name: the highest token that came with a write. In a ring each partition has its
+own marks, so that its leader can compare and write in one step. Rules:
 
-- A mark is an entry under a key that no store has. It is copied, saved and handed over as values are, and never deleted.
-- A mark is raised by the change before the write, so no replica has the write without it.
-- When two branches meet, the higher mark stays.
+- A mark is an entry under a key that no store can have. It is replicated, saved and handed over like a value, and is
+  never deleted.
+- A mark is raised by the change before the write, so no replica has the write without the mark.
+- When two branches meet, the higher mark is kept.
 """
 
 from typing import Protocol, TypeAlias
@@ -23,7 +24,7 @@ NamedToken: TypeAlias = tuple[str, int]
 
 
 class HeldLock(Protocol):
-    """What a store needs of a `Lock`."""
+    """The part of a `Lock` that a store needs."""
 
     name: str
 
@@ -57,7 +58,7 @@ def _is_name(name: str) -> bool:
 def stale_token(name: str, token: int, highest: int) -> StaleToken:
     """Return the error for a write that is refused."""
     return StaleToken(
-        f"token {token} of lock {name!r} is old: this store has seen token {highest}; nothing was written"
+        f"token {token} of lock {name!r} is stale: this store has seen token {highest}; nothing was written"
     )
 
 

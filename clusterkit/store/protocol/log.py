@@ -1,7 +1,7 @@
-"""The last changes of a replica, for watchers and for replicas that fell behind. Pure.
+"""The latest changes of a replica, for watchers and for replicas that have fallen behind. This module is pure.
 
-A member remembers a quarter of a million changes. As objects they would make the garbage collector block the loop again and
-again, so their fields lie in one flat queue, and become objects when they are read.
+A member remembers a quarter of a million changes. As objects they would make the garbage collector block the loop
+repeatedly, so their fields are stored in one flat queue and become objects only when they are read.
 """
 
 from collections import deque

@@ -1,9 +1,9 @@
-"""Two branches of a partition meet: what becomes of their values. Pure.
+"""Merges the values of two branches of a partition when they meet. This module is pure.
 
-Of two values of a key, the one that its branch wrote with knowledge of the other replaces it. If neither knew the other, the
-later one is served and the earlier one becomes its *sibling*, until the next write. A reader with a rule for merging gets one
-value instead. The built-in rules also use the value from which both sides began, so nothing counts twice and what one side
-removed stays removed.
+If one branch wrote its value of a key with knowledge of the other's value, it replaces that value. If neither knew of
+the other, the later value is served and the earlier one becomes its *sibling* until the next write. A reader with a
+merge rule gets a single value instead. The built-in rules also use the value from which both sides started, so nothing
+is counted twice, and an element that one side removed stays removed.
 """
 
 from collections.abc import Callable, Mapping
@@ -44,11 +44,11 @@ def _join(
 ) -> StoreEntry | None:
     ours, theirs = _values(our), _values(their)
     both = ours.keys() & theirs.keys()
-    kept = [each for write, each in ours.items() if write in both or not _covers(their_history, each)]
-    kept += [each for write, each in theirs.items() if write not in both and not _covers(our_history, each)]
-    if not kept:  # each side has replaced what the other has: one of them from before the branches parted
-        return None if our is None or their is None else max(our, their, key=lambda each: each.stamp)
-    first, *rest = sorted(kept, key=lambda each: (each.stamp, each.term), reverse=True)
+    kept = [entry for write, entry in ours.items() if write in both or not _covers(their_history, entry)]
+    kept += [entry for write, entry in theirs.items() if write not in both and not _covers(our_history, entry)]
+    if not kept:  # each side has replaced the other's value, so one of them dates from before the branches parted
+        return None if our is None or their is None else max(our, their, key=lambda entry: entry.stamp)
+    first, *rest = sorted(kept, key=lambda entry: (entry.stamp, entry.term), reverse=True)
     return first._replace(siblings=tuple(rest))
 
 
@@ -64,8 +64,8 @@ def _covers(history: History, entry: StoreEntry) -> bool:
 
 
 def fitting(entry: StoreEntry) -> StoreEntry:
-    """Return an entry without the siblings that are too large to go with it in one message, the earliest first."""
-    siblings, size = list(entry.siblings), len(entry.packed) + sum(len(each.packed) for each in entry.siblings)
+    """Drop siblings, earliest first, until the entry fits into one message."""
+    siblings, size = list(entry.siblings), len(entry.packed) + sum(len(sibling.packed) for sibling in entry.siblings)
     while siblings and size > _MAX_TOGETHER:
         size -= len(siblings.pop().packed)
     return entry._replace(siblings=tuple(siblings))
@@ -100,19 +100,19 @@ def _merge_counter(base: Any, one: Any, other: Any) -> Any:
 
 
 def _merge_set(base: Any, one: Any, other: Any) -> Any:
-    """Keep what both have, and what one has added."""
+    """Keep the elements that both sides have, and the elements that either side has added."""
     before = base or ()
-    kept = [each for each in one if each in other or each not in before]
-    kept += [each for each in other if each not in one and each not in before]
+    kept = [element for element in one if element in other or element not in before]
+    kept += [element for element in other if element not in one and element not in before]
     return type(one)(kept)
 
 
 def _merge_map(base: Any, one: Any, other: Any) -> Any:
-    """Merge each field: one that only one side changed is as there, else the later one wins."""
+    """Merge field by field. If only one side changed a field, that side wins. Otherwise the later side wins."""
     before = base or {}
     result = {}
     for field in {**one, **other}:
-        values = [each[field] for each in (one, other) if field in each]
+        values = [side[field] for side in (one, other) if field in side]
         if len(values) == 2:
             result[field] = values[0] if field in before and values[1] == before[field] else values[1]
         elif field not in before or values[0] != before[field]:

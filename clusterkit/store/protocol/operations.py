@@ -1,7 +1,7 @@
-"""What a leader decides: reads and writes of one key. Pure.
+"""The operations that a leader decides: reads and writes of one key. This module is pure.
 
-Each outcome has five fields: a code, the packed value or None, the version, the seconds until the value expires or None, and
-None or the entry's siblings.
+Each outcome has five fields: a code, the packed value or None, the version, the seconds until the value expires or
+None, and the entry's siblings or None.
 """
 
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -12,10 +12,10 @@ from clusterkit.store.protocol.records import pack_entry
 from clusterkit.store.protocol.replica import Replica
 
 OK: Final = 0
-CONFLICT: Final = 1  # the key has not the version that the write was for; the rest is what it has
+CONFLICT: Final = 1  # the key does not have the expected version; the other fields are its current state
 STALE: Final = 2  # a later holder of the lock has written; the version is its token
-MOVED: Final = 3  # this member does not lead the partition; the version is the name of the one that may
-SILENT: Final = 4  # no majority answered; the version has the names of those that did not, and the value is None
+MOVED: Final = 3  # this member does not lead the partition; the version field names the likely leader
+SILENT: Final = 4  # no majority answered; the version field names the silent members, and the value is None
 _MAX_BASE = 1_024  # bytes
 
 Outcome: TypeAlias = tuple[int, bytes | None, str, float | None, list[Any] | None]
@@ -37,13 +37,13 @@ class KeyOperation(NamedTuple):
 
 
 def outcome_of(entry: StoreEntry | None, now: float, code: int = OK) -> Outcome:
-    """Return what a key has, as an outcome."""
+    """Convert an entry to an outcome."""
     if entry is None:
         return code, None, "", None, None
     left = None if entry.expires is None else max(0.0, entry.expires - now)
     siblings = None
     if entry.siblings:
-        siblings = [pack_entry(each, now) for each in (entry, *entry.siblings)]
+        siblings = [pack_entry(version, now) for version in (entry, *entry.siblings)]
     return code, entry.packed, version_of(entry), left, siblings
 
 
@@ -56,7 +56,7 @@ def limited(outcomes: list[Outcome], limit: int) -> list[Outcome]:
     [(3, None, '', None, None), (0, b'bcd', '2', None, None), (0, None, '3', None, None)]
     """
     sizes = {
-        place: len(packed) + sum(len(each[0]) for each in siblings or ())
+        place: len(packed) + sum(len(sibling[0]) for sibling in siblings or ())
         for place, (_, packed, _, _, siblings) in enumerate(outcomes)
         if packed
     }

@@ -31,7 +31,7 @@ def record_of(part: int, before: int, change: Change, term: Term, now: float) ->
     if change.expired:
         rare["expired"] = True
     if not change.key:
-        rare["sets"], rare["clock"] = [list(each) for each in change.sets], _counts(change.clock)
+        rare["sets"], rare["clock"] = [list(voters) for voters in change.sets], _counts(change.clock)
     packed = left = None
     if entry is not None:
         packed, left = entry.packed, _left(entry, now)
@@ -53,7 +53,7 @@ def change_of(record: Sequence[Any], term: Term, now: float) -> Change:
         entry = unpack_entry([packed, *rare["entry"][1:]], now)
     elif packed is not None:
         entry = StoreEntry(packed, its, stamp, None if left is None else now + left)
-    sets = tuple(tuple(each) for each in rare.get("sets", ()))
+    sets = tuple(tuple(voters) for voters in rare.get("sets", ()))
     return Change(
         key, entry, its, stamp, request, rare.get("expired", False), sets, VectorClock(rare.get("clock") or {})
     )
@@ -97,7 +97,7 @@ def records_in(fields: Sequence[Any]) -> Iterator[Sequence[Any]]:
 
 def pack_entry(entry: StoreEntry, now: float) -> list[Any]:
     """Return an entry as a plain list."""
-    siblings = [pack_entry(each, now) for each in entry.siblings]
+    siblings = [pack_entry(sibling, now) for sibling in entry.siblings]
     base = pack_entry(entry.base, now) if entry.base else None
     return [entry.packed, *entry.term, entry.stamp, _left(entry, now), siblings, base]
 
@@ -115,7 +115,7 @@ def unpack_entry(fields: Sequence[Any], now: float) -> StoreEntry:
         Term(number, leader, branch),
         stamp,
         None if left is None else now + left,
-        tuple(unpack_entry(each, now) for each in siblings),
+        tuple(unpack_entry(sibling, now) for sibling in siblings),
         unpack_entry(base, now) if base else None,
     )
 

@@ -1,4 +1,4 @@
-"""Where a node with a state directory keeps its copies."""
+"""Opens the file in which a node with a state directory keeps its replicas."""
 
 from functools import partial
 
@@ -10,7 +10,7 @@ from clusterkit.store.replication.replica_file import FILE, ReplicaFile
 
 
 def has_file(directory: StateDirectory) -> bool:
-    """Return whether there are copies of an earlier run."""
+    """Return whether there are replicas from an earlier run."""
     path = directory.path
     return path is not None and any((path / name).exists() for name in (FILE, f"{FILE}-wal"))
 
@@ -35,9 +35,9 @@ async def open_disk(directory: StateDirectory, name: str) -> Disk | None:
             return file
         await in_thread(file.discount_opening)
         raise StoreError(
-            f"{path / FILE} is an older copy of the file that this node used last: it lacks promises and writes on which other"
-            f" members rely. Move it and {FILE}-wal, if there is one, away, and start the node again: it gets its copies from"
-            " the other members",
+            f"{path / FILE} is an older copy of the file that this node last used, so it lacks promises and writes that"
+            f" other members rely on. Move it away, with {FILE}-wal if that exists, and start the node again."
+            " It then fetches its replicas from the other members",
             reason="damaged",
         )
     except BaseException:

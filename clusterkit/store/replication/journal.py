@@ -49,7 +49,7 @@ class Journal:
 
     def __init__(self, disk: Disk, tasks: Tasks, on_saved: Callable[[StoreError | None], object]) -> None:
         self.offset = disk.clock - clock()()
-        """The store's time, by which values expire, less the loop's time."""
+        """The store's time, by which values expire, minus the loop's time."""
         self._disk = disk
         self._tasks = tasks
         self._on_saved = on_saved

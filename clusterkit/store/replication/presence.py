@@ -110,7 +110,7 @@ class StorePresence:
         try:
             self._ring.presence.put_all(values)
         except UsageError as error:
-            logger.warning("this node cannot tell the others all about its store: %s", error)
+            logger.warning("this node cannot publish all the details of its store: %s", error)
             self._ring.presence.put_all({META_KEY: former, REPLICA_KEY: entry})
 
     def _own_entry(self) -> dict[str, Any]:

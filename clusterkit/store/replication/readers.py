@@ -10,9 +10,10 @@ from clusterkit.actors.host import Host
 from clusterkit.core.backoff import Backoff
 from clusterkit.errors import ClusterError, NoQuorum, UsageError
 from clusterkit.runtime import now, rng, until
-from clusterkit.store.client.feed import Feed, Reader
+from clusterkit.store.client.feed import Feed
 from clusterkit.store.client.pages import Gathering, MemberPage, Page, Scope
 from clusterkit.store.client.status import Report, StoreStatus, health_of, status_of
+from clusterkit.store.client.watch import Watcher
 from clusterkit.store.protocol.catalog import losses_of, recorded_parts
 from clusterkit.store.protocol.placement import CATALOG, PARTITIONS, copies_of
 from clusterkit.store.replication.server import StoreServer
@@ -109,10 +110,10 @@ class Readers:
         """Ask a member for changes, as `Views.changes` describes. Raises `ClusterError`."""
         return await self._ask(name, Views.changes, seconds, seconds, copies, prefixes, *stamps)
 
-    async def watch(self, scope: Scope) -> Reader:
-        """Let a watcher have what is there, and then each change. Raises `NoQuorum`."""
+    async def watch(self, scope: Scope) -> Watcher:
+        """Add a watcher, which gets the current values and then each change. Raises `NoQuorum`."""
         if self._is_closed:
-            raise UsageError(f"node {self._node.kernel.id.name} is closing: nothing can be watched any more")
+            raise UsageError(f"node {self._node.kernel.id.name} is closing, so it accepts no new watch")
         store = scope._replace(prefix=scope.prefix.partition("\0")[0] + "\0")
         if (feed := self._feeds.get(store)) is None:
             feed = self._feeds[store] = Feed(self, store, self._feeds.pop)

@@ -40,7 +40,7 @@ class Registrar:
         self._member = member
         self._ring = ring
         self._preparing = asyncio.Lock()
-        self._surveyed: View | None = None  # the view in which a full census last found nobody silent
+        self._surveyed: View | None = None  # the view in which all members last answered a full census
 
     async def register(self, parts: Sequence[int]) -> list[list[bytes]]:
         """Return the committed records of partitions. A missing one is created, with the voters that this member proposes."""
@@ -96,7 +96,10 @@ class Registrar:
         return None if is_sure else census
 
     async def _take_census(self) -> Census:
-        """Next to members of release 0.1 each new partition needs a census. While they all answer, a partial one is enough."""
+        """Take a census, which each new partition needs in a ring with members of release 0.1.
+
+        A partial census is enough as long as they all answer.
+        """
         view = self._member.view
         if view.has_legacy and view is self._surveyed:
             census = await take_census(self._member, only_unrecorded=True)

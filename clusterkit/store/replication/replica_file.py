@@ -1,27 +1,34 @@
-"""The file of a member's copies: ``store.sqlite`` in the node's state directory, a `clusterkit.store.replication.journal.Disk`.
+"""The file of a member's replicas: ``store.sqlite`` in the node's state directory.
 
-Rules:
+It implements `clusterkit.store.replication.journal.Disk`. Rules:
 
-- A write appends one row to a log, which is quicker than to change the tables. Later writes move the changes from there to the
-  tables, a partition at a time, so no write takes long. Reading applies the log to the tables.
-- Changes that have moved stay in the log until the next ones have: they are the last changes, which a copy remembers.
-- The replica id is made once and belongs to the file, whichever member opens it. A new file is another replica.
-- Each row has a checksum. After a failed write, nothing more may be written until the file is opened again.
-- Values expire by the file's own clock, which is saved together with the wall time. Opening advances it by the wall time that
-  has passed since, so a restart does not extend TTLs. It never goes backwards.
-- The number of the last row of the log is the file's count of commits, which a `clusterkit.store.wal.Witness` records.
-- The file counts how often it was opened, and the state directory's own file knows the count: an older copy of the file is
-  refused, because it has forgotten promises and writes that others rely on. This does not find a directory that was restored
-  as a whole. Restore the directories of all members, or remove ``store.sqlite`` from a single one that you restore.
+- A write appends one row to a log, which is faster than changing the tables. Later writes move the changes from the log
+  to the tables, one partition at a time, so no write takes long. Reading applies the log to the tables.
+- Changes that have been moved stay in the log until the next ones have been moved too, because a replica must remember
+  its latest changes.
+- The replica id is created once and belongs to the file, whichever member opens it. A new file is a new replica.
+- Each row has a checksum. After a failed write, nothing more may be written until the file is reopened.
+- Values expire by the file's own clock, which is saved together with the wall time. Opening the file advances the clock
+  by the wall time that has passed, so a restart does not extend TTLs. The clock never goes backwards.
+- The number of the log's last row is the file's count of commits, which a `clusterkit.store.wal.Witness` records.
+- The file counts how many times it has been opened, and the state file records that count too. An older copy of the
+  file is therefore refused, because it has forgotten promises and writes that other members rely on. This does not
+  detect a directory that was restored as a whole. Either restore the directories of all members, or remove
+  ``store.sqlite`` from a single directory that you restore.
 
-Format 2: ``application_id`` is 0x636B7270 ("ckrp"), ``user_version`` the format. Table ``entry`` has the values, with the key
-in UTF-8, the number of a row in ``term``, and in ``more`` the siblings and the base of the few that have them. ``copy`` has a
-row for each partition: what the copy has promised and says of itself. ``store`` has one row with the id, the count, the
-clock, the wall time and the replica id. ``log`` has the later changes: see `_pack_log`. All that is packed is msgpack, with lists
-as in `clusterkit.store.protocol.records`; times of expiry are on the file's clock.
+In format 2, ``application_id`` is 0x636B7270 ("ckrp") and ``user_version`` is the format. The tables are:
 
-Format 1 has no wall times and no replica id. It is migrated when it is opened: its modification time stands for the wall time,
-and the replica id is made of the node's name and the file's id. Its rows in ``log`` stay as they are.
+- ``entry``: the values, with the key in UTF-8 and the number of a row in ``reign``. The few values that have siblings
+  or a base keep them in ``more``.
+- ``reign``: the terms.
+- ``copy``: one row for each partition, with the replica's promise and status.
+- ``store``: one row with the id, the open count, the clock, the wall time and the replica id.
+- ``log``: the later changes; see `_pack_log`.
+
+Packed columns use msgpack, with lists as in `clusterkit.store.protocol.records`. Expiry times are on the file's clock.
+
+Format 1 has no wall times and no replica id, and is migrated when it is opened. Its modification time serves as the
+wall time, and the replica id is made from the node's name and the file's id. Its rows in ``log`` are left unchanged.
 """
 
 from collections import defaultdict
@@ -88,7 +95,7 @@ _FIELDS = 7  # of an entry in the log
 
 _Statement: TypeAlias = tuple[str, Sequence[Sequence[Any]]]
 _Entries: TypeAlias = dict[str, StoreEntry | None]
-_Head: TypeAlias = tuple[tuple[int, str], ReplicaStatus]  # what a copy has promised, and says of itself
+_Head: TypeAlias = tuple[tuple[int, str], ReplicaStatus]  # a replica's promise and status
 
 
 class ReplicaFile:
@@ -99,7 +106,7 @@ class ReplicaFile:
         self.replica = ""
         self.clock = 0.0
         self.opened = 0
-        """How often the file was opened, this time included."""
+        """How many times the file has been opened, including this time."""
         self._database = database
         self._wall_time = wall_time
         self._saved_at = modified  # the wall time that belongs to `clock`
@@ -107,9 +114,9 @@ class ReplicaFile:
         self._next_number = 1
         self._heads: dict[int, _Head] = {}
         self._remembered: dict[int, tuple[LogPosition, list[Change]]] = {}  # last changes, while the file is read
-        self._logged: dict[int, _Entries] = {}  # what only the log has
-        self._moving: dict[int, _Entries] = {}  # what moves to the tables now
-        self._begun = self._former = 0  # the last rows of the log when changes began to move, the last time and before
+        self._logged: dict[int, _Entries] = {}  # the entries that are only in the log
+        self._moving: dict[int, _Entries] = {}  # the entries that are being moved to the tables
+        self._begun = self._former = 0  # the log's last row when the latest move began, and the move before it
         self._last = 0  # the last row of the log
         self._size = 0  # bytes of the log since changes were moved
         try:
@@ -123,7 +130,7 @@ class ReplicaFile:
             self.replica = f"{name}/{self.id}"
             database.upgrade(("DROP TABLE store", ()), (_STORE, ()), (_MARK, self._mark()))
         else:
-            database.write((_MARK, [self._mark()]))  # so that a read-only file or a full disk is known now
+            database.write((_MARK, [self._mark()]))  # detects a read-only file or a full disk now
 
     @classmethod
     def open(cls, directory: Path, name: str, new_id: str, wall_time: Callable[[], float]) -> Self:
@@ -143,7 +150,7 @@ class ReplicaFile:
     # -- reading
 
     def load(self) -> dict[int, Replica]:
-        """Return the copies by partition, and forget them: they are read once."""
+        """Return the replicas by partition, and forget them, because they are read only once."""
         copies, self._copies = self._copies, {}
         return copies
 
@@ -249,9 +256,9 @@ class ReplicaFile:
     def _pack_log(self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header]) -> bytes:
         """Pack a row of the log.
 
-        It has the clock; the last row of those that can be read without this one; the partitions of which only the last change
-        is new, each with its stamp; the others, each with its whole header; the changes; the entries that came in another way;
-        and the wall time.
+        It contains, in order: the clock; the last row that can be read without this one; the partitions in which only
+        the last change is new, each with its stamp; the other partitions, each with its whole header; the changes; the
+        entries that arrived in another way; and the wall time.
         """
         stamps: list[int] = []
         whole, records, changed = [], [], dict[tuple[int, str], StoreEntry | None]()
@@ -316,7 +323,7 @@ class ReplicaFile:
         return _checked(1, self.id, self.opened, float(self.clock), float(self._saved_at), self.replica)
 
     def close(self) -> None:
-        """Release the file. Writes nothing new. May be called twice."""
+        """Release the file. Nothing new is written. May be called twice."""
         self._database.close()
 
 
@@ -334,7 +341,7 @@ def _checked(*row: Any) -> tuple[Any, ...]:
 
 
 def _has_moved_on(before: _Head, now: Header) -> bool:
-    """Return whether a copy differs from before only in the stamp of its last change."""
+    """Return whether a replica differs from before only in the stamp of its last change."""
     promised, its = before
     own = now.status
     if promised != now.promised:
@@ -369,4 +376,4 @@ def _unpack_more(more: bytes | None) -> tuple[Any, ...]:
     if more is None:
         return ()
     siblings, base = msgpack.unpackb(more)
-    return tuple(unpack_entry(each, 0.0) for each in siblings), unpack_entry(base, 0.0) if base else None
+    return tuple(unpack_entry(sibling, 0.0) for sibling in siblings), unpack_entry(base, 0.0) if base else None

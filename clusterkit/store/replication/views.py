@@ -1,7 +1,7 @@
 """Read access to the partitions that a member leads: a page of their keys, their changes, and their health.
 
-A page is confirmed by a quorum as a read is, and changes are reported when they are committed. The caller of `changes` waits for
-the next ones, so it gets them without delay, and never more than it can take.
+A quorum confirms a page in the same way as a read, and changes are reported once they are committed. The caller of
+`changes` waits for the next ones, so it gets them without delay, and never more than it can take.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ _CONFIRM = 1.0  # seconds for a quorum to confirm the leaders in a report
 
 
 class Poll:
-    """One caller that waits for changes."""
+    """One caller that is waiting for changes."""
 
     def __init__(self, copies: int, answer: NewsBuilder) -> None:
         self.copies = copies
@@ -42,12 +42,12 @@ class Poll:
         self._touched: dict[Leader, None] = {}
 
     def touch(self, leader: Leader) -> None:
-        """Look at a partition, which may have changes."""
+        """Mark a partition that may have changes."""
         self._touched[leader] = None
         self.is_due.set()
 
     def look(self, member: StoreMember) -> bool:
-        """Look for changes, and return whether there are some that the caller waits for."""
+        """Check for changes, and return whether there are any that the caller is waiting for."""
         touched, self._touched = self._touched, {}
         self.is_due.clear()
         for leader in touched:
@@ -155,7 +155,7 @@ class Views(GenServer):
         return [member.me, [field for part in known for field in (part, *member.replicas[part].term.ballot)], led]
 
     def close(self) -> None:
-        """Let no caller wait any more."""
+        """Release all waiting callers."""
         self._is_closed = True
         for poll in self._polls:
             poll.is_due.set()

@@ -41,7 +41,7 @@ _TIDY_OTHERS = 20  # the other members look this many times less often, in case 
 
 
 class WakeServer(GenServer):
-    """Takes the notices of members that have committed changes."""
+    """Receives notices from members that have committed changes."""
 
     def __init__(self, backend: "SqlBackend") -> None:
         self._backend = backend
@@ -151,7 +151,7 @@ class SqlBackend:
         """Begin to watch the keys of a scope. Raises `NoQuorum`."""
         self._kernel.check_loop()
         if self._is_closing:
-            raise UsageError(f"node {self._kernel.id.name} is closing: nothing can be watched any more")
+            raise UsageError(f"node {self._kernel.id.name} is closing, so it accepts no new watch")
         store = scope.prefix.partition("\0")[0]
         if (feed := self._feeds.get(store)) is None:
             feed = self._feeds[store] = Feed(self._database, f"{store}\0", partial(self._drop_feed, store))

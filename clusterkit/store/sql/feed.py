@@ -10,8 +10,8 @@ from contextlib import suppress
 
 from clusterkit.errors import NoQuorum, StoreError
 from clusterkit.runtime import now, until
-from clusterkit.store.client.backlog import WatchBacklog
 from clusterkit.store.client.pages import KeyUpdate, Page, Position
+from clusterkit.store.client.watch import Watcher
 from clusterkit.store.protocol.entries import Term
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.database import Database, key_range
@@ -39,32 +39,6 @@ async def read_page(database: Database, prefix: str, after: str, timeout: float 
     return Page(updates, {_PART: Position(_TERM, newest)}, last)
 
 
-class Watcher:
-    """One watcher of a feed, for the keys that begin with ``prefix``."""
-
-    def __init__(self, feed: "Feed", prefix: str) -> None:
-        self.prefix = prefix
-        self.backlog = WatchBacklog()
-        self.is_due = asyncio.Event()
-        """Set when there may be something to read."""
-        self._feed = feed
-
-    async def next(self) -> KeyUpdate | None:
-        """Return the next update, as soon as there is one; None when the node closes."""
-        while (update := self.backlog.take()) is None and not self._feed.is_closed:
-            if self.backlog.needs_page:
-                with suppress(NoQuorum):  # a watch waits while the database is away
-                    await self._feed.give_page(self)
-            else:
-                self.is_due.clear()
-                await self.is_due.wait()
-        return update
-
-    async def aclose(self) -> None:
-        """Leave the feed."""
-        self._feed.leave(self)
-
-
 class Feed:
     """The changes of the keys that begin with ``prefix``. ``on_unused`` is called when the last watcher has left."""
 
@@ -87,21 +61,26 @@ class Feed:
             if self._position is None:
                 [(newest,)] = await self._database.query(sql.NEWEST)
                 self._position = newest if self._position is None else self._position
-            await self.give_page(watcher)
+            await self._give_page(watcher)
         except BaseException:
-            self.leave(watcher)
+            await self.leave(watcher)
             raise
         return watcher
 
-    def leave(self, watcher: Watcher) -> None:
+    async def leave(self, watcher: Watcher) -> None:
         """Remove a watcher."""
         self._watchers.pop(watcher, None)
         if not self._watchers and not self.is_closed:
             self.close()
             self._on_unused()
 
-    async def give_page(self, watcher: Watcher) -> None:
-        """Give a watcher its next page, after all changes that the page includes: its backlog drops those."""
+    async def read(self, watcher: Watcher) -> None:
+        """Add the next page to a watcher's backlog, unless the database does not answer."""
+        with suppress(NoQuorum):  # a watch waits while the database is away
+            await self._give_page(watcher)
+
+    async def _give_page(self, watcher: Watcher) -> None:
+        """Give a watcher its next page, after all changes that the page includes, which its backlog then drops."""
         try:
             page = await read_page(self._database, watcher.prefix, watcher.backlog.begin_page())
             if page.positions[_PART].stamp != self._position:
@@ -125,7 +104,7 @@ class Feed:
                 is_failing = False
             except (NoQuorum, StoreError) as error:
                 if not is_failing:
-                    logger.warning("watchers of store %r wait: %s", self._prefix[:-1], error)
+                    logger.warning("the watchers of store %r are waiting: %s", self._prefix[:-1], error)
                 is_failing = True
 
     async def _catch_up(self) -> None:
@@ -161,7 +140,7 @@ class Feed:
         return has_more
 
     def close(self) -> None:
-        """End `follow`, and the iteration of each watcher."""
+        """Stop `follow`, and the iteration of each watcher."""
         self.is_closed = True
         self.news.set()
         for watcher in self._watchers:

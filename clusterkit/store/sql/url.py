@@ -56,7 +56,7 @@ DatabaseUrl: TypeAlias = SqliteUrl | PostgresUrl
 
 
 def find_url(given: str | None, environ: Mapping[str, str]) -> DatabaseUrl | None:
-    """Parse ``database=``, or CLUSTERKIT_DATABASE if that is None. An empty text stands for no database."""
+    """Parse ``database=``, or CLUSTERKIT_DATABASE if that is None. An empty string means no database."""
     if given is not None and not isinstance(given, str):
         raise ConfigError(f"database must be a URL in a str, not a {type(given).__name__}: {_EXAMPLES}")
     text = (environ.get(VARIABLE, "") if given is None else given).strip()

@@ -45,7 +45,7 @@ def test_a_ttl_is_a_number_above_0(ttl: Any) -> None:
 
 def test_a_version_is_text() -> None:
     assert (check_version(None), check_version("1")) == (None, "1")
-    with pytest.raises(ConfigError, match="version is 1: give the version of an item"):
+    with pytest.raises(ConfigError, match="version is 1"):
         check_version(1)  # type: ignore[arg-type]
 
 

@@ -35,10 +35,10 @@ def test_a_version_is_written_over_once() -> None:
     first = put(table, "ada", 1)
     batch = table.begin(0.0)
     batch.put("ada", pack(2), None, first)
-    with pytest.raises(Conflict, match="'ada' has version 2, and the write was for version 1") as caught:
+    with pytest.raises(Conflict, match="'ada' has version 2, but the write expected version 1") as caught:
         batch.put("ada", pack(3), None, first)
     assert caught.value.current == Item(2, "2")
-    with pytest.raises(Conflict, match="'ada' has version 2, and the write was for a missing key"):
+    with pytest.raises(Conflict, match="'ada' has version 2, but the write expected a missing key"):
         batch.put("ada", pack(3), None, "")
     with pytest.raises(Conflict):
         batch.delete("ada", first)

@@ -84,7 +84,7 @@ async def test_a_local_store_remembers_a_token_after_expiry_and_restart(tmp_path
             store.update("ada", str, fence=OLD),
             store.delete("ada", fence=OLD),
         ):
-            with pytest.raises(StaleToken, match="token 9 of lock 'report' is old: this store has seen token 10"):
+            with pytest.raises(StaleToken, match="token 9 of lock 'report' is stale: this store has seen token 10"):
                 await write
         with pytest.raises(StaleToken):
             await store.put("ada", 2, fence=("other", 1))
