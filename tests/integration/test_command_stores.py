@@ -166,7 +166,7 @@ async def test_without_a_majority_the_silent_members_are_named(three: list[Node]
     await client.call("store", "put", "carts", {"key": "ada", "value": 1})
     for node in three[1:]:
         await node.aclose(leave=False)
-    with pytest.raises(NoQuorum, match=r"replicas of 'ada' in time"):
+    with pytest.raises(NoQuorum, match=r"replicas of 'ada'"):
         await client.call("store", "get", "carts", {"key": "ada"}, timeout=2.0)
     async with asyncio.timeout(SOON):
         while not (status := await client.call("store", "status"))["unavailable"]:

@@ -79,7 +79,9 @@ class Readers:
             silent = self._waiting_for(missing)
             cause = f"{', '.join(silent)} did not answer" if silent else "they have no leader yet"
             store = scope.prefix.partition("\0")[0]
-            raise NoQuorum(f"no majority of all replicas of store {store!r} in time: {cause}", silent=silent) from None
+            raise NoQuorum(
+                f"no majority of all replicas of store {store!r} answered in time: {cause}", silent=silent
+            ) from None
 
     async def _existing(self, copies: int, backoff: Backoff) -> list[int]:
         """Return the partitions that may have keys. Only the catalog's leader can say that one does not exist."""
