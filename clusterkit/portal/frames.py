@@ -1,7 +1,7 @@
-"""Frames: type u32, length u32, both big-endian, and the message. Pure.
+"""Frames: a type and a length (both u32, big-endian), followed by the message. This module is pure.
 
-Rule: a frame that is too long is found by its header, before its bytes are kept. What comes behind it cannot be told apart any
-more, so the connection has to end.
+A frame that is too long is detected from its header, before its bytes are buffered. The frames after it can no longer
+be told apart, so the connection has to be closed.
 """
 
 from struct import Struct
@@ -10,7 +10,7 @@ from clusterkit.errors import ProtocolError
 
 HEADER = Struct(">II")
 MAX_LENGTH = 2 << 20
-"""Bytes of a message: twice those of the longest value, so that a value which is too long gets an error of its own."""
+"""The largest message in bytes. It is twice the largest value, so that an oversized value gets its own error."""
 
 
 def frame(number: int, message: bytes) -> bytes:
@@ -61,9 +61,9 @@ class Frames:
         self._data += data
 
     def take(self) -> tuple[int, bytes] | None:
-        """Remove and return the type and the message of the next frame; None until all of it is there.
+        """Remove and return the type and message of the next frame, or None until it is complete.
 
-        Raises `ProtocolError` if it is too long, and so do all later calls.
+        Raises `ProtocolError` if the frame is too long, and so do all later calls.
         """
         begin = self._at + HEADER.size
         if begin > len(self._data):

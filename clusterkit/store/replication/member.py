@@ -225,7 +225,7 @@ class StoreMember:
         if error is None:
             self._run(Saved(), self.now())  # even while closing, so that the last changes are written
             return
-            logger.error("this node holds no replicas until it is restarted: %s", error)
+        logger.error("this node holds no replicas until it is restarted: %s", error)
         self._restart(error)
 
     # -- effects
