@@ -19,7 +19,7 @@ RENEW = 0.2
 
 
 class Observer:
-    """What one node has seen of the sessions of other nodes.
+    """One node's observations of the sessions of other nodes.
 
     >>> observer = Observer()
     >>> observer.is_silent("a/5f", 7, 10.0, now=100.0), observer.is_silent("a/5f", 7, 10.0, now=110.2)

@@ -13,7 +13,7 @@ KeyEvent: TypeAlias = KeyPut | KeyDeleted | Synced
 
 
 class CatchUp:
-    """What the reader of one watch knows.
+    """The keys that the reader of one watch has already seen.
 
     >>> known = CatchUp()
     >>> known.take(KeyPut("ada", "1", "7")), known.take(KeyPut("bob", "1", "8")), known.take(Synced())

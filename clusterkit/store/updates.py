@@ -52,7 +52,7 @@ class Access(NamedTuple):
 
 
 class Edit(NamedTuple):
-    """What one update does: ``function`` returns the new value for the current item."""
+    """One update: ``function`` returns the new value for the current item."""
 
     function: Callable[[Item], Any]
     ttl: float | None

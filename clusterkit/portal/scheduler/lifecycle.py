@@ -24,7 +24,7 @@ _KILL_AGAIN = 1.0  # seconds
 
 
 class Action(Enum):
-    """What the caller must do now."""
+    """The action that the caller must take now."""
 
     START = auto()
     TERMINATE = auto()

@@ -24,7 +24,7 @@ _LOST = "its agent or its host went down, and the result is unknown"
 
 @dataclass(frozen=True, slots=True)
 class Orders:
-    """What the agent must do."""
+    """The processes that the agent must start or signal."""
 
     start: dict[str, tuple[str, Task]] = field(default_factory=dict)
     """By worker: the name and the definition of its task."""

@@ -92,7 +92,7 @@ def version_of(entry: StoreEntry | None) -> str:
     if entry is None:
         return ""
     version = version_at(entry.term, entry.stamp)
-    return version + "".join(f"+{each.stamp:x}" for each in entry.siblings) if entry.siblings else version
+    return version + "".join(f"+{sibling.stamp:x}" for sibling in entry.siblings) if entry.siblings else version
 
 
 def version_at(term: Term, stamp: int) -> str:
