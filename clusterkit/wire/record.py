@@ -5,8 +5,8 @@
     record  = u32 len | payload[len] | tag[16]
     payload = one or more of  u32 mlen | kind u8 | body[mlen - 1]
 
-The tag is a MAC over the whole record. Its key belongs to one direction of one link, and it covers the record's number,
-which is not sent. So the tag is wrong after a record was lost, repeated, moved, or sent back to its author.
+The tag is a MAC over the whole record and its sequence number, which is not sent. Each direction of each connection has
+its own key. So the tag is wrong if a record was lost, repeated, reordered, or reflected back to its sender.
 
 Rules (docs/wire.md, "Records"): ``len`` is checked before more is read, and the tag before the payload is parsed. Parts
 fill the payload exactly. After an error nothing more is read.
@@ -15,10 +15,9 @@ The tag is HMAC-SHA-256. Keyed BLAKE2b is faster for small records, but slower f
 instructions.
 """
 
+import hmac
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
-from hashlib import sha256
-from hmac import compare_digest
 from struct import Struct
 
 from clusterkit.errors import InvalidChecksum, ProtocolError
@@ -47,34 +46,23 @@ _NOTHING = (1, 0)  # bounds of ``len`` after an error: every length is invalid
 
 Part = tuple[int, bytes]
 
-# A third of the time of `int.from_bytes` with a slice.
 _read_length, _pack_length, _pack_number = Struct(">I").unpack_from, Struct(">I").pack, Struct(">Q").pack
 
 
-_BLOCK = 64  # bytes of a SHA-256 block, to which HMAC pads its key
-_INNER, _OUTER = (bytes(byte ^ pad for byte in range(256)) for pad in (0x36, 0x5C))
-
-
 class _Mac:
-    """Makes the tags of one direction, one for each record in order.
-
-    HMAC as in RFC 2104, from two hashes that have taken the key already: half the time of `hmac` for a small record.
-    """
+    """Computes the tags of one direction, one for each record in order."""
 
     def __init__(self, key: bytes) -> None:
-        padded = key.ljust(_BLOCK, b"\0")
-        assert len(padded) == _BLOCK, "a longer key would have to be hashed first"
-        self._inner, self._outer = sha256(padded.translate(_INNER)), sha256(padded.translate(_OUTER))
+        self._keyed = hmac.new(key, digestmod="sha256")
         self._number = 0
 
     def next(self, length: bytes, payload: bytes | memoryview) -> bytes:
         """Return the tag of the next record, over its number, length and payload."""
-        inner, outer = self._inner.copy(), self._outer.copy()
-        inner.update(_pack_number(self._number) + length)
-        inner.update(payload)
-        outer.update(inner.digest())
+        mac = self._keyed.copy()
+        mac.update(_pack_number(self._number) + length)
+        mac.update(payload)
         self._number += 1
-        return outer.digest()[:TAG_SIZE]
+        return mac.digest()[:TAG_SIZE]
 
 
 def part(kind: int, body: bytes) -> bytes:
@@ -156,7 +144,7 @@ class RecordReader:
     def _open(self, data: bytes, start: int, stop: int) -> list[Part]:
         payload_end = stop - TAG_SIZE
         expected = self._mac.next(data[start : start + 4], memoryview(data)[start + 4 : payload_end])
-        if not compare_digest(expected, data[payload_end:stop]):
+        if not hmac.compare_digest(expected, data[payload_end:stop]):
             raise InvalidChecksum("INVALID_CHECKSUM")
         parts: list[Part] = []
         at = start + 4
