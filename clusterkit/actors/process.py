@@ -37,13 +37,12 @@ from clusterkit.kernel.mailbox import Inbox, Mailbox
 from clusterkit.kernel.request import CALL, CALLBACK, SIGNAL, STOP, Caller, Request
 from clusterkit.kernel.telemetry import ACTOR_STOP
 from clusterkit.kernel.turns import AMBIENT, current_turn
-from clusterkit.runtime import Tasks, clock, now
+from clusterkit.runtime import Tasks, now
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import Code
 
 logger = logging.getLogger("clusterkit.actors")
 
-_set_ambient = AMBIENT.set
 _default_mailbox = cache(Mailbox)
 _NO_TASKS: Mapping[Request, object] = {}
 
@@ -255,32 +254,26 @@ class Process:
 
     async def _in_turn(self) -> None:
         """Handle requests one by one. Used for actors without concurrent or cancellable handlers."""
-        inbox, handlers, telemetry, time = self.mailbox, self.handlers, self.kernel.telemetry, clock()
+        inbox, handlers, telemetry = self.mailbox, self.handlers, self.kernel.telemetry
         while True:
             too_many = self._running and len(self._running) >= inbox.limit and not inbox.has_system
             if too_many or (request := inbox.take()) is None:
                 if self._control is not None:
                     self._stop_if_done()
-                _set_ambient(None)  # an idle actor does not keep its last request and reply
+                AMBIENT.set(None)  # an idle actor does not keep its last request and reply
                 await inbox.arrival
                 continue
             if request.kind >= STOP:
                 self._take_control(request)
                 continue
-            self.current = request  # the next lines are `_begin` and `_end`, inlined
-            self.since = time()
-            self._turns += 1
-            request.holder = self
-            _set_ambient(request)
+            self._begin(request)
             if request.kind != CALL:
                 await handlers.other(request)
             elif telemetry.calls:
                 await handlers.observed(request)
             else:
                 await handlers.call(request)
-            if not self._running or request not in self._running:
-                request.holder = None
-            self.current = None
+            self._end(request)
             if self.continues:
                 await self._go_on()
 

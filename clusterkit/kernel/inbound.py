@@ -42,7 +42,6 @@ COMMAND_SERVER = "clusterkit.command"  # the only actor that a client can reach
 GATEWAY = "clusterkit.gateway"  # one of the `Inbound.handlers`: it answers `clusterkit.connect`
 _KERNEL_SERVICES = (ROOM, UNTAKEN, PIECES)  # services that kernels offer to each other
 _NODE, _CLIENT = Role.NODE, Role.CLIENT  # looking up an enum member costs 100 ns
-_new, _init = object.__new__, Request.__init__  # calling the class does the same but takes a third longer
 _REPLY, _ERROR = int(Op.REPLY), int(Op.ERROR)
 
 
@@ -182,8 +181,7 @@ class Inbound:
         ):
             raise TypeError(message)
         deadline = now + ttl / 1000
-        request = _new(make)
-        _init(request, CALL, handler, args, kwargs, link.peer, deadline, chain, link)
+        request = make(CALL, handler, args, kwargs, link.peer, deadline, chain, link)
         request.number, request.session = number, link.session
         inbox = kernel.find(to)
         if inbox is None or chain is not None or kernel.links.leaving or link.role is _CLIENT:
@@ -318,8 +316,7 @@ class Inbound:
                 raise TypeError(message)
         if not (type(handler) is str and type(args) in PACKED and (type(to) is str or type(to) is int)):
             raise TypeError(message)
-        request = _new(make)
-        _init(request, CAST, handler, args, kwargs, link.peer, None, None, link)
+        request = make(CAST, handler, args, kwargs, link.peer, None, None, link)
         inbox = self._kernel.find(to)
         if inbox is None or link.role is not _NODE:
             self._put(link, to, request)

@@ -65,7 +65,7 @@ from clusterkit.wire.messages import Code, Op, pack, pack_error, pack_ring
 from clusterkit.wire.payload import Packed, PayloadError, decode, encode
 from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Party, Role
-from clusterkit.wire.session import Fate, Lane, Outgoing, Unanswered
+from clusterkit.wire.session import Fate, Lane, Outgoing
 from clusterkit.wire.signatures import UNTYPED, Signature
 
 logger = logging.getLogger("clusterkit.kernel")
@@ -74,7 +74,7 @@ protect_loggers()
 _RENEW_TIMEOUT = 2.0
 _ERROR_HEAD = 64  # bytes of an ERROR message besides its payload
 # Plain ints for the path of every message, because looking up an enum member costs 100 ns.
-_REPLY_LANE, _CONTROL_LANE = int(Lane.REPLY), int(Lane.CONTROL)
+_REQUEST_LANE, _REPLY_LANE, _CONTROL_LANE = int(Lane.REQUEST), int(Lane.REPLY), int(Lane.CONTROL)
 _NEW, _REPLY = int(Fate.NEW), int(Op.REPLY)
 _PACKED: type = Packed  # takes the place of a tuple of arguments
 
@@ -430,8 +430,7 @@ class Kernel:
             self.pushback.check(link, address, handler)
         if size > limit or not packed or (kwargs and not named):  # only a `Detached` payload is empty
             return self._large.cast(link, LargeMessage(fields), address, handler, self._deadline(timeout))
-        message = Unanswered()
-        message.body, message.fate = body, _NEW
+        message = Outgoing(body, _REQUEST_LANE)
         flow: Flow = link.flows.get(to) or self.pushback.new_flow(link, to)
         if flow.is_held or not link.send(message):
             return send_when_room(self, link, message, address, handler, self._deadline(timeout))

@@ -13,7 +13,7 @@ from typing import Any, Literal, get_args
 
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.kernel.request import CALL, SIGNAL, From, Holder, LargeRequest, Request
-from clusterkit.kernel.waiter import USES_FUTURES, Waiter
+from clusterkit.kernel.waiter import Waiter
 from clusterkit.transport.link import Link
 from clusterkit.transport.senders import Room, Senders
 
@@ -77,10 +77,7 @@ class Arrival(Waiter):
         if not self.is_done:  # the other task would never be resumed, and could not even be cancelled
             raise UsageError("another task is already waiting for these messages; read them from only one task")
         self.is_done = False
-        if USES_FUTURES:  # the next lines are those of `Waiter`, inlined
-            return self._wait_for_future()
-        self._asyncio_future_blocking = True
-        return iter((self,))  # type: ignore[return-value]
+        return super().__await__()
 
 
 class Inbox:
@@ -133,17 +130,7 @@ class Inbox:
         """Add to the user lane. Returns False if the mailbox is closing, or is full and does not drop messages."""
         if (self._room_left <= 0 or self.size >= self.max_bytes) and not self._has_room():
             return self._overflowed(request)
-        self._room_left -= 1  # the next lines are `_append`, inlined
-        if self._user is _NONE:
-            self._user = deque()
-        self._user.append(request)
-        if request.packed and type(request) is not LargeRequest:
-            request.size = size = len(request.args) + (len(request.kwargs) if request.kwargs else 0)
-            self.size += size
-        else:
-            request.size = 0
-        if not self.arrival.is_done:
-            self.arrival.wake()
+        self._append(request)
         return True
 
     def put_anyway(self, request: Request) -> bool:
@@ -205,7 +192,7 @@ class Inbox:
         self._user.append(request)
         request.size = 0 if type(request) is LargeRequest else request.packed_size
         self.size += request.size
-        self.wake()
+        self.arrival.wake()
 
     def wake(self) -> None:
         """Wake the reader."""

@@ -40,7 +40,7 @@ class Kind(IntEnum):
 
 _BODY_SIZE = {Kind.RESUME: 28, Kind.ACK: 8, Kind.PING: 8, Kind.PONG: 8, Kind.GOODBYE: 1}
 _GOODBYE = int(Kind.GOODBYE)
-_DATA, _ACK = int(Kind.DATA), int(Kind.ACK)
+_DATA = int(Kind.DATA)
 
 _NOTHING = (1, 0)  # bounds of ``len`` after an error: every length is invalid
 
@@ -169,8 +169,6 @@ def _check_first(parts: list[Part]) -> None:
 
 
 def _check_later(parts: list[Part]) -> None:
-    if len(parts) == 2 and parts[1][0] == _DATA and parts[0][0] == _ACK and len(parts[0][1]) == 8:
-        return  # nearly all records that have more than one part
     data_seen = False
     for place, (kind, body) in enumerate(parts):
         if kind == _DATA:

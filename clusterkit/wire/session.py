@@ -63,14 +63,6 @@ class Outgoing:
         self.fate: int = _NEW
 
 
-class Unanswered(Outgoing):
-    """A cast or an info. The sender sets ``body`` and ``fate``, which takes half the time of an ``__init__``."""
-
-    __slots__ = ()
-    __init__ = object.__init__
-    lane, by_name = int(Lane.REQUEST), False
-
-
 class Notice(Outgoing):
     """A message of the runtime itself. Its loss is not reported, because both sides learn of the event another way."""
 
