@@ -12,10 +12,9 @@ from clusterkit.core.identity import format_host_port, parse_host_port
 from clusterkit.errors import ConfigError, ListenError, UsageError
 from clusterkit.portal.keys import AnyStore
 from clusterkit.portal.limits import PortalLimits
-from clusterkit.portal.session import PortalSession, answer_all
-from clusterkit.runtime import Tasks, is_simulated, now, uninterrupted, until
+from clusterkit.portal.session import PortalSession
+from clusterkit.runtime import Tasks, now, uninterrupted, until
 from clusterkit.transport.base import Listener, Network, Stream
-from clusterkit.transport.crowd import AVAILABLE, Crowd
 from clusterkit.transport.tcp import TcpNetwork
 from clusterkit.transport.tls import TLS
 
@@ -46,7 +45,6 @@ class Portal:
         self._network = network or TcpNetwork(tls)
         self._listener: Listener | None = None
         self._clients: dict[Stream, PortalSession] = {}
-        self._crowd: Crowd[PortalSession] | None = None
 
     def __repr__(self) -> str:
         return f"<Portal {self.address}: {len(self._clients)} clients>"
@@ -67,8 +65,6 @@ class Portal:
         except OSError as error:
             raise ListenError(f"cannot listen on {self.address}: {error.strerror or error}") from None
         self._port = self._listener.port
-        if AVAILABLE and not is_simulated():
-            self._crowd = Crowd(answer_all)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -82,11 +78,9 @@ class Portal:
             await self._tasks.aclose()
             while self._clients:  # their tasks had not begun
                 self._clients.popitem()[1].abort()
-            if self._crowd is not None:
-                self._crowd.close()
 
     def _accepted(self, stream: Stream) -> None:
-        session = self._clients[stream] = PortalSession(stream, self._store, self._crowd, self._limits)
+        session = self._clients[stream] = PortalSession(stream, self._store, self._limits)
         self._tasks.spawn(self._serve(stream, session), stream.remote)
         self._limits.admit(session)
 

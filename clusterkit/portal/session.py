@@ -27,8 +27,6 @@ from clusterkit.runtime import Tasks, now, until
 from clusterkit.store.changes import KeyDeleted, KeyPut, Resynced, StoreEvent, Synced
 from clusterkit.store.local import LocalStore
 from clusterkit.transport.base import PouringStream, Stream
-from clusterkit.transport.crowd import Crowd
-from clusterkit.transport.tcp import TcpStream
 
 logger = logging.getLogger("clusterkit.portal")
 
@@ -45,36 +43,13 @@ _SET, _GET = NUMBERS[proto.SetRequest], NUMBERS[proto.GetRequest]
 Handler: TypeAlias = Callable[[AnyStore, Any], Coroutine[Any, Any, PortalMessage]]
 
 
-def answer_all(requests: "list[tuple[PortalSession, bytes]]") -> None:
-    """Answer what several clients have sent. All answers are made before the first is written: see `Crowd`."""
-    answers = [session.answer_to(data) for session, data in requests]
-    for (session, data), answer in zip(requests, answers, strict=True):
-        if answer is not None:
-            session.write(answer)
-            continue
-        try:
-            session.receive(data)
-        except Exception:  # the others must get their answers
-            logger.exception("an internal error ends the connection of a client")
-            session.abort()
-
-
 class PortalSession:
     """The requests and answers of one connection."""
 
-    def __init__(
-        self,
-        stream: Stream,
-        store: AnyStore,
-        crowd: "Crowd[PortalSession] | None" = None,
-        limits: PortalLimits | None = None,
-    ) -> None:
+    def __init__(self, stream: Stream, store: AnyStore, limits: PortalLimits | None = None) -> None:
         self._limits = limits or PortalLimits()
         self._is_open = False  # the TLS handshake, if any, is done
         self._stream = stream
-        self._crowd = crowd
-        self._tcp = stream if isinstance(stream, TcpStream) else None  # what can be in a crowd
-        self._is_new = True  # many clients send a single request
         self._pouring = stream if isinstance(stream, PouringStream) else None
         self._store = store
         self._begin = self._step if isinstance(store, LocalStore) else self._spawn
@@ -130,7 +105,6 @@ class PortalSession:
     def _stop_reading(self) -> None:
         self._over = self._held = True
         self._frames = Frames()
-        self._leave()
         self._limits.discard(self)
 
     @property
@@ -147,21 +121,13 @@ class PortalSession:
 
     def _receive(self, data: bytes) -> None:
         """Take bytes that asyncio has read."""
-        if (answer := self.answer_to(data)) is not None:
-            self.write(answer)
+        if (answer := self._answer_now(data)) is not None:
+            self._write(answer)
         else:
-            self.receive(data)
-        if self._is_new:
-            self._is_new = False
-        elif self._crowd is not None and self._tcp is not None and not (self._held or self._tcp in self._crowd):
-            self._crowd.add(self._tcp, self)
+            self._feed(data)
 
-    def _leave(self) -> None:
-        if self._crowd is not None and self._tcp is not None:
-            self._crowd.discard(self._tcp)
-
-    def receive(self, data: bytes) -> None:
-        """Take bytes of any kind."""
+    def _feed(self, data: bytes) -> None:
+        """Buffer bytes, and answer the complete frames unless the connection is held."""
         if self._over:
             return
         self._frames.feed(data)
@@ -170,11 +136,10 @@ class PortalSession:
             return
         if self._pouring is not None and not self._paused:
             self._paused = True
-            self._leave()
             self._pouring.pause()
         self._report(has_advanced=False)
 
-    def answer_to(self, data: bytes) -> bytes | None:
+    def _answer_now(self, data: bytes) -> bytes | None:
         """Return the answer if this is a single request that has nothing to wait for, as nearly all of those that poll."""
         quick = self._quick.get(self._frames.whole(data))
         if quick is None or self._held or self._out:
@@ -184,7 +149,7 @@ class PortalSession:
         except Exception:  # noqa: BLE001 - the client gets it in the usual way
             return None
 
-    def write(self, answer: bytes) -> None:
+    def _write(self, answer: bytes) -> None:
         """Write such an answer."""
         self._stream.write(answer)
         self._note_idle()

@@ -189,14 +189,13 @@ async def test_a_fault_with_one_client_leaves_the_others_alone(
     portal: Portal, store: LocalStore, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     clients = [await Client.of(portal) for _ in range(5)]
-    for _ in range(3):  # from then on they are read together
-        assert [await each.ask(proto.PingRequest(id=1)) for each in clients] == [proto.PingResponse(id=1)] * 5
+    assert [await each.ask(proto.PingRequest(id=1)) for each in clients] == [proto.PingResponse(id=1)] * 5
     faulty = next(iter(portal._clients.values()))
     monkeypatch.setattr(faulty, "_answer", lambda: 1 / 0)
     for each in clients:
         each.send(proto.PingRequest(id=2))
     assert sorted([await each.read() is not None for each in clients]) == [False, *[True] * 4]
-    assert "an internal error ends the connection of a client" in caplog.text
+    assert "ZeroDivisionError" in caplog.text
     for each in clients:
         await each.aclose()
 
