@@ -1,7 +1,7 @@
 """`Portal`: serves the keys of a store over TCP.
 
-The protocol knows no passwords: whoever can connect can read and change all keys. So a Portal listens on loopback, unless it is told
-otherwise, and with TLS only clients with a certificate of its authority can connect.
+The protocol has no passwords, so any client that can connect can read and change all keys. A Portal therefore listens
+on loopback by default. With TLS, only clients with a certificate from its CA can connect.
 """
 
 import logging
@@ -30,16 +30,16 @@ _CLOSE = 1.0  # seconds for a client to take its last answers
 class Portal:
     """Serves the keys of an open store: ``async with LocalStore() as store, Portal(store) as portal``.
 
-    On each member of a ring, ``Portal(node.store("portal"))`` serves the same keys. ``listen`` is ``HOST:PORT``; port 0 chooses a free
-    one, and `address` says which. Without ``tls`` there is no authentication. ``network`` is another way to listen than TCP, for
-    tests; it excludes ``tls``.
+    ``Portal(node.store("portal"))`` serves the same keys on every member of a ring. ``listen`` is ``HOST:PORT``. Port 0
+    picks a free port, which `address` shows. Without ``tls`` there is no authentication. ``network`` is a replacement
+    for TCP, for tests, and cannot be combined with ``tls``.
     """
 
     def __init__(
         self, store: AnyStore, listen: str = DEFAULT, *, tls: TLS | None = None, network: Network | None = None
     ) -> None:
         if tls is not None and network is not None:
-            raise ConfigError("tls and network exclude each other: give the TLS settings to the network")
+            raise ConfigError("tls and network exclude each other: pass the TLS settings to the network instead")
         self._store = store
         self._host, self._port = parse_host_port(listen)
         self._network = network or TcpNetwork(tls)
@@ -57,7 +57,7 @@ class Portal:
     async def __aenter__(self) -> Self:
         """Listen. Raises `ListenError`."""
         if self._listener is not None:
-            raise UsageError("a Portal is opened once: create a new one")
+            raise UsageError("a Portal can be opened only once: create a new one")
         self._tasks = Tasks("portal")
         self._limits = PortalLimits()
         try:

@@ -1,13 +1,13 @@
-"""One client of a Portal: takes its bytes, and answers.
+"""One client connection of a Portal: reads its requests and answers them.
 
 Rules:
 
-- Messages without an id (Set and Get) are answered in their order, and nothing behind them is read before. Those with an id run
-  side by side, up to 100 of them.
-- All answers that are there at once leave in one write.
-- A client that reads slowly gets no further answers until it has read: the rest waits in the network, in its own memory.
-- After a frame that is too long nothing is read any more. The client has a second to read the error.
-- Whatever a connection holds is reported to the `PortalLimits`, which may drop it.
+- Requests without an id (Set and Get) are answered in order, and nothing after one is read until it is answered. Up to
+  100 requests with an id run concurrently.
+- All answers that are ready at the same time are sent in one write.
+- A client that reads slowly gets no further answers until it has caught up. Its other requests wait in the network.
+- After a frame that is too long, nothing more is read. The client has a second to read the error.
+- The memory that a connection holds is reported to the `PortalLimits`, which may drop the connection.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any, TypeAlias
 
-from clusterkit.errors import ClusterError, ConfigError, MessageTooLarge, NoQuorum, ProtocolError
+from clusterkit.errors import ClusterError, ConfigError, MessageTooLarge, ProtocolError
 from clusterkit.portal.failures import CLOSING, pack_item, response_of
 from clusterkit.portal.frames import HEADER, MAX_LENGTH, Frames, frame
 from clusterkit.portal.items import item_of, text_of
@@ -26,6 +26,7 @@ from clusterkit.portal.messages import KINDS, NUMBERS, DecodeError, Kind, Portal
 from clusterkit.runtime import Tasks, now, until
 from clusterkit.store.changes import KeyDeleted, KeyPut, Resynced, StoreEvent, Synced
 from clusterkit.store.local import LocalStore
+from clusterkit.store.store import WriteId
 from clusterkit.transport.base import PouringStream, Stream
 
 logger = logging.getLogger("clusterkit.portal")
@@ -380,11 +381,11 @@ async def _delete(store: AnyStore, request: Any) -> PortalMessage:
     return proto.DeleteResponse(id=request.id)
 
 
-def _once(request: Any) -> NoQuorum | None:
-    """Return what lets a ring do a request once, however often it comes."""
+def _once(request: Any) -> WriteId | None:
+    """Return the id by which a ring applies a request only once, however often it is sent."""
     if len(request.once) > _MAX_ONCE:
         raise ConfigError(f"once has {len(request.once):,} bytes; the maximum is {_MAX_ONCE}")
-    return NoQuorum("sent again", request=request.once) if request.once else None
+    return WriteId(request.once) if request.once else None
 
 
 def _quick_requests(store: AnyStore) -> Mapping[int, Callable[[Any, bytes], bytes]]:

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from copy import copy
 from functools import partial
 from inspect import iscoroutinefunction
-from typing import Any, overload
+from typing import Any, NamedTuple, overload
 
 from clusterkit.errors import Conflict, NoQuorum, StoreError, UsageError
 from clusterkit.store.backend import Backend
@@ -28,6 +28,12 @@ from clusterkit.store.updates import Access, Edit, Updates
 
 _ANY_KEY = "-"  # listings and watches need all partitions
 _MAX_CONCURRENT = 500  # operations of one `get_many` or `put_many`; each such group has the whole timeout
+
+
+class WriteId(NamedTuple):
+    """An id that the caller has chosen for a write. As ``retry``, it makes all repetitions count as one write."""
+
+    request: bytes
 
 
 class Store:
@@ -206,7 +212,7 @@ class Store:
         *,
         version: str | None = None,
         ttl: float | None = None,
-        retry: NoQuorum | None = None,
+        retry: NoQuorum | WriteId | None = None,
         fence: Fencing | None = None,
     ) -> str:
         """Write a value, and return its version once a majority of the key's replicas has it.
@@ -248,7 +254,12 @@ class Store:
         return {key: outcome[2] for key, outcome in zip(packed, outcomes, strict=True)}
 
     async def delete(
-        self, key: str, *, version: str | None = None, retry: NoQuorum | None = None, fence: Fencing | None = None
+        self,
+        key: str,
+        *,
+        version: str | None = None,
+        retry: NoQuorum | WriteId | None = None,
+        fence: Fencing | None = None,
     ) -> None:
         """Delete a key. A missing key is not an error. ``version``, ``retry`` and ``fence`` work as in `put`."""
         operation = self._operation("delete", key, None, None, check_version(version), self._request(retry))
@@ -334,7 +345,12 @@ class Store:
         return await self._updates.update(read, access, edit)
 
     def _write(
-        self, operation: KeyOperation, fence: Fencing | None, retry: NoQuorum | None = None, *, timeout: float | None
+        self,
+        operation: KeyOperation,
+        fence: Fencing | None,
+        retry: NoQuorum | WriteId | None = None,
+        *,
+        timeout: float | None,
     ) -> Awaitable[Outcome]:
         if fence is None:
             return self._backend.do(operation, timeout)
@@ -354,7 +370,7 @@ class Store:
                 raise stale_token(name, token, int(outcome[2]))
         return outcome
 
-    def _request(self, retry: NoQuorum | None) -> bytes:
+    def _request(self, retry: NoQuorum | WriteId | None) -> bytes:
         return retry.request if retry is not None and retry.request else self._backend.new_request()
 
     def _written(self, key: str, outcome: Outcome) -> str:
@@ -395,5 +411,5 @@ def _error_of_many(errors: Sequence[BaseException], *, has_written: bool) -> Bas
     return error
 
 
-def _is_repeated(retry: NoQuorum | None) -> bool:
+def _is_repeated(retry: NoQuorum | WriteId | None) -> bool:
     return retry is not None and bool(retry.request)

@@ -243,7 +243,7 @@ async def test_a_connection_has_a_hundred_watches(client: Client) -> None:
 async def test_a_port_that_is_taken_is_an_error(portal: Portal, store: LocalStore) -> None:
     with pytest.raises(ListenError, match=rf"cannot listen on {portal.address}: address already in use"):
         await Portal(store, portal.address).__aenter__()
-    with pytest.raises(UsageError, match="opened once"):
+    with pytest.raises(UsageError, match="only once"):
         await portal.__aenter__()
 
 
