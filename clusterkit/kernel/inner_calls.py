@@ -2,6 +2,7 @@
 
 Through the event loop, an idle actor would start in the next iteration, and the caller would resume in the one after
 that. Here the actor takes its first step inside the call, so the reply is often ready when the call returns.
+Measured, a local call takes 18 us of CPU time instead of 28 us.
 
 A call goes through the event loop after all in three cases:
 

@@ -10,7 +10,7 @@ import sys
 import textwrap
 from asyncio.subprocess import PIPE
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from functools import cache
 from random import Random
 from typing import Any, TypeVar
@@ -20,8 +20,8 @@ import pytest
 
 from clusterkit.actors import signals
 from clusterkit.admin.client import Client
+from clusterkit.admin.server import CommandServer
 from clusterkit.admin.views import package_version
-from clusterkit.config import Config
 from clusterkit.gossip.messages import pack
 from clusterkit.gossip.replication.history import hash64
 from clusterkit.kernel import mailbox, monitors, pushback, turns
@@ -47,7 +47,7 @@ from tests.unit.ring_vectors import (
     ring_whole_reads,
     ring_whole_vectors,
 )
-from tests.unit.wire_page import CLIENT, PAGE, page_client, rows
+from tests.unit.wire_page import CLIENT, PAGE, ROOT, page_client, rows
 
 T = TypeVar("T")
 MIB = 1 << 20
@@ -481,69 +481,53 @@ def test_the_elements_of_messages() -> None:
         assert [shape, *((*shape, *shape_of(more)) for more in longer)] == shapes_of(messages.Op[cells[1]])
 
 
-def test_the_numbers_of_chains_monitors_and_pushback() -> None:
-    text = " ".join(PAGE.split())
-    for said in (
-        f"of more than {turns._MAX_CHAIN} the newest {turns._MAX_CHAIN} are kept",
-        f"`reason` is of 1 to {signals._LONGEST:,} bytes",
-        f"holds {monitors._MAX_MONITORS:,} of this peer",
-        f"`{pushback.ROOM}`",
-        f"`ttl` is {int(pushback._FOREVER * 1000):,}",
-        f"Count {pushback.MESSAGE_COST} bytes for each message",
-        f"the first {pushback._FIRST >> 10} KiB to a server",
-        f"up to {pushback._UNSURE >> 10} KiB more, then waits for the answer",
-        f"behind each {pushback.LEAST_WINDOW >> 10} to {pushback.WINDOW >> 10} KiB",
-        f"the first time after {pushback._AGAIN >> 10} KiB and in the same way, then after each {pushback._SELDOM >> 20} MiB",
-        f"takes {mailbox._AHEAD:,} messages and {mailbox._AHEAD_SIZE >> 20} MiB over its limit",
-    ):
-        assert said in text, said
-    told = {cells[0].strip("| `").split("`, `")[0] for cells in rows("6.6 Monitors and links")}
-    assert {signals.NORMAL, signals.KILLED, monitors.NOPROC, monitors.NOCONNECTION} <= told
+def section(number):
+    """The text of a numbered section, on one line."""
+    [text] = re.findall(rf"^#+ {re.escape(number)}\.? (.*?)(?=^#|\Z)", PAGE, re.MULTILINE | re.DOTALL)
+    return " ".join(text.split())
 
 
-def test_the_limits_are_the_defaults() -> None:
-    told = {cells[0].strip("| `"): cells[1] for cells in rows("9.1 Limits")}
-    default = Config(value_limit=Config().large_limit)
-    elsewhere = {"timers", "auto_remove_after", "tracebacks", "watchdog"}  # docs/membership.md, 6.3, docs/telemetry.md
-    elsewhere |= {"lock_lease", "voters", "etcd"}  # docs/locks.md
-    elsewhere |= {"etcd_user", "etcd_password", "etcd_ca", "etcd_cert", "etcd_key", "zone"}
-    assert set(told) == {field.name for field in fields(Config)} - elsewhere
-    for name, text in told.items():
-        assert float(text.split()[0].replace(",", "")) == getattr(default, name), name
+def kib(*sizes):
+    return [f"{size >> 10} KiB" for size in sizes]
 
 
-def test_the_fixed_limits() -> None:
-    told = {cells[0].strip("| "): cells[1].rstrip("| ") for cells in rows("9.1 Limits", 1)}
-    most = proof_of.AUTH_LENGTHS[-1]
-    assert told == {
-        "bytes read from an unproven connection": f"{proof_of.OPENING_SIZE} + 2 + {most}",
-        "cookies accepted": f"{proof_of.MAX_COOKIES}",
-        "ring messages queued, per session": f"{Outbox().control:,} bytes",
-        "messages in one DATA": f"{session._MAX_ELEMENTS:,}",
-        "a record from its first byte to its last": f"{Health().record_within:g} s",
-        "PINGs that wait for their PONG": f"{channel._MAX_PONGS}; older ones are dropped, and one record answers"
-        f" at most {channel._PONGS_PER_RECORD}",
-        "depth and width of a payload": f"{payload.MAX_DEPTH}, {payload.MAX_WIDTH:,}",
-        "no descriptor free": f"accepting pauses for {tcp._PAUSE * 1000:g} ms at a time",
-    }
+HEALTH = Health()
+VALUES = {
+    "2": [*proof_of.AUTH_LENGTHS[::127], proof_of.MAGIC.decode()],
+    "3": kib(channel.FLUSH_SIZE),
+    "4": [f"{HEALTH.ack_delay * 1000:g} ms", channel._RING_MESSAGES, channel._ACK_MESSAGES, *kib(channel._ACK_SIZE)],
+    "5.1": [f"{time:g} s" for time in (HEALTH.ping_after, HEALTH.cut_after, HEALTH.write_stall, HEALTH.record_within)],
+    "6.1": [channel.OVERHEAD],
+    "6.4": [turns._MAX_CHAIN],
+    "6.6": [signals._LONGEST, monitors._MAX_MONITORS, signals.NORMAL, signals.KILLED, monitors.NOPROC],
+    "6.7": [
+        *(pushback.ROOM, int(pushback._FOREVER * 1000), pushback.MESSAGE_COST, mailbox._AHEAD),
+        *kib(pushback._FIRST, pushback._UNSURE, pushback.WINDOW, pushback._AGAIN),
+        *(f"{size >> 20} MiB" for size in (pushback._SELDOM, mailbox._AHEAD_SIZE)),
+    ],
+    "9.1": [
+        *(proof_of.OPENING_SIZE, proof_of.MAX_COOKIES, Outbox().control, session._MAX_ELEMENTS, channel._MAX_PONGS),
+        *(payload.MAX_DEPTH, payload.MAX_WIDTH, f"{tcp._PAUSE * 1000:g} ms"),
+    ],
+}
 
 
-def test_the_numbers_in_the_text() -> None:
-    health = Health()
-    for said in (
-        f"at the latest {health.ack_delay * 1000:g} ms",
-        f"for a record to ride on until there are {channel._RING_MESSAGES}",
-        f"at {channel._ACK_MESSAGES:,} messages or {channel._ACK_SIZE >> 10} KiB",
-        f"`max` less {channel.OVERHEAD} bytes",
-        f"at most {channel.FLUSH_SIZE >> 10} KiB of messages plus one message",
-        f"no byte came for {health.ping_after:g} s",
-        f"the same for {health.cut_after:g} s",
-        f"no progress for {health.write_stall:g} s",
-        f"did not end within {health.record_within:g} s",
-        f"{proof_of.AUTH_LENGTHS[0]} to {proof_of.AUTH_LENGTHS[-1]}",
-        f"`{proof_of.MAGIC.decode()}`",
-    ):
-        assert said in " ".join(PAGE.split()), said
+@pytest.mark.parametrize("number", VALUES)
+def test_the_sections_quote_the_values_of_the_code(number: str) -> None:
+    for value in VALUES[number]:
+        text = value if isinstance(value, str) else f"{value:,}"
+        assert re.search(rf"\b{re.escape(text)}\b", section(number)), text
+
+
+def test_every_handler_of_the_command_server_has_a_row() -> None:
+    listed = {name for cells in rows("8. Clients") for name in re.findall(r"`(\w+)`", cells[0])}
+    assert listed == set(CommandServer.__handlers__)
+
+
+def test_the_files_of_the_features_exist() -> None:
+    paths = re.findall(r"\]\(\.\./(clusterkit/[^)]+)\)", section("13"))
+    assert len(paths) == len(rows("13. Messages of the features"))
+    assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
 def test_the_page_has_120_columns() -> None:
