@@ -9,7 +9,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Generic, Protocol, TypeVar
 
-from clusterkit.errors import ConfigError
+from clusterkit.core.checks import check_count
 
 E = TypeVar("E")
 
@@ -31,13 +31,6 @@ class EventQueue(Protocol[E]):
         """Remove and return the next event; None when the queue is empty."""
 
 
-def check_bound(limit: int) -> int:
-    """Return the maximum number of unread events; raises `ConfigError` unless it is an int of at least 1."""
-    if type(limit) is not int or limit < 1:
-        raise ConfigError(f"limit is {limit!r}: it must be an int of at least 1")
-    return limit
-
-
 class LatestEvents(Generic[E]):
     """A queue of at most ``limit`` events that drops the oldest one when it is full.
 
@@ -49,7 +42,7 @@ class LatestEvents(Generic[E]):
     """
 
     def __init__(self, limit: int) -> None:
-        self._events: deque[E] = deque(maxlen=check_bound(limit))
+        self._events: deque[E] = deque(maxlen=check_count("limit", limit))
         self._missed = 0
 
     def put(self, event: E) -> None:

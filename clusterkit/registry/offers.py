@@ -20,7 +20,8 @@ from typing import Any
 
 from sortedcontainers import SortedDict
 
-from clusterkit.core.event_queue import Lagged, check_bound
+from clusterkit.core.checks import check_count
+from clusterkit.core.event_queue import Lagged
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError, UnsupportedPayload
 from clusterkit.gossip.members import Member
@@ -334,7 +335,7 @@ class Backlog:
         self._known: dict[Place, Offer] = {}  # the services as the reader knows them
         self._behind: OrderedDict[str, _Behind] = OrderedDict()
         self._waiting: deque[ServiceEvent] = deque()  # events of nodes that are not in `_behind`
-        self._limit = check_bound(limit)
+        self._limit = check_count("limit", limit)
         self._missed = 0
         for offer in present:
             self._merge(ServiceOnline(offer))

@@ -25,5 +25,5 @@ def test_a_full_queue_drops_the_oldest_and_counts_what_is_missing_once() -> None
 
 @pytest.mark.parametrize("most", [0, -1, 1.5, True, "2"])
 def test_a_queue_has_a_bound(most: Any) -> None:
-    with pytest.raises(ConfigError, match="at least 1"):
+    with pytest.raises(ConfigError, match="limit is"):
         LatestEvents(most)
