@@ -1,10 +1,11 @@
-"""The calls between the topics of two nodes, as bytes.
+"""The wire format of the calls between the topic services of two nodes.
 
-They go to the name ``clusterkit.topics``, as to an actor::
+The calls are addressed to the name ``clusterkit.topics``, like calls to an actor::
 
-    take     a batch         ->  places of messages that no subscriber got; nil: the receiver does not know the sender yet
+    take     a batch         ->  indexes of messages that no subscriber got; nil if the sender is not known yet
     page     topic, count, message limit, after, end
-                             ->  last number, after, end, complete, [[node, incarnation, number, stamp, value, age, previous], ...]
+                             ->  last number, after, end, complete,
+                                 [[node, incarnation, number, stamp, value, age, previous], ...]
     history  topic, count    ->  last number, and for each message: node, incarnation, number, stamp, value
 
 ``history`` is for releases that do not have ``page``.
@@ -16,8 +17,8 @@ A node that uses no topics does not have that name. A batch is one flat MessageP
     topic, count,                               for each of ``lost``
     topic, number, stamp, value                 for each message
 
-``value`` is packed by itself, so that only nodes with a subscriber unpack it. The fields of a message are packed when it
-is published, once for all nodes.
+``value`` is packed separately, so that only nodes with a subscriber unpack it. The fields of a message are packed when
+it is published, once for all nodes.
 """
 
 from collections.abc import Callable
@@ -34,7 +35,7 @@ ALL_TAKEN = b"\x90"
 """The answer to a batch if a subscriber got each message: an empty list, packed."""
 
 HEAD = 1_024 + 256
-"""The maximum size in bytes of a message beside its value, and of a batch beside its messages."""
+"""The maximum overhead in bytes: of a message around its value, and of a batch around its messages."""
 
 _HEADER = 5  # elements before the changes
 _PACKED = attrgetter("packed")
@@ -59,7 +60,7 @@ def pack_batch(stream: int, batch: TopicBatch) -> bytes:
     length = _HEADER + 4 * len(batch.messages)
     head = _pack((stream, batch.number, batch.complete, len(changes), len(lost)))[1:]
     if changes or lost:
-        parts = [part for each in chain(changes, lost.items()) for part in each]
+        parts = [part for item in chain(changes, lost.items()) for part in item]
         length += len(parts)
         head += b"".join(map(_pack, parts))
     start = bytes((0x90 | length,)) if length < 16 else b"\xdc" + length.to_bytes(2, "big")
@@ -67,7 +68,7 @@ def pack_batch(stream: int, batch: TopicBatch) -> bytes:
 
 
 Received = tuple[int, int, bool, list[Change], list[tuple[str, int]], list[Any]]
-"""The stream, number and completeness of a batch, its changes, counts of lost messages, and the fields of its messages."""
+"""A batch's stream, number, ``complete`` flag, changes, counts of lost messages, and message fields."""
 
 
 def unpack_batch(data: bytes) -> Received:

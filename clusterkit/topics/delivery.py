@@ -3,15 +3,15 @@
 import asyncio
 from dataclasses import dataclass
 
-from clusterkit.topics.timeouts import Timeouts
+from clusterkit.kernel.deadlines import Deadlines
 
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """The result of publishing a message: the names of nodes, sorted.
+    """The result of publishing a message, as sorted names of nodes.
 
-    ``reached``: a subscriber there has it in its queue. ``missed``: the node has subscribers and did not answer in time.
-    It gets the message when it can be reached again, or its subscribers a `Lagged`.
+    ``reached``: a subscriber on that node has the message in its queue. ``missed``: the node has subscribers, but did
+    not answer in time. It gets the message when it can be reached again, or else its subscribers get a `Lagged`.
     """
 
     reached: tuple[str, ...]
@@ -31,7 +31,7 @@ class PendingAnswers:
         self._done: asyncio.Future[None] | None = None
 
     def settle(self, node: str, taken: bool | None, /) -> None:
-        """Note whether a subscriber on a node has the message; None if that is not known in time. Only once for each."""
+        """Record whether a subscriber on a node got the message (None: no answer in time). Repeats are ignored."""
         waiting = self.waiting
         if node not in waiting:
             return
@@ -44,7 +44,7 @@ class PendingAnswers:
             self.expire()
 
     def expire(self) -> None:
-        """Let the publisher go on."""
+        """Wake the publisher."""
         if self._done is not None and not self._done.done():
             self._done.set_result(None)
 
@@ -53,12 +53,12 @@ class PendingAnswers:
         """The result so far. Nodes that have not answered count as missed."""
         return Sent(tuple(sorted(self.reached)), tuple(sorted((*self.missed, *self.waiting))))
 
-    async def wait(self, timeouts: Timeouts, deadline: float) -> Sent:
-        """Wait until all nodes have answered, or to ``deadline``."""
+    async def wait(self, deadlines: Deadlines["PendingAnswers"], deadline: float) -> Sent:
+        """Wait until all nodes have answered, or until ``deadline``."""
         self._done = asyncio.get_running_loop().create_future()
-        timeouts.add(self, deadline)
+        slot = deadlines.add(self, deadline)
         try:
             await self._done
         finally:
-            timeouts.discard(self)
+            slot.pop(self, None)
         return self.sent

@@ -19,7 +19,7 @@ from clusterkit.topics.history import KeptMessage, NodeRun, TopicHistories, merg
 from clusterkit.topics.peers import Peers
 
 _FIELDS_SIZE = 128  # bytes of a message in an answer in addition to its value, at most
-_PAGE_SIZE = 512 << 10  # bytes; a long answer delays the messages behind it
+_PAGE_SIZE = 512 << 10  # bytes; a long answer delays the messages queued after it
 
 
 class MemberHistory(NamedTuple):
@@ -27,12 +27,12 @@ class MemberHistory(NamedTuple):
 
     messages: list[KeptMessage]
     published: int | None
-    """The number of the last message that it had published; None if it has not said."""
+    """The number of the last message that the member had published, or None if it did not report one."""
     is_complete: bool
 
 
 class EarlierMessages:
-    """The histories of this node and of all others."""
+    """Serves this node's history to other members, and collects theirs."""
 
     def __init__(self, kernel: Kernel, peers: Peers, history: TopicHistories) -> None:
         self._kernel = kernel
@@ -50,7 +50,7 @@ class EarlierMessages:
         is_complete = not self._history.has_forgotten(topic)
         if end:
             kept = list(self._history.topics.get(topic, ()))
-            is_complete &= bool(kept) and kept[0].position <= after  # else new messages may have displaced some
+            is_complete &= bool(kept) and kept[0].position <= after  # otherwise new messages may have displaced some
             messages = [message for message in kept if after < message.position <= end]
         else:
             messages = self._history.last(topic, count)
@@ -69,7 +69,7 @@ class EarlierMessages:
         return [self._history.published, after, end, is_complete, rows]
 
     def answer(self, topic: str, count: int) -> list[Any]:
-        """Answer a member of an earlier release: the last messages, in at most half of the size of a message."""
+        """Answer a member of an earlier release with the last messages, in at most half the size of a message."""
         messages = self._history.last(topic, count)
         size = sum(len(message.value) + _FIELDS_SIZE for message in messages)
         first = 0
@@ -83,10 +83,10 @@ class EarlierMessages:
     async def collect(
         self, topic: str, count: int, published: int, silent: Collection[str]
     ) -> tuple[list[KeptMessage | Lagged], dict[NodeRun, int]]:
-        """Ask all members for the last messages of a topic; return them, and up to which number they are complete.
+        """Ask all members for the last messages of a topic. Return them, and each publisher's last number among them.
 
-        ``published`` is the number of the last message of this node when the subscription began. The ``silent`` members
-        are not asked. If a part of the history is out of reach, the messages begin with a `Lagged`.
+        ``published`` is the number of this node's last message when the subscription began. The ``silent`` members
+        are not asked. If part of the history cannot be reached, the messages begin with a `Lagged`.
         """
         kernel = self._kernel
         peers = [peer for peer in self._peers.by_name.values() if peer.has_topics]
@@ -128,7 +128,7 @@ class EarlierMessages:
         return MemberHistory(messages, published, is_complete)
 
     async def _ask_earlier_release(self, node: NodeId, topic: str, count: int) -> MemberHistory:
-        """Ask a member that reports neither holes nor a shortened answer. An answer that is nearly full may be one."""
+        """Ask a member that reports neither gaps nor truncation. A nearly full answer counts as truncated."""
         published, *fields = await self._call(node, "history", topic, count)
         messages: list[KeptMessage] = []
         latest: dict[NodeRun, int] = {}

@@ -1,11 +1,11 @@
-"""The last messages of topics, kept for subscribers that come later.
+"""The last messages of topics, kept for later subscribers.
 
-Each node keeps the messages that it publishes or receives, of topics with a history. All histories of a node
-share a bound in bytes: past it, the topic that was quiet for the longest time is forgotten.
+For topics with a history, each node keeps the messages that it publishes or receives. All histories of a node share
+one limit in bytes. Above it, the node forgets the topic that has been quiet for longest.
 
-A node receives a topic only while it has a subscriber, so its history may have holes. Each message therefore names the
-one of its publisher that came directly before it, if the node knows that. `merge` joins the histories of all nodes, and
-`with_gaps` marks the places that no node can vouch for.
+A node receives a topic only while it has a subscriber, so its history may have gaps. Each message therefore names its
+publisher's previous message, if the node knows it. `merge` joins the histories of all nodes, and `with_gaps` marks the
+places where no node can confirm that nothing is missing.
 """
 
 from collections import OrderedDict, deque
@@ -18,12 +18,12 @@ from clusterkit.core.event_queue import Lagged
 from clusterkit.errors import ConfigError
 
 MAX_KEPT = 10_000  # messages of a topic
-_MESSAGE_COST = 200  # bytes of a message beside its value, about
-_MAX_FORGOTTEN = 65_536  # topics of which a node remembers that it has dropped their history
+_MESSAGE_COST = 200  # approximate bytes of a message in addition to its value
+_MAX_FORGOTTEN = 65_536  # topics for which a node remembers that it has dropped their history
 _CLOCK_TOLERANCE = 1.0  # seconds by which a stamp may differ from the age of its message
 
 NodeRun = tuple[str, int]
-"""A run of a node: its name and incarnation."""
+"""One incarnation of a node: its name and incarnation number."""
 
 
 class KeptMessage(NamedTuple):
@@ -39,11 +39,11 @@ class KeptMessage(NamedTuple):
     previous: int = 0
     """The number of the publisher's previous message in this topic; 0 if that is not known."""
     position: int = 0
-    """Its place among all messages that the node has kept."""
+    """Its position among all messages that the node has kept."""
 
     @property
     def publisher(self) -> NodeRun:
-        """The run of the node that published it."""
+        """The incarnation of the node that published it."""
         return self.node, self.incarnation
 
 
@@ -69,7 +69,7 @@ class TopicHistories:
         self._max_size = max_size
         self._size = 0
         self.topics: OrderedDict[str, deque[KeptMessage]] = OrderedDict()
-        """The messages by topic. Those of other topics are not kept."""
+        """The messages by topic. Messages of other topics are not kept."""
         self.published = 0
         """The number of the last message that this node has published."""
         self._added = 0
@@ -95,7 +95,7 @@ class TopicHistories:
             self._size -= _cost(oldest)
             if latest.get(oldest.publisher) == oldest.number:
                 del latest[oldest.publisher]
-            self._forgotten.pop(hash(topic), None)  # what was forgotten would be too old by now
+            self._forgotten.pop(hash(topic), None)  # the forgotten messages would have been displaced by now
         self._added += 1
         messages.append(KeptMessage(*message[:6], previous, self._added))
         self._size += _cost(message)
@@ -136,10 +136,10 @@ def _cost(message: KeptMessage) -> int:
 def merge(
     histories: Iterable[Iterable[KeptMessage]], count: int, until: dict[NodeRun, int], epoch: float = 0.0
 ) -> list[KeptMessage]:
-    """Put the histories of several nodes together: the last ``count`` messages, each once, oldest first.
+    """Merge the histories of several nodes into the last ``count`` messages, without duplicates, oldest first.
 
-    ``until`` has, by publisher, the number of the last message that belongs to history: later ones come by themselves.
-    ``epoch`` is this node's wall-clock time minus its monotonic time.
+    ``until`` has the number of each publisher's last message that belongs to the history. Later messages arrive through
+    the subscription. ``epoch`` is this node's wall-clock time minus its monotonic time.
 
     >>> old, new = KeptMessage("a", 1, 1, 10, b""), KeptMessage("a", 1, 2, 20, b"")
     >>> merge([[old], [old, new]], 5, {("a", 1): 1}) == [old]
@@ -154,7 +154,7 @@ def merge(
     ordered = [[found[number] for number in sorted(found)] for found in runs.values()]
     ordered.sort(key=lambda run: (-inf if run[0].arrived is None else run[0].arrived, run[0].stamp))
     placed = []
-    latest: dict[str, int] = {}  # by name: the order of one publisher holds, also over its restarts
+    latest: dict[str, int] = {}  # by name: a publisher's order is kept, even across its restarts
     for run in ordered:
         for message in run:
             place = latest[message.node] = max(_corrected_stamp(message, epoch), latest.get(message.node, -1) + 1)
@@ -163,7 +163,7 @@ def merge(
 
 
 def _combined(one: KeptMessage, other: KeptMessage) -> KeptMessage:
-    """Combine what two nodes know of the same message."""
+    """Combine two nodes' records of the same message."""
     if one is other:
         return one
     arrived = min((time for time in (one.arrived, other.arrived) if time is not None), default=None)
@@ -173,8 +173,8 @@ def _combined(one: KeptMessage, other: KeptMessage) -> KeptMessage:
 def _corrected_stamp(message: KeptMessage, epoch: float) -> int:
     """Return the stamp of a message, or one made from its age if its publisher's clock disagrees with this node's.
 
-    Stamps give the better order, because a reply always follows the message that it answers. But after a clock was set back, the
-    newest messages would count as the oldest, and be cut off.
+    Stamps give the better order, because a reply always follows the message that it answers. But after a clock was set
+    back, the newest messages would count as the oldest, and be cut off.
     """
     if message.arrived is None or abs(time_of(message.stamp) - (epoch + message.arrived)) <= _CLOCK_TOLERANCE:
         return message.stamp
@@ -182,7 +182,7 @@ def _corrected_stamp(message: KeptMessage, epoch: float) -> int:
 
 
 def with_gaps(messages: Iterable[KeptMessage]) -> Iterator[KeptMessage | Lagged]:
-    """Yield merged messages, and a `Lagged` before each that may not follow directly on the last one of its publisher."""
+    """Yield merged messages, with a `Lagged` wherever a message of the same publisher may be missing."""
     latest: dict[NodeRun, int] = {}
     for message in messages:
         if latest.get(message.publisher, message.previous) not in (message.previous, message.number - 1):

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from clusterkit.topics.names import is_pattern, matches
 
-_MAX_ROUTES = 65_536  # topics whose nodes are remembered, when there are patterns
+_MAX_ROUTES = 65_536  # topics whose nodes are cached while there are patterns
 
 _Names = dict[int, str | None]  # of subscribers, by their number on their node
 
@@ -54,7 +54,7 @@ class Interest:
             self._routes.pop(topic, None)
 
     def add(self, node: str, topic: str, number: int, name: str | None) -> bool:
-        """Add a subscriber; True when it is the first of its node for that topic or pattern."""
+        """Add a subscriber. Return True if it is its node's first for that topic or pattern."""
         names = self._table(topic)[topic].setdefault(node, {})
         names[number] = name
         if is_first := len(names) == 1:
@@ -63,7 +63,7 @@ class Interest:
         return is_first
 
     def remove(self, node: str, topic: str, number: int) -> bool:
-        """Remove a subscriber, if it is there; True when it was the last of its node."""
+        """Remove a subscriber, if it is there. Return True if it was its node's last."""
         table = self._table(topic)
         names = table.get(topic, {}).get(node, {})
         if names.pop(number, _ABSENT) is _ABSENT or names:
@@ -100,7 +100,7 @@ class Interest:
         return route
 
     def subscribers(self, topic: str) -> Iterator[Subscriber]:
-        """Iterate over the subscribers of a topic; for a pattern, over those of that very pattern."""
+        """Iterate over the subscribers of a topic. For a pattern, only the subscribers of exactly that pattern."""
         tables = [self._table(topic).get(topic, {})]
         if not is_pattern(topic):
             tables += [nodes for pattern, nodes in self._patterns.items() if matches(pattern, topic)]
@@ -110,7 +110,7 @@ class Interest:
                     yield Subscriber(name, node)
 
     def names(self, topic: str | None = None) -> Iterator[str]:
-        """Iterate over the topics and patterns with subscribers; of one ``topic`` over itself and the patterns that match it.
+        """Iterate over the topics and patterns with subscribers, or only over the ones that match ``topic``.
 
         >>> interest = Interest()
         >>> _ = [interest.add("a", topic, 1, None) for topic in ("room:1", "hall", "room:*")]
@@ -127,7 +127,7 @@ class Interest:
             yield from (pattern for pattern in self._patterns if matches(pattern, topic))
 
     def nodes_of(self, name: str) -> dict[str, _Names]:
-        """Return the subscribers of a topic or pattern itself by node: their names by number."""
+        """Return the subscribers of exactly this topic or pattern, as ``{node: {number: name}}``."""
         return self._table(name).get(name, {})
 
     def of(self, node: str) -> Iterator[tuple[str, int, str | None]]:

@@ -1,6 +1,6 @@
 """Names of topics, and patterns of them.
 
-A pattern has at least one ``*``, which stands for any characters, none included; all others stand for themselves.
+A pattern has at least one ``*``, which matches any run of characters, even an empty one. Other characters are literal.
 """
 
 from clusterkit.errors import ConfigError, UsageError
@@ -15,18 +15,18 @@ def check_topic(name: str) -> str:
     'room:42'
     """
     if not isinstance(name, str):
-        raise ConfigError(f"a topic is named by a str, not {type(name).__name__}: {name!r}")
+        raise ConfigError(f"a topic name must be a str, not {type(name).__name__}: {name!r}")
     try:
         size = len(name.encode())
     except UnicodeEncodeError:
         raise ConfigError(f"topic name {name!r} is not valid Unicode text") from None
     if not 1 <= size <= MAX_NAME:
-        raise ConfigError(f"a topic name has 1 to {MAX_NAME:,} bytes, not {size:,}: {name[:40]!r}")
+        raise ConfigError(f"a topic name must have 1 to {MAX_NAME:,} bytes, not {size:,}: {name[:40]!r}")
     return name
 
 
 def check_subscriber(name: str | None) -> str | None:
-    """Return the name of a subscriber, which other nodes get to know, or raise `UsageError`.
+    """Return the name of a subscriber, which is sent to other nodes, or raise `UsageError`.
 
     >>> check_subscriber("ada"), check_subscriber(None)
     ('ada', None)
@@ -34,18 +34,18 @@ def check_subscriber(name: str | None) -> str | None:
     if name is None:
         return None
     if not isinstance(name, str):
-        raise UsageError(f"name is {name!r}: a subscriber is named by a str")
+        raise UsageError(f"name is {name!r}: a subscriber's name must be a str")
     try:
         size = len(name.encode())
     except UnicodeEncodeError:
         raise UsageError(f"the name of subscriber {name!r} is not valid Unicode text") from None
     if size > MAX_NAME:
-        raise UsageError(f"the name of a subscriber has at most {MAX_NAME:,} bytes, not {size:,}: {name[:40]!r}")
+        raise UsageError(f"a subscriber's name may have at most {MAX_NAME:,} bytes, not {size:,}: {name[:40]!r}")
     return name
 
 
 def is_pattern(name: str) -> bool:
-    """Whether a name stands for many topics.
+    """Return whether a name is a pattern.
 
     >>> is_pattern("room:*"), is_pattern("room:42")
     (True, False)
@@ -54,7 +54,7 @@ def is_pattern(name: str) -> bool:
 
 
 def matches(pattern: str, topic: str) -> bool:
-    """Whether a pattern stands for a topic. O(length of both) for one ``*``, and never exponential.
+    """Return whether a pattern matches a topic. O(length of both) for one ``*``, and never exponential.
 
     >>> matches("room:*", "room:42"), matches("*:a:*", "x:a"), matches("a*a", "a")
     (True, False, False)

@@ -1,8 +1,9 @@
-"""The messages, and the changes of this node's subscribers, that one other node has yet to get.
+"""The outbox for one peer: the messages, and the changes of this node's subscribers, that it has not received yet.
 
-Both travel in numbered batches, one at a time. A batch is sent again, unchanged, until it is answered, and its
-receiver handles each number once: so messages arrive once and in order, also when connections break. An outbox
-outlives a partition. When it is full, the oldest messages are dropped, and the next batch says how many of each topic.
+Both travel in numbered batches, one batch at a time. A batch is resent unchanged until it is answered, and the receiver
+handles each number only once. Messages therefore arrive once and in order, even when connections break. An outbox
+survives a network split. When it is full, the oldest messages are dropped, and the next batch reports how many of each
+topic were lost.
 """
 
 from collections import Counter, deque
@@ -13,16 +14,16 @@ from typing import Protocol
 Change = tuple[str, int, str | None, bool]
 """Topic or pattern, number of the subscriber, its name, whether it subscribes."""
 
-_MESSAGE_COST = 64  # bytes of a message beside its own, about
+_MESSAGE_COST = 64  # approximate overhead of a message, in bytes
 _CHANGE_COST = 32
 _NO_LOSS: Mapping[str, int] = {}
 
 
 class Receipt(Protocol):
-    """Collects the answers to one message, for its publisher."""
+    """Collects the answers to one message. It is a protocol so that this pure module need not import asyncio."""
 
     def settle(self, node: str, taken: bool | None, /) -> None:
-        """Note whether a subscriber on a node has the message; None if that is not known in time."""
+        """Record whether a subscriber on a node got the message, or None if there was no answer in time."""
 
 
 class OutgoingMessage:
@@ -39,12 +40,15 @@ class OutgoingMessage:
 
 @dataclass(slots=True)
 class TopicBatch:
-    """Messages and changes that are sent together. ``lost`` counts dropped messages by topic; with ``complete`` no change is left to send."""
+    """Messages and changes that are sent together.
+
+    ``lost`` counts the dropped messages by topic. ``complete`` means that no further change is waiting to be sent.
+    """
 
     number: int
     changes: Sequence[Change]
     changed: int
-    """How many changes this outbox has sent with it, and before."""
+    """The total number of changes that this outbox has sent, including this batch."""
     complete: bool
     lost: Mapping[str, int]
     messages: Collection[OutgoingMessage]
@@ -53,7 +57,8 @@ class TopicBatch:
 class TopicOutbox:
     """The messages and changes for one node.
 
-    ``stream`` distinguishes this outbox from an earlier one for the same node. ``max_size`` and ``max_batch`` are in bytes.
+    ``stream`` distinguishes this outbox from an earlier one for the same node. ``max_size`` and ``max_batch`` are in
+    bytes.
 
     >>> outbox = TopicOutbox(1, "b", max_messages=2)
     >>> for text in (b"1", b"2", b"3"):
@@ -89,16 +94,17 @@ class TopicOutbox:
         self._lost: Counter[str] = Counter()
         self._changes: dict[tuple[str, int], tuple[str | None, bool]] = {}
         self.changed = 0
-        """How many changes there were."""
+        """The total number of changes so far."""
         self.arrived = 0
         """How many of them have arrived."""
-        self._callbacks: deque[tuple[int, Callable[[], object]]] = deque()  # for changes to arrive
+        # each waits for a number of changes to arrive
+        self._callbacks: deque[tuple[int, Callable[[], object]]] = deque()
         self._is_greeting = True  # the other node also needs to learn that there are no subscribers
         self._sent: TopicBatch | None = None
         self._number = 0
 
     def __len__(self) -> int:
-        """Count the queued messages, without those of the batch on its way."""
+        """Count the queued messages, excluding the batch in flight."""
         return len(self._messages)
 
     @property
@@ -109,7 +115,7 @@ class TopicOutbox:
         return self.arrived == self.changed
 
     def put(self, message: OutgoingMessage) -> None:
-        """Add a message; when there is no room, the oldest are dropped and counted."""
+        """Add a message. If there is no room, the oldest messages are dropped and counted."""
         self._messages.append(message)
         self._size += message.size
         if self._size > self._max_size or len(self._messages) > self._max_messages:
@@ -124,9 +130,9 @@ class TopicOutbox:
             message.receipt.settle(self._node, None)
 
     def change(self, topic: str, number: int, name: str | None, *, subscribes: bool) -> None:
-        """Add a change; it replaces an earlier one of the same subscriber that is not sent yet."""
+        """Add a change. It replaces an unsent change of the same subscriber."""
         _, was_unsent = self._changes.pop((topic, number), (None, False))
-        if subscribes or not was_unsent:  # else the other node need not know that there was one
+        if subscribes or not was_unsent:  # otherwise the peer never needs to learn of this subscriber
             self._changes[topic, number] = name, subscribes
         self.changed += 1
 
@@ -142,7 +148,7 @@ class TopicOutbox:
         if self._sent is None:
             messages = self._messages
             is_short = self._size <= limit and self._size <= self._max_batch and len(messages) <= self._max_items
-            if messages and is_short and self.changed == self.arrived and not self._lost:  # nearly always
+            if messages and is_short and self.changed == self.arrived and not self._lost:  # the fast path
                 self._messages, self._size, self._is_greeting = deque(), 0, False
                 self._number += 1
                 self._sent = TopicBatch(self._number, (), self.changed, True, _NO_LOSS, messages)
@@ -163,7 +169,7 @@ class TopicOutbox:
         return TopicBatch(self._number, changes, self.changed - len(self._changes), not self._changes, lost, messages)
 
     def _take_changes(self, room: int) -> tuple[list[Change], int]:
-        """Remove the changes for a batch, at least one; return them, and the bytes that are left."""
+        """Remove at least one change for a batch. Return the changes, and the remaining room in bytes."""
         changes: list[Change] = []
         for (topic, number), (name, subscribes) in self._changes.items():
             room -= _CHANGE_COST + len(topic.encode()) + len((name or "").encode())
@@ -175,7 +181,7 @@ class TopicOutbox:
         return changes, room
 
     def _take_lost(self, room: int) -> tuple[dict[str, int], int]:
-        """Remove the counts of dropped messages for a batch; return them, and the bytes that are left."""
+        """Remove the counts of dropped messages for a batch. Return them, and the remaining room in bytes."""
         lost: dict[str, int] = {}
         for topic, count in self._lost.items():
             room -= _CHANGE_COST + len(topic.encode())
@@ -204,7 +210,7 @@ class TopicOutbox:
         if batch is None:
             return
         self._number -= 1
-        self._is_greeting = True  # so that the next batch follows, whatever is in it
+        self._is_greeting = True  # so that another batch is sent, even an empty one
         changes = {(topic, number): (name, subscribes) for topic, number, name, subscribes in batch.changes}
         self._changes = changes | self._changes
         self._lost.update(batch.lost)
@@ -212,11 +218,11 @@ class TopicOutbox:
         self._size += sum(message.size for message in batch.messages)
 
     def count_sent(self) -> int:
-        """Count the messages of the batch on its way."""
+        """Count the messages of the batch in flight."""
         return len(self._sent.messages) if self._sent is not None else 0
 
     def answered(self, untaken: Collection[int] = ()) -> None:
-        """Note that the last batch arrived; ``untaken`` are the places of messages that no subscriber there has got."""
+        """Record that the last batch arrived. ``untaken`` are the indexes of messages that no subscriber there got."""
         batch, self._sent = self._sent, None
         if batch is None:
             return
@@ -229,7 +235,7 @@ class TopicOutbox:
             self._callbacks.popleft()[1]()
 
     def give_up(self) -> None:
-        """End the waiting of publishers and subscribers for this node. Everything is still sent once it can be reached."""
+        """Wake the publishers and subscribers that wait for this peer. Everything is still sent later."""
         for message in (*(self._sent.messages if self._sent is not None else ()), *self._messages):
             if message.receipt is not None:
                 message.receipt.settle(self._node, None)

@@ -1,4 +1,4 @@
-"""Another member, as the topics of this node know it."""
+"""The state that this node's topics keep for one other member."""
 
 import asyncio
 from collections.abc import Callable
@@ -13,7 +13,7 @@ from clusterkit.topics.subscription import Subscription
 
 
 class TopicPeer:
-    """One run of another node: its outbox here, and the last batch that came from it."""
+    """One incarnation of another node: its outbox on this node, and the last batch received from it."""
 
     def __init__(self, node: NodeId, outbox: TopicOutbox, backoff: Backoff) -> None:
         self.name = node.name
@@ -24,7 +24,7 @@ class TopicPeer:
         """False for a node that uses no topics, or whose release has none."""
 
         self.request: Question | None = None
-        """The call that carries a batch to it now."""
+        """The call that carries the batch in flight."""
 
         self.retry: asyncio.TimerHandle | None = None
         """The timer of the next attempt, after a call has failed."""
@@ -32,35 +32,37 @@ class TopicPeer:
         self.backoff = backoff
 
         self.contacts = 0
-        """How many batches came from it."""
+        """The number of batches received from it."""
 
         self.taken = (0, 0)
-        """The stream and number of the last of them."""
+        """The stream and number of the last batch received from it."""
 
         self.answer: list[int] = []
-        """The answer to that one."""
+        """The answer to that batch."""
 
         self.is_known = False
         """Whether this node knows all its subscribers. Until then it gets every message."""
 
         self.late: dict[Subscription, int] = {}
-        """Subscribers of this node that it may not have known when they began, each with the number of changes after
-        which it does."""
+        """This node's subscribers that began without this peer's confirmation.
+
+        Each maps to the number of changes that must arrive before the peer knows it.
+        """
 
         self._when_known: list[Callable[[], object]] = []
 
     def move(self, node: NodeId) -> None:
-        """Take the address of its node."""
+        """Update the address of its node."""
         self.node = node
         self.address = Address(node, SERVER, pinned=True)
 
     @property
     def is_sending(self) -> bool:
-        """Whether something is on its way to this peer, or will be soon."""
+        """Whether something is being sent to this peer, or will be soon."""
         return not self.is_down and self.has_topics and not self.outbox.is_empty
 
     def when_informed(self, callback: Callable[[], object]) -> None:
-        """Question ``callback`` once this peer knows all subscribers of this node, and this node all of the peer's."""
+        """Call ``callback`` once this peer knows all of this node's subscribers, and this node knows all of its."""
 
         def arrived() -> None:
             if self.is_known or self.is_down:
@@ -81,14 +83,14 @@ class TopicPeer:
             callback()
 
     def report_late(self) -> None:
-        """Give a `Lagged` to subscribers that this peer learns of only now: it may have published something before."""
+        """Give a `Lagged` to subscribers that this peer has only now learned of: they may have missed messages."""
         for subscription, changed in list(self.late.items()):
             if changed <= self.outbox.arrived:
                 del self.late[subscription]
                 subscription.put_gap(0)
 
     def give_up(self) -> None:
-        """End all waiting for this peer. Its outbox is still sent once it can be reached."""
+        """Wake everything that waits for this peer. Its outbox is still sent once it is reachable."""
         self.outbox.give_up()
         self._release()
 

@@ -1,7 +1,7 @@
-"""The other members of the ring, as the topics of this node know them.
+"""Tracks the other members of the ring for this node's topics.
 
-Each member knows the subscribers of all others, so a message goes straight to the nodes with a subscriber, and to no
-other. A new member gets every message until it has sent the list of its subscribers.
+Each member knows the subscribers of all others, so a message goes directly to the nodes with a subscriber, and only to
+them. A new member gets every message until it has sent the list of its subscribers.
 """
 
 from itertools import count
@@ -24,7 +24,7 @@ class Peers:
     def __init__(self, node: Host, interest: Interest) -> None:
         self.by_name: dict[str, TopicPeer] = {}
         self.unknown: dict[str, TopicPeer] = {}
-        """Those whose subscribers are not all known here: they get every message."""
+        """The peers whose subscribers are not all known yet. They get every message."""
         self.sender = BatchSender(node.kernel, self._has_no_topics)
         self._ring = node.ring
         self._kernel = node.kernel
@@ -40,7 +40,7 @@ class Peers:
     # -- members
 
     def look(self, name: str) -> None:
-        """Look at a member that may have changed."""
+        """Update the peer of a member that may have changed."""
         if name == self._kernel.id.name:
             return
         member, peer = self._ring.member(name), self.by_name.get(name)
@@ -73,7 +73,7 @@ class Peers:
         return outbox
 
     def _drop(self, peer: TopicPeer) -> None:
-        """Forget a member that was removed, or a run of it that has ended."""
+        """Forget a member that was removed, or an incarnation that was replaced."""
         del self.by_name[peer.name]
         self._former[peer.name] = peer.node.incarnation
         if len(self._former) > _MAX_FORMER:
@@ -92,7 +92,7 @@ class Peers:
         while peer.outbox.next() is not None:
             peer.outbox.answered(range(peer.outbox.count_sent()))
 
-    # -- batches from them
+    # -- batches from peers
 
     def has_topics_now(self, peer: TopicPeer) -> None:
         """Note that a node has begun to use topics."""
@@ -102,7 +102,7 @@ class Peers:
         self.sender.send_soon(peer)
 
     def begin_stream(self, peer: TopicPeer) -> bool:
-        """Forget the subscribers of a peer that sends the whole list again. Return whether messages of it may be missing."""
+        """Forget the subscribers of a peer that resends its whole list. Return whether its messages may be missing."""
         self._interest.forget(peer.name)
         return bool(peer.taken[0]) or self._former.pop(peer.name, None) == peer.node.incarnation
 

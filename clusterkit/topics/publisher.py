@@ -1,4 +1,4 @@
-"""Publishes messages: to the subscribers of this node, and to the outboxes of all other nodes that have some."""
+"""Publishes messages to this node's subscribers, and to the outboxes of all other nodes that have subscribers."""
 
 from collections import Counter
 from threading import get_ident
@@ -8,6 +8,7 @@ from clusterkit import forks
 from clusterkit.actors.handlers import check_timeout
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.errors import MessageTooLarge, UsageError
+from clusterkit.kernel.deadlines import Deadlines
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.turns import inherited
 from clusterkit.runtime import environment
@@ -19,7 +20,6 @@ from clusterkit.topics.outbox import OutgoingMessage
 from clusterkit.topics.peers import Peers
 from clusterkit.topics.subscription import Subscription
 from clusterkit.topics.subscriptions import Subscriptions
-from clusterkit.topics.timeouts import Timeouts
 from clusterkit.wire.payload import encode
 from clusterkit.wire.signatures import UNTYPED
 
@@ -34,7 +34,6 @@ class MessagePublisher:
         interest: Interest,
         subscriptions: Subscriptions,
         history: TopicHistories,
-        timeouts: Timeouts,
         clock: HybridClock,
         counters: Counter[str],
     ) -> None:
@@ -44,36 +43,41 @@ class MessagePublisher:
         self._interest = interest
         self._subscriptions = subscriptions
         self._history = history
-        self._timeouts = timeouts
+        self._deadlines = Deadlines(kernel.loop, PendingAnswers.expire)
         self._clock = clock
         self._wall_time = environment().wall_time
         self._counters = counters
         self._max_value = kernel.config.message_limit - HEAD
-        self._thread = 0  # in which the loop runs; 0 when that is to be checked
+        self._thread = 0  # the thread in which the loop runs; 0 if that must be checked again
         self._is_closed = False
         forks.give_up_in_children(self)
 
     # -- checks
 
     def check_open(self) -> None:
-        """Raise `UsageError` if the node is closing, or unless its own event loop runs here.
+        """Raise `UsageError` if the node is closing, or if the caller is not on the node's event loop.
 
-        The full check takes longer than publishing a message, since it asks the system for the process.
+        The result is cached, because the full check makes a system call and takes longer than publishing a message.
         """
         if self._thread != get_ident() or not self._loop.is_running():
             if self._is_closed:
-                raise UsageError(f"node {self._kernel.id.name} is closing or closed: its topics have ended")
+                raise UsageError(f"node {self._kernel.id.name} is closing or closed, so its topics cannot be used")
             self._kernel.check_loop()
             self._thread = get_ident()
 
     def give_up(self) -> None:
-        """Check everything again, because this is a forked process."""
+        """Repeat the full check next time, because this is a forked process."""
         self._thread = 0
 
     def close(self) -> None:
-        """Accept nothing more."""
+        """Accept no more messages."""
         self._is_closed = True
         self._thread = 0
+
+    def release_waiting(self) -> None:
+        """Let every waiting `publish` return. Nodes that have not answered count as missed."""
+        for answers in self._deadlines.clear():
+            answers.expire()
 
     # -- messages
 
@@ -88,7 +92,7 @@ class MessagePublisher:
         self._publish(topic, value, answers, exclude)
         if not answers.waiting:
             return answers.sent
-        return await answers.wait(self._timeouts, inherited(self._loop.time() + seconds)[0])
+        return await answers.wait(self._deadlines, inherited(self._loop.time() + seconds)[0])
 
     def _publish(self, topic: str, value: Any, answers: PendingAnswers | None, exclude: Subscription | None) -> None:
         self.check_open()
@@ -96,8 +100,9 @@ class MessagePublisher:
             self._subscriptions.check_own(exclude)
         packed = encode(value, "value", UNTYPED.result)
         if len(packed) > self._max_value:
-            size, most = len(packed), self._max_value
-            raise MessageTooLarge(f"the value has {size:,} bytes when packed; the maximum is {most:,}")
+            raise MessageTooLarge(
+                f"the value has {len(packed):,} bytes when packed; the maximum is {self._max_value:,}"
+            )
         self._counters["published"] += 1
         nodes = self._interest.nodes(topic)
         if unknown := self._peers.unknown:

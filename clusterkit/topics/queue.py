@@ -1,49 +1,49 @@
 """The bounded queue of one subscriber, with a `Lagged` wherever messages are missing.
 
-Each gap has one `Lagged`, however many messages are missing, so a queue has at most one more of them than messages.
+Each gap has one `Lagged`, however many messages are missing. So a queue holds at most one `Lagged` more than messages.
 """
 
 from collections import Counter, deque
 from collections.abc import Iterable
 from typing import Generic, Literal, TypeVar, get_args
 
+from clusterkit.core.checks import check_count
 from clusterkit.core.event_queue import Lagged
 from clusterkit.errors import ConfigError
 
-OnFull = Literal["oldest", "newest", "disconnect"]
+Overflow = Literal["drop_oldest", "drop_newest", "disconnect"]
+OnFull = Literal["oldest", "newest", "disconnect"]  # the spelling of earlier releases
 T = TypeVar("T")
 
 
 class MessageQueue(Generic[T]):
-    """Messages that wait for a subscriber; ``on_full`` says which are dropped when ``limit`` of them wait.
+    """The unread messages of a subscriber. ``overflow`` is the policy for when ``limit`` messages are unread.
 
     Dropped messages are counted in ``counters["lagged"]``.
 
-    >>> queue = MessageQueue(2, "oldest")
+    >>> queue = MessageQueue(2, "drop_oldest")
     >>> for message in "abc":
     ...     queue.put(message)
     >>> queue.take(), queue.take(), queue.take(), queue.take()
     (Lagged(missed=1), 'b', 'c', None)
     """
 
-    def __init__(self, limit: int, on_full: OnFull, counters: Counter[str] | None = None) -> None:
-        if type(limit) is not int or limit < 1:
-            raise ConfigError(f"limit is {limit!r}: it must be a positive int")
-        if on_full not in get_args(OnFull):
-            raise ConfigError(f"on_full is {on_full!r}: it must be one of {', '.join(get_args(OnFull))}")
+    def __init__(self, limit: int, overflow: Overflow, counters: Counter[str] | None = None) -> None:
+        self.limit = check_count("limit", limit)
+        self._overflow = f"drop_{overflow}" if overflow in ("oldest", "newest") else overflow  # see `OnFull`
+        if self._overflow not in get_args(Overflow):
+            raise ConfigError(f"overflow is {overflow!r}: it must be one of {', '.join(get_args(Overflow))}")
         self.overflowed = False
-        """Whether a message came that found no room, with ``on_full="disconnect"``."""
+        """Whether a message arrived while the queue was full, with ``overflow="disconnect"``."""
         self.missed = 0
         """How many messages are known to be missing; a gap of unknown length adds none."""
         self._counters = Counter() if counters is None else counters
-        self.limit = limit
-        self._on_full = on_full
         self._items: deque[T | Lagged] = deque()
         self._gaps = 0
         self._history: deque[T | Lagged] | None = None
 
     def __len__(self) -> int:
-        """Count the messages that wait."""
+        """Count the unread messages."""
         history = sum(not isinstance(item, Lagged) for item in self._history) if self._history else 0
         return len(self._items) - self._gaps + history
 
@@ -61,7 +61,7 @@ class MessageQueue(Generic[T]):
 
     @property
     def has_history(self) -> bool:
-        """Whether the next item is one of those that the queue began with."""
+        """Whether the next item comes from the history that the queue began with."""
         return bool(self._history)
 
     def put(self, message: T) -> None:
@@ -74,18 +74,18 @@ class MessageQueue(Generic[T]):
             self._items.append(message)
             return True
         self._counters["lagged"] += 1
-        if self._on_full == "oldest":
+        if self._overflow == "drop_oldest":
             self._drop_oldest()
             self._items.append(message)
             return True
-        if self._on_full == "newest":
+        if self._overflow == "drop_newest":
             self.put_gap(1)
         else:
             self.overflowed = True
         return False
 
     def put_gap(self, missed: int) -> None:
-        """Add a gap after the queued messages: ``missed`` are lost; 0 if their number is unknown."""
+        """Add a gap after the queued messages. ``missed`` is the number of lost messages, or 0 if it is unknown."""
         self.missed += missed
         if self._items and isinstance(last := self._items[-1], Lagged):
             self._items[-1] = Lagged(last.missed + missed)
@@ -109,7 +109,7 @@ class MessageQueue(Generic[T]):
         self._gaps += 1
 
     def take(self) -> T | Lagged | None:
-        """Take the next message or gap; None when nothing waits."""
+        """Remove and return the next message or gap, or None if the queue is empty."""
         if self._history:
             return self._history.popleft()
         if not self._items:

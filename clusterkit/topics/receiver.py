@@ -1,4 +1,4 @@
-"""Takes the batches of other nodes: changes of their subscribers first, then lost messages, then messages."""
+"""Handles the batches of other nodes: first the changes of their subscribers, then lost messages, then messages."""
 
 from collections import Counter
 from typing import Any
@@ -23,7 +23,7 @@ _REPLY_LANE = int(Lane.REPLY)
 
 
 class BatchReceiver:
-    """Gives the messages of other nodes to the subscribers of this node."""
+    """Delivers the messages of other nodes to this node's subscribers."""
 
     def __init__(
         self,
@@ -45,9 +45,9 @@ class BatchReceiver:
         self._counters = counters
 
     def handle(self, request: Request, woken: list[Waiter]) -> None:
-        """Handle a call of another node.
+        """Handle a call from another node.
 
-        The reader of a single message is added to ``woken``, and gets it before the answer leaves.
+        If a batch has a single message, its readers are added to ``woken``, and get it before the answer is sent.
         """
         try:
             if request.handler == "take":
@@ -60,7 +60,7 @@ class BatchReceiver:
                 text = f"{self._kernel.id.name} has no call {request.handler!r} for topics: it may need a later release"
                 self._kernel.fail(request, Code.NO_METHOD, text, maybe=False)
                 return
-        except Exception as error:  # noqa: BLE001 - it is the sender's
+        except Exception as error:  # noqa: BLE001 - the error is returned to the sender
             self._kernel.fail(request, Code.RAISED, error, maybe=True)
         else:
             body = pack_reply(request.number, ALL_TAKEN if answer == [] else encode(answer))
@@ -68,7 +68,7 @@ class BatchReceiver:
             request.link.send(Outgoing(body, _REPLY_LANE))
 
     def take(self, node: NodeId, batch: Received, woken: list[Waiter]) -> list[int] | None:
-        """Handle a batch, once. Return the places of messages that no subscriber got; None if the node is no member yet."""
+        """Handle a batch once. Return the indexes of messages that no subscriber got, or None for a non-member."""
         peer = self._peers.by_name.get(node.name)
         if peer is None or peer.node.incarnation != node.incarnation:
             return None
@@ -98,9 +98,9 @@ class BatchReceiver:
     def _take_messages(self, peer: TopicPeer, fields: list[Any], woken: list[Waiter]) -> None:
         """Give messages to the subscribers. ``fields`` has four elements for each."""
         publisher = peer.name, peer.node.incarnation
-        readers = woken if len(fields) == 4 else None  # the answer does not wait until they have read many messages
-        deliver, each = self._subscriptions.deliver, iter(fields)
-        for place, (topic, number, stamp, value) in enumerate(zip(each, each, each, each, strict=True)):
+        readers = woken if len(fields) == 4 else None  # the answer must not wait for the reading of many messages
+        deliver, field = self._subscriptions.deliver, iter(fields)
+        for place, (topic, number, stamp, value) in enumerate(zip(field, field, field, field, strict=True)):
             if not deliver(topic, publisher, number, stamp, value, readers):
                 peer.answer.append(place)
         self._counters["received"] += len(fields) // 4

@@ -1,9 +1,9 @@
-"""Sends the messages in the outboxes of all peers, in batches: one at a time to each peer, and again until it is answered.
+"""Sends the outboxes of all peers in batches: one batch at a time to each peer, repeated until it is answered.
 
-Messages that are published in one turn of the event loop share a batch. If the last turn had only one, the next is sent
-at once: a publisher that waits for each answer saves a turn.
+Messages that are published in one iteration of the event loop share a batch. If the last iteration had only one
+message, the next one is sent immediately, which saves an iteration for a publisher that waits for each answer.
 
-A batch is a call like any other, but without a task and a future of its own, which would cost more than its messages.
+A batch is an ordinary call, but has no task or future of its own, because those would cost more than its messages.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ from typing import Any
 
 from clusterkit.errors import CallTimeout, ClusterError, MessageTooLarge, NodeDown, NoSuchServer, RemoteError
 from clusterkit.kernel.calls import Question
+from clusterkit.kernel.deadlines import Deadlines
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import until
 from clusterkit.topics.batch import ALL_TAKEN, HEAD, SERVER, pack_batch
@@ -23,8 +24,6 @@ from clusterkit.wire.messages import pack_call
 from clusterkit.wire.payload import PayloadError, decode
 
 logger = logging.getLogger("clusterkit.topics")
-
-_LOOK_PERIOD = 0.5  # seconds; a batch may be sent again this much late
 
 
 class BatchSender:
@@ -40,10 +39,10 @@ class BatchSender:
         self._is_flushing = False  # until the end of this turn of the loop
         self._is_busy = False  # this turn has more than one message, or the last one had
         self._settled: asyncio.Future[None] | None = None
-        self._sent_at: dict[TopicPeer, float] = {}  # when the batches that are on their way were sent
-        self._timer: asyncio.TimerHandle | None = None
+        self._deadlines = Deadlines(kernel.loop, self._time_out)
+        self._in_flight: dict[TopicPeer, dict[TopicPeer, None]] = {}  # the deadline slot of each peer's batch
 
-    # -- when
+    # -- scheduling
 
     def flush(self) -> None:
         """Send a published message now, or at the end of this turn of the event loop if there are more."""
@@ -91,21 +90,14 @@ class BatchSender:
         number = request.number = kernel.new_number()
         request.body = pack_call(number, SERVER, "take", self._timeout, pack_batch(outbox.stream, batch), None)
         link.waiting[number] = request
-        self._sent_at[peer] = self._loop.time()
-        if self._timer is None:
-            self._timer = self._loop.call_later(_LOOK_PERIOD, self._look_for_late)
-        link.send_always(request)  # there is one for each peer
+        self._in_flight[peer] = self._deadlines.add(peer, self._loop.time() + self._timeout)
+        link.send_always(request)  # no limit is needed, because each peer has at most one batch in flight
 
-    def _look_for_late(self) -> None:
-        """Send batches again that were not answered in time."""
-        self._timer = None
-        before = self._loop.time() - self._timeout
-        for peer in [peer for peer, sent_at in self._sent_at.items() if sent_at < before]:
-            if (request := peer.request) is not None:
-                request.withdraw()
-                request.fail(CallTimeout("no answer to a batch of topic messages in time"))
-        if self._sent_at:
-            self._timer = self._loop.call_later(_LOOK_PERIOD, self._look_for_late)
+    def _time_out(self, peer: TopicPeer) -> None:
+        """Fail a batch that was not answered in time, so that it is sent again."""
+        if (request := peer.request) is not None:
+            request.withdraw()
+            request.fail(CallTimeout("a batch of topic messages was not answered in time"))
 
     def _retry_later(self, peer: TopicPeer) -> None:
         peer.retry = self._loop.call_later(peer.backoff.next(), self._retry, peer)
@@ -115,9 +107,10 @@ class BatchSender:
         self._send(peer)
 
     def replied(self, peer: TopicPeer, contacts: int, outcome: tuple[bool, bool, Any]) -> None:
-        """Handle the reply to a batch, or an error. ``contacts`` are those of the peer when the batch was sent."""
-        if self._sent_at.pop(peer, None) is None:
+        """Handle the reply to a batch, or an error. ``contacts`` is the peer's count from when the batch was sent."""
+        if (slot := self._in_flight.pop(peer, None)) is None:
             return  # the peer was dropped
+        slot.pop(peer, None)
         peer.request = None
         is_packed, _, value = outcome
         untaken = _read_answer(value) if is_packed else self._read_error(peer, contacts, value)
@@ -133,9 +126,9 @@ class BatchSender:
             self._settled.set_result(None)
 
     def _read_error(self, peer: TopicPeer, contacts: int, error: Exception) -> Collection[int] | None:
-        """Return the places of the messages that no subscriber gets, or None to send the batch again."""
+        """Return the indexes of the messages that no subscriber gets, or None to send the batch again."""
         match error:
-            case NoSuchServer() if peer.contacts == contacts:  # else it has started one since
+            case NoSuchServer() if peer.contacts == contacts:  # otherwise it has begun to use topics since
                 self._no_topics(peer)
                 return ()
             case MessageTooLarge():  # the connection opened only now, and the peer accepts less than expected
@@ -144,25 +137,24 @@ class BatchSender:
             case ClusterError() if not isinstance(error, RemoteError):
                 return None
         count = peer.outbox.count_sent()
-        logger.error("%s cannot take %d messages: %s", peer.name, count, error)
+        logger.error("node %s failed to handle a batch of %d topic messages: %s", peer.name, count, error)
         return range(count)
 
-    # -- the end
+    # -- closing
 
     def close(self, peers: Iterable[TopicPeer]) -> None:
         """Send nothing more."""
         for peer in peers:
             self.stop(peer)
-        if self._timer is not None:
-            self._timer.cancel()
+        self._deadlines.clear()
 
     def stop(self, peer: TopicPeer) -> None:
         """Send nothing more to a peer."""
-        self._sent_at.pop(peer, None)
+        self._in_flight.pop(peer, {}).pop(peer, None)
         peer.stop()
 
     async def settle(self, peers: Iterable[TopicPeer], deadline: float) -> None:
-        """Wait until all peers have everything, or to ``deadline``."""
+        """Wait until all peers have received everything, or until ``deadline``."""
         with suppress(TimeoutError):
             while any(peer.is_sending for peer in peers):
                 self._settled = self._loop.create_future()
@@ -170,7 +162,7 @@ class BatchSender:
 
 
 def _read_answer(payload: bytes) -> Collection[int] | None:
-    """Return the places of messages without a subscriber; None if the peer cannot take the batch yet."""
+    """Return the indexes of the messages without a subscriber, or None if the peer cannot take the batch yet."""
     if payload == ALL_TAKEN:
         return ()
     try:

@@ -1,14 +1,15 @@
-"""`Topic`: a topic as programs use it; ``node.topic("room:42")`` returns one."""
+"""`Topic`, the public API of a topic. ``node.topic("room:42")`` returns one."""
 
 from collections import Counter
 from typing import Any, Protocol
 
 from clusterkit.errors import UsageError
+from clusterkit.moved import former_arguments
 from clusterkit.topics.delivery import Sent
 from clusterkit.topics.history import check_history
 from clusterkit.topics.interest import Subscriber
 from clusterkit.topics.names import check_subscriber, check_topic, is_pattern
-from clusterkit.topics.queue import MessageQueue, OnFull
+from clusterkit.topics.queue import MessageQueue, Overflow
 from clusterkit.topics.subscription import Subscription, TopicMessage
 
 
@@ -44,10 +45,10 @@ class TopicsOfNode(Protocol):
 
 
 class Topic:
-    """A topic of the cluster, by its name. Cheap to make: make one wherever you need it.
+    """A named topic of the cluster. It is cheap to create, so create one wherever you need it.
 
-    Messages of one publisher arrive in order and once, also when connections break. A name with ``*`` is a pattern: a
-    subscriber of ``"room:*"`` gets the messages of all topics whose names begin so.
+    The messages of one publisher arrive once and in order, even when connections break. A name with ``*`` is a pattern:
+    a subscriber of ``"room:*"`` gets the messages of all topics whose names begin with ``room:``.
     """
 
     __slots__ = ("_history", "_is_pattern", "_publisher", "_topics", "name")
@@ -71,14 +72,15 @@ class Topic:
 
     def _prepare(self) -> None:
         self._check_single("publish")
-        if self._history:  # it may have been forgotten, for other topics
+        if self._history:  # the history may have been dropped to make room for other topics
             self._topics.keep(self.name, self._history)
 
     async def publish(self, value: Any, *, timeout: float | None = None, exclude: Subscription | None = None) -> Sent:
         """Send a value to all subscribers, and return which nodes it has reached.
 
-        Waits for slow nodes up to ``timeout`` seconds, `Config.call_timeout` by default; the result names those it missed,
-        which is no error. Raises `UnsupportedPayload` and `MessageTooLarge`; then nothing is sent.
+        Waits up to ``timeout`` seconds for slow nodes, by default `Config.call_timeout`. A node that does not answer in
+        time is listed in the result, and is not an error. Raises `UnsupportedPayload` or `MessageTooLarge` without
+        sending anything.
 
         ``exclude`` is the sender's own subscription on this node, which then does not get the message.
         """
@@ -95,22 +97,30 @@ class Topic:
             self._prepare()
         self._publisher.publish_nowait(self.name, value, exclude)
 
+    @former_arguments(on_full="overflow")
     def subscribe(
-        self, *, name: str | None = None, limit: int = 1_000, on_full: OnFull = "oldest", history: int | None = None
+        self,
+        *,
+        name: str | None = None,
+        limit: int = 1_000,
+        overflow: Overflow = "drop_oldest",
+        history: int | None = None,
     ) -> Subscription:
-        """Make a subscription: ``async with topic.subscribe() as messages: async for message in messages``.
+        """Create a subscription: ``async with topic.subscribe() as messages: async for message in messages``.
 
-        ``limit`` messages wait for a slow reader. Then the oldest or newest is dropped, and a `Lagged` stands in its place;
-        with ``on_full="disconnect"`` the reader gets `SubscriberTooSlow`. The first messages are up to ``history``
-        earlier ones, by default as many as this topic keeps; they do not count against ``limit``. `subscribers` shows the ``name``.
+        Up to ``limit`` unread messages are queued. When the queue is full, ``overflow`` decides: "drop_oldest" and
+        "drop_newest" replace a message with a `Lagged`, and "disconnect" makes the reader raise `SubscriberTooSlow`.
+
+        The subscription begins with up to ``history`` earlier messages, by default as many as this topic keeps. They do
+        not count against ``limit``. ``name`` identifies the subscriber in `subscribers`.
         """
         check_subscriber(name)
         earlier = self._history if history is None else check_history(history)
         if earlier:
             self._check_single("get a history")
-        queue = MessageQueue[TopicMessage](limit, on_full, self._topics.counters)
+        queue = MessageQueue[TopicMessage](limit, overflow, self._topics.counters)
         return self._topics.subscription(self.name, name, queue, earlier)
 
     def subscribers(self) -> list[Subscriber]:
-        """List the subscribers that this node knows of, by node and name. Those of nodes that are down are left out."""
+        """List the subscribers that this node knows of, sorted by node and name, except on nodes that are down."""
         return self._topics.subscribers(self.name)

@@ -23,7 +23,6 @@ from clusterkit.topics.queue import MessageQueue
 from clusterkit.topics.receiver import BatchReceiver
 from clusterkit.topics.subscription import Subscription, TopicMessage
 from clusterkit.topics.subscriptions import Subscriptions
-from clusterkit.topics.timeouts import Timeouts
 from clusterkit.topics.topic import Topic
 
 _FLUSH = 0.5  # seconds
@@ -38,23 +37,14 @@ class Topics:
         self.interest = Interest()
         """All subscribers that this node knows of, here and elsewhere."""
         self.counters: Counter[str] = Counter(published=0, received=0, lost=0, lagged=0)
-        """How many messages were published here, came from other nodes, were dropped on their way here, and were dropped
-        here because a subscriber was slow."""
+        """Message counts: published here, received from peers, lost on the way here, dropped for slow readers."""
         self._history = TopicHistories()
-        self._timeouts = Timeouts(kernel.loop)
         clock = HybridClock()
         self.peers = Peers(node, self.interest)
         self._earlier = EarlierMessages(kernel, self.peers, self._history)
         self.subscriptions = Subscriptions(kernel, self.peers, self.interest, self._history, self._earlier)
         self.publisher = MessagePublisher(
-            kernel,
-            self.peers,
-            self.interest,
-            self.subscriptions,
-            self._history,
-            self._timeouts,
-            clock,
-            self.counters,
+            kernel, self.peers, self.interest, self.subscriptions, self._history, clock, self.counters
         )
         self._receiver = BatchReceiver(
             kernel, self.peers, self.interest, self.subscriptions, self._earlier, clock, self.counters
@@ -62,9 +52,9 @@ class Topics:
         self._unfollow: Callable[[], object] | None = None
 
     def __call__(self, name: str, *, history: int = 0) -> Topic:
-        """Refer to a topic, or to all topics that match a pattern as ``"room:*"``.
+        """Return a topic, or all topics that match a pattern such as ``"room:*"``.
 
-        Each node that has asked for a ``history`` keeps that many of the last messages, for subscribers that come later.
+        Each node that asks for a ``history`` keeps that many of the last messages for later subscribers.
         Raises `ConfigError` for an invalid name.
         """
         if self._unfollow is None:
@@ -72,7 +62,7 @@ class Topics:
         return Topic(self, name, history)
 
     def _begin(self) -> None:
-        """Take part: a node that uses no topics has no part in them."""
+        """Start taking part in topics. A node does this only when it first uses one."""
         self.publisher.check_open()
         self._kernel.inbound.handlers[SERVER] = self._receiver.handle
         self._unfollow = self._node.ring.presence.follow(self.peers.look)
@@ -90,11 +80,11 @@ class Topics:
         self.publisher.check_open()
         self._history.keep(topic, count)
 
-    # -- subscribers and queues, for people
+    # -- inspection
 
     def subscribers(self, topic: str) -> list[Subscriber]:
         """List the subscribers of a topic on nodes that are not down."""
-        found = [each for each in self.interest.subscribers(topic) if not self.is_down(each.node)]
+        found = [subscriber for subscriber in self.interest.subscribers(topic) if not self.is_down(subscriber.node)]
         return sorted(found, key=lambda each: (each.node, each.name or ""))
 
     @property
@@ -108,11 +98,11 @@ class Topics:
         return self._kernel.id.name
 
     def is_down(self, node: str) -> bool:
-        """Return whether a member is down; its subscribers come back with it."""
+        """Return whether a member is down. Its subscribers count again when it comes back."""
         return node in self.peers.by_name and self.peers.by_name[node].is_down
 
     def read_here(self, topic: str) -> Mapping[int, Subscription]:
-        """Return this node's own subscriptions to a topic or pattern itself, by number."""
+        """Return this node's own subscriptions to exactly this topic or pattern, by number."""
         return self.subscriptions.of(topic)
 
     def queued(self) -> list[int]:
@@ -123,10 +113,10 @@ class Topics:
         """Return how many messages wait for each other node that may use topics, by its name."""
         return {name: len(peer.outbox) for name, peer in self.peers.by_name.items()}
 
-    # -- the end
+    # -- closing
 
     def end_streams(self) -> None:
-        """End all subscriptions after the messages in their queues, also those that begin later. Publishing goes on."""
+        """End all subscriptions after their queued messages, including later ones. Publishing still works."""
         self.subscriptions.close()
 
     async def aclose(self) -> None:
@@ -137,4 +127,4 @@ class Topics:
             self._unfollow()
             await self.peers.sender.settle(self.peers.by_name.values(), self._kernel.loop.time() + _FLUSH)
         self.peers.sender.close(self.peers.by_name.values())
-        self._timeouts.close()
+        self.publisher.release_waiting()

@@ -80,8 +80,8 @@ async def test_a_slow_reader_finds_where_messages_are_missing(start_node: NodeFa
     a, b, _ = await three(start_node)
     async with (
         b.topic("x").subscribe(limit=3) as oldest,
-        b.topic("x").subscribe(limit=3, on_full="newest") as newest,
-        b.topic("x").subscribe(limit=3, on_full="disconnect") as strict,
+        b.topic("x").subscribe(limit=3, overflow="drop_newest") as newest,
+        b.topic("x").subscribe(limit=3, overflow="disconnect") as strict,
         b.topic("x").subscribe() as quick,
     ):
         for number in range(6):

@@ -28,3 +28,12 @@ async def test_patience_is_the_owner_timeout_of_a_cache() -> None:
 
 async def echo(key: str) -> str:
     return key
+
+
+@pytest.mark.parametrize(("policy", "expected"), [("oldest", [Lagged(1), 2]), ("newest", [1, Lagged(1)])])
+async def test_on_full_is_the_overflow_policy_of_a_subscription(policy, expected) -> None:
+    async with SimCluster(["a"]) as sim, sim["a"].topic("x").subscribe(limit=1, on_full=policy) as messages:
+        for value in (1, 2):
+            await sim["a"].topic("x").publish(value)
+        items = [await anext(messages), await anext(messages)]
+        assert [getattr(item, "value", item) for item in items] == expected

@@ -35,7 +35,7 @@ def test_a_history_larger_than_a_message_and_a_queue_arrives_whole(values):
     async def main():
         async with SimCluster(2, config=Config(message_limit=1 << 16)) as sim:
             await publish(sim, "a", values, history=3_000)
-            assert await read(sim, "b", history=3_000, limit=10, on_full="disconnect") == values
+            assert await read(sim, "b", history=3_000, limit=10, overflow="disconnect") == values
 
     simulate(main, seed=1)
 

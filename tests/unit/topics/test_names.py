@@ -44,7 +44,7 @@ def test_many_stars_do_not_cost_many_steps() -> None:
 
 @pytest.mark.parametrize(
     ("name", "said"),
-    [(7, "named by a str"), ("\ud800", "not valid Unicode"), ("é" * 513, "at most 1,024 bytes, not 1,026")],
+    [(7, "must be a str"), ("\ud800", "not valid Unicode"), ("é" * 513, "at most 1,024 bytes, not 1,026")],
 )
 def test_a_subscriber_that_other_nodes_cannot_get_to_know_is_refused(name: Any, said: str) -> None:
     with pytest.raises(UsageError, match=said):

@@ -8,15 +8,15 @@ from hypothesis import strategies as st
 
 from clusterkit.core.event_queue import Lagged
 from clusterkit.errors import ConfigError
-from clusterkit.topics.queue import MessageQueue, OnFull
+from clusterkit.topics.queue import MessageQueue, Overflow
 
 ACTIONS = st.lists(st.sampled_from(["put", "put", "put", "gap", "take"]), max_size=60)
 
 
-@given(ACTIONS, st.integers(1, 4), st.sampled_from(["oldest", "newest"]))
-def test_each_message_is_taken_or_counted_at_its_place(actions: list[str], limit: int, on_full: OnFull) -> None:
+@given(ACTIONS, st.integers(1, 4), st.sampled_from(["drop_oldest", "drop_newest"]))
+def test_each_message_is_taken_or_counted_at_its_place(actions: list[str], limit: int, overflow: Overflow) -> None:
     counters: Counter[str] = Counter()
-    queue: MessageQueue[int] = MessageQueue(limit, on_full, counters)
+    queue: MessageQueue[int] = MessageQueue(limit, overflow, counters)
     sent = gaps = lost_on_the_way = seen = 0
 
     def take() -> bool:
@@ -41,7 +41,7 @@ def test_each_message_is_taken_or_counted_at_its_place(actions: list[str], limit
             queue.put_gap(1)
         else:
             is_full = len(queue) == limit
-            assert queue.offer(sent) == (not is_full or on_full == "oldest")
+            assert queue.offer(sent) == (not is_full or overflow == "drop_oldest")
         assert len(queue) <= limit
         assert len(queue._items) <= 2 * limit + 1
     while take():
@@ -52,7 +52,7 @@ def test_each_message_is_taken_or_counted_at_its_place(actions: list[str], limit
 
 
 def test_a_gap_of_unknown_size_is_one_too() -> None:
-    queue: MessageQueue[int] = MessageQueue(2, "oldest")
+    queue: MessageQueue[int] = MessageQueue(2, "drop_oldest")
     queue.put_gap(0)
     queue.put_gap(0)
     assert [queue.take(), queue.take()] == [Lagged(0), None]
@@ -70,11 +70,11 @@ def test_a_full_queue_that_disconnects_keeps_what_it_has() -> None:
 @pytest.mark.parametrize("limit", [0, -1, 1.5, True, None, "9"])
 def test_a_limit_is_a_positive_int(limit: int) -> None:
     with pytest.raises(ConfigError, match="positive int"):
-        MessageQueue(limit, "oldest")
+        MessageQueue(limit, "drop_oldest")
 
 
-def test_on_full_is_one_of_three() -> None:
-    with pytest.raises(ConfigError, match="oldest, newest, disconnect"):
+def test_overflow_is_one_of_three() -> None:
+    with pytest.raises(ConfigError, match="drop_oldest, drop_newest, disconnect"):
         MessageQueue(1, "block")  # type: ignore[arg-type]
 
 

@@ -82,7 +82,7 @@ async def test_gaps_heartbeats_and_own_text(node: Node) -> None:
 
 async def test_a_reader_that_was_too_slow_connects_again(node: Node) -> None:
     room = node.topic("room")
-    stream = event_stream(room.subscribe(limit=1, on_full="disconnect"), heartbeat=0.01)
+    stream = event_stream(room.subscribe(limit=1, overflow="disconnect"), heartbeat=0.01)
     async with asyncio.timeout(20):
         await anext(stream)
         await anext(stream)
