@@ -165,6 +165,8 @@ MOVED = {
     "gossip.subscribers": "gossip.ring_events",
     "hashring.entries": "hashring.nodes",
     "hashring.replica_walk": "hashring.circle",
+    "kernel.debuggers": "kernel.watchdog",
+    "kernel.large_memory": "kernel.large_receiver",
     "kernel.faults": "kernel.exceptions",
     "keyed.pauses": "keyed.handover",
     "locks.files": "disk.sqlite",

@@ -1,4 +1,4 @@
-"""What the parts of a running actor need of it."""
+"""A `Process` as its own parts see it. They cannot import `Process`, because it imports them."""
 
 from asyncio import Future
 from collections.abc import Callable

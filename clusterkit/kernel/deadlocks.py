@@ -12,7 +12,7 @@ whose caller's turn has the greatest name. Only the node that has that call in a
 import asyncio
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple
 
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import CallError
@@ -21,7 +21,6 @@ from clusterkit.kernel.mailbox import Inbox
 from clusterkit.kernel.request import Request
 from clusterkit.kernel.router import Router
 from clusterkit.runtime import Tasks, now
-from clusterkit.transport.links import Links
 from clusterkit.wire.messages import Code
 from clusterkit.wire.payload import PayloadError, decode
 from clusterkit.wire.signatures import UNTYPED
@@ -63,23 +62,6 @@ def find_cycle(graph: Mapping[str, Iterable[Wait]], blocked: str, caller: str) -
     return None
 
 
-class DeadlockRouter(Router, Protocol):
-    """A kernel, for its deadlock detector."""
-
-    links: Links
-
-    async def call(
-        self, address: Address, handler: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: float
-    ) -> Any:
-        """Call an actor, or ask another kernel."""
-
-    def reply(self, request: Request, value: Any) -> None:
-        """Answer a call."""
-
-    def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
-        """End a call with an error."""
-
-
 class Stall:
     """A turn that is delaying calls from other handlers, and the time of the next search from it."""
 
@@ -92,7 +74,7 @@ class Stall:
 class DeadlockDetector:
     """Watches the mailboxes of one node. It costs nothing while no handler's call is queued."""
 
-    def __init__(self, kernel: DeadlockRouter) -> None:
+    def __init__(self, kernel: Router) -> None:
         self._kernel = kernel
         self._tasks = Tasks(f"deadlocks/{kernel.id.name}")
         self._watched: dict[Inbox, Stall | None] = {}

@@ -30,7 +30,6 @@ from clusterkit.kernel.untaken import UNTAKEN, Untaken
 from clusterkit.kernel.waiter import Waiter, resume
 from clusterkit.runtime import clock
 from clusterkit.transport.link import Link
-from clusterkit.transport.links import Links
 from clusterkit.wire.channel import Reason
 from clusterkit.wire.messages import Code, Op, check, pack_error
 from clusterkit.wire.payload import PayloadError, decode
@@ -70,14 +69,10 @@ class RingObserver(Protocol):
 class InboundRouter(FlowRouter, Protocol):
     """A kernel, for the messages that come from its links."""
 
-    links: Links
     monitors: Monitors
 
     def is_cycle(self, inbox: Inbox, handler: str, chain: Iterable[str]) -> bool:
         """Whether a call would wait for itself."""
-
-    def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
-        """End a call with an error."""
 
     def mailbox_full(self, inbox: Inbox, request: Request) -> None:
         """Report that a full mailbox did not take a request."""

@@ -4,10 +4,12 @@ Only one message per peer is assembled at a time, and none that exceeds this nod
 accepted only while the mailbox has room for it, so a flood of large messages waits at the senders.
 """
 
+import mmap
+from contextlib import suppress
+from io import BytesIO
 from typing import Any
 
 from clusterkit.errors import ProtocolError
-from clusterkit.kernel.large_memory import reserve
 from clusterkit.kernel.router import Router
 from clusterkit.transport.link import Link
 from clusterkit.wire.messages import pack_reply
@@ -77,3 +79,36 @@ def _announcement(args: bytes) -> tuple[str | int | None, int, list[list[int]]]:
 
 def _are_sizes(sizes: Any) -> bool:
     return type(sizes) is list and 0 < len(sizes) <= MAX_SEGMENTS and all(type(n) is int and n > 0 for n in sizes)
+
+
+# -- memory
+#
+# A growing buffer is copied from time to time, which blocks the event loop. So the full length is reserved up front,
+# and the system commits the memory as it is written. On Linux we ask for huge pages: with 4 KiB pages, filling a buffer
+# takes five times as long, and freeing 250 MB blocks the loop for 17 ms.
+
+_HUGE_FROM = 4 << 20  # bytes; large enough to contain a whole huge page
+_MADV_HUGEPAGE: int | None = getattr(mmap, "MADV_HUGEPAGE", None)
+
+
+def reserve(size: int) -> BytesIO:
+    """Return a buffer whose ``getvalue`` makes no copy when exactly ``size`` bytes were written.
+
+    >>> buffer = reserve(3)
+    >>> buffer.write(b"abc"), buffer.getvalue()
+    (3, b'abc')
+    """
+    buffer = BytesIO(bytes(size))
+    if size >= _HUGE_FROM and _MADV_HUGEPAGE is not None:
+        with buffer.getbuffer() as view, suppress(ImportError, OSError, AttributeError):
+            _advise_huge_pages(view)
+    return buffer
+
+
+def _advise_huge_pages(view: memoryview) -> None:
+    """Call madvise through ctypes. `mmap` offers it too, but its memory cannot become `bytes` without a copy."""
+    import ctypes  # noqa: PLC0415 - some builds of Python lack it
+
+    address = ctypes.addressof(ctypes.c_char.from_buffer(view))
+    skipped = -address % mmap.PAGESIZE
+    ctypes.CDLL(None).madvise(ctypes.c_void_p(address + skipped), ctypes.c_size_t(len(view) - skipped), _MADV_HUGEPAGE)

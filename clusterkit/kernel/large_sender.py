@@ -15,7 +15,7 @@ Rules:
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from clusterkit.errors import CallError, CallTimeout, LinkFull, MailboxFull, MessageTooLarge, NodeDown
@@ -38,13 +38,6 @@ _TTL = 4  # the index of the remaining time among the elements of a CALL
 _FOREVER = 10**12  # milliseconds; the internal calls have no deadline of their own
 
 
-class ReplyRouter(Router, Protocol):
-    """A kernel, for a reply that fails after its handler has returned."""
-
-    def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
-        """End a call with an error."""
-
-
 class _Line:
     """The large messages that wait for one peer."""
 
@@ -56,7 +49,7 @@ class _Line:
 class LargeSender:
     """The large messages that one node is sending."""
 
-    def __init__(self, kernel: ReplyRouter) -> None:
+    def __init__(self, kernel: Router) -> None:
         self._kernel = kernel
         self._lines: WeakKeyDictionary[Link, _Line] = WeakKeyDictionary()
 

@@ -1,9 +1,9 @@
-"""What the parts of a kernel need of it: the way to mailboxes and links, and the reports of what happened."""
+"""The kernel as its own parts see it. They cannot import `Kernel`, because it imports them."""
 
 from asyncio import AbstractEventLoop
 from collections import Counter
 from collections.abc import Callable
-from typing import Protocol
+from typing import Any, Protocol
 
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
@@ -12,12 +12,15 @@ from clusterkit.kernel.address import Address
 from clusterkit.kernel.events import NodeEvent
 from clusterkit.kernel.listeners import Listeners
 from clusterkit.kernel.mailbox import Inbox
+from clusterkit.kernel.request import Request
 from clusterkit.kernel.telemetry import Telemetry
 from clusterkit.transport.link import Link
+from clusterkit.transport.links import Links
+from clusterkit.wire.messages import Code
 
 
 class Router(Protocol):
-    """A `clusterkit.kernel.kernel.Kernel`, for the parts that it is built of."""
+    """The attributes and methods of `clusterkit.kernel.kernel.Kernel` that its parts use."""
 
     id: NodeId
     loop: AbstractEventLoop
@@ -25,6 +28,7 @@ class Router(Protocol):
     events: Listeners[NodeEvent]
     telemetry: Telemetry
     config: Config
+    links: Links
 
     max_message: int
     """The bytes of the largest message that this node sends or accepts, in pieces or whole."""
@@ -40,3 +44,14 @@ class Router(Protocol):
 
     def dead(self, node: NodeId, target: str, reason: str, executed: Executed, code: str) -> None:
         """Report a dead letter."""
+
+    async def call(
+        self, address: Address, handler: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: float
+    ) -> Any:
+        """Call an actor, or a service of another kernel."""
+
+    def reply(self, request: Request, value: Any) -> None:
+        """Answer a call."""
+
+    def fail(self, request: Request, code: Code, error: BaseException | str, *, maybe: bool) -> None:
+        """Fail a call."""
