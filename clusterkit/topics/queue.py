@@ -28,7 +28,7 @@ class MessageQueue(Generic[T]):
     (Lagged(missed=1), 'b', 'c', None)
     """
 
-    def __init__(self, limit: int, overflow: Overflow, counters: Counter[str] | None = None) -> None:
+    def __init__(self, limit: int, overflow: Overflow | OnFull, counters: Counter[str] | None = None) -> None:
         self.limit = check_count("limit", limit)
         self._overflow = f"drop_{overflow}" if overflow in ("oldest", "newest") else overflow  # see `OnFull`
         if self._overflow not in get_args(Overflow):
