@@ -109,7 +109,7 @@ async def test_w6_no_process_shows_its_cookie(tmp_path: Path) -> None:
     finally:
         node.send(signal.SIGKILL)
         question.kill()
-        await node.ended(now() + 60)
+        await node.wait(now() + 60)
         await question.wait()
         mute.close()
 
