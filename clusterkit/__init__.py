@@ -13,6 +13,7 @@ from clusterkit.exports import lazy_exports
 from clusterkit.moved import FormerPaths
 
 if TYPE_CHECKING:
+    from clusterkit import sync as sync
     from clusterkit.actors.child import Child as Child
     from clusterkit.actors.child import ChildInfo as ChildInfo
     from clusterkit.actors.gen_server import NOREPLY as NOREPLY
@@ -38,6 +39,8 @@ if TYPE_CHECKING:
     from clusterkit.cache.results import Found as Found
     from clusterkit.cache.results import Invalidated as Invalidated
     from clusterkit.cache.web import cache_app as cache_app
+    from clusterkit.client.client import ClusterClient as ClusterClient
+    from clusterkit.client.client import connect as connect
     from clusterkit.clocks.dotted import DottedVersionVectorSet as DottedVersionVectorSet
     from clusterkit.clocks.hybrid import HybridClock as HybridClock
     from clusterkit.clocks.vector import Causality as Causality

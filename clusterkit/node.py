@@ -18,6 +18,7 @@ from clusterkit.actors.signals import Down
 from clusterkit.actors.stopping import signal_of_main
 from clusterkit.actors.table import ActorTable
 from clusterkit.admin.server import Commands
+from clusterkit.client.gateway import Gateway
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId, check_dialable, parse_host_port
 from clusterkit.errors import ConfigError, ServerDown, UsageError
@@ -172,6 +173,7 @@ class Node:
     """Actors by key: ``node.actors(Cart)`` is an `Actors`, with one actor for each key."""
 
     _commands = Provided(Commands)
+    _gateway = Provided(Gateway)
 
     # -- opening and closing
 

@@ -1,6 +1,7 @@
 """Connects the failure detector with the ring: carries out its effects as messages and claims."""
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from clusterkit.config import Timers
 from clusterkit.core.rng import Rng
@@ -11,6 +12,11 @@ from clusterkit.gossip.liveness.detector import FailureDetector
 from clusterkit.gossip.replication.entry import Claim, Rank
 from clusterkit.gossip.replication.state import RingState
 from clusterkit.gossip.sync import AntiEntropy
+from clusterkit.wire.payload import PayloadError, decode_without_messages
+
+STALL_KEY = "clusterkit.stall"
+"""In a member's metadata: the seconds for which a suspicion of it lasts at least, because its event loop may stall."""
+_MAX_STALL = 60  # seconds
 
 
 class Detection:
@@ -26,7 +32,7 @@ class Detection:
         send: Callable[[str, messages.RingMessage], None],
         refute: Callable[[int], None],
     ) -> None:
-        self.liveness = FailureDetector(ring.me.name, ring, rng, timers)
+        self.liveness = FailureDetector(ring.me.name, ring, rng, timers, stall_of=self._stall_of)
         self.answer_timeout = timers.probe_timeout + timers.indirect_timeout
         """Seconds after which a live member would have answered, directly or through others."""
         self._ring = ring
@@ -34,6 +40,14 @@ class Detection:
         self._news = news
         self._send = send
         self._refute = refute
+
+    def _stall_of(self, name: str) -> float:
+        entry = self._ring.entry(name)
+        with suppress(PayloadError):
+            meta = decode_without_messages(entry.meta) if entry is not None and entry.meta else None
+            if isinstance(meta, dict) and isinstance(seconds := meta.get(STALL_KEY), int):
+                return min(seconds, _MAX_STALL)
+        return 0.0
 
     def step(self, event: liveness.Event, now: float) -> None:
         """Step the failure detector, and carry out its effects."""

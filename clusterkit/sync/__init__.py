@@ -1,7 +1,7 @@
-"""clusterkit for synchronous code.
+"""clusterkit for synchronous code (docs/sync.md): `Node` is a member, and `connect` returns a client.
 
-Each process has one background thread with an event loop, and everything here runs on it. Read `clusterkit.sync.loop`
-first, then `clusterkit.sync.shared`.
+Each process has one background thread with an event loop. The classes here only hand calls over to the async classes of
+the same names on that loop. Read `clusterkit.sync.loop`, `clusterkit.sync.source` and `clusterkit.sync.cluster` first.
 
 The back ends in `clusterkit.contrib` use this internal interface::
 
@@ -14,7 +14,11 @@ The back ends in `clusterkit.contrib` use this internal interface::
     shared = SharedNode("shop", database="sqlite:///shop.db")    # opens nothing, so it is safe before a fork
     shared.run(lambda node: node.store("carts").get("ada"))
     await shared.arun(lambda node: node.topic("news").publish("hello"))
-    node = await shared.node()    # on the background loop only
+
+    # on the background loop only:
+    node = await shared.node()               # joins the ring
+    client = await shared.client()           # never joins it; raises NodeDown if no member is running
+    either = await shared.node_or_client()   # the node if `shared.is_member` or nothing is running, else the client
 
 All `SharedNode` objects of one group in a process use the same `Node`. It opens on first use, and closes when the process
 exits. A forked child opens its own, so keep whatever belongs to a node (subscriptions, tasks, stores) together with that
@@ -23,3 +27,21 @@ node, for example in a `weakref.WeakKeyDictionary`, and touch it on the backgrou
 ``run`` raises `UsageError` in a thread whose event loop is running. A back end whose library makes blocking calls from
 coroutines passes ``may_block_loop=True``.
 """
+
+from typing import TYPE_CHECKING
+
+from clusterkit.exports import lazy_exports
+
+if TYPE_CHECKING:
+    from clusterkit.sync.actors import Actors as Actors
+    from clusterkit.sync.actors import Ref as Ref
+    from clusterkit.sync.cluster import Client as Client
+    from clusterkit.sync.cluster import Node as Node
+    from clusterkit.sync.cluster import connect as connect
+    from clusterkit.sync.locks import Lock as Lock
+    from clusterkit.sync.stores import Store as Store
+    from clusterkit.sync.stores import Watch as Watch
+    from clusterkit.sync.topics import Subscription as Subscription
+    from clusterkit.sync.topics import Topic as Topic
+else:
+    __getattr__, __dir__ = lazy_exports(__name__)

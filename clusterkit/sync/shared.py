@@ -1,21 +1,30 @@
-"""The one node that a process has in each group, shared by `clusterkit.sync.Node` and all back ends."""
+"""The one node and the one client that a process has in each group, shared by `clusterkit.sync.Node` and all back ends."""
 
 import asyncio
+import logging
 import os
 import threading
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
+from contextlib import suppress
 from typing import Any, Generic, Protocol, TypedDict, TypeVar, Unpack
 from weakref import WeakSet
 
+from clusterkit.client.client import ClusterClient, connect
 from clusterkit.config import Config
-from clusterkit.errors import ConfigError, UsageError
+from clusterkit.errors import ConfigError, NodeDown, UsageError
 from clusterkit.forks import run_in_children
+from clusterkit.gossip.detection import STALL_KEY
 from clusterkit.gossip.discovery import Seeds
 from clusterkit.node import Node
 from clusterkit.sync import loop
 from clusterkit.transport.tls import TLS
 
 T = TypeVar("T")
+logger = logging.getLogger("clusterkit.sync")
+
+MAX_STALL = 15
+"""Seconds of silence that the other members allow a shared node. A call into C code that holds the global interpreter
+lock stops its loop, and the program cannot avoid that. A process that has ended is still noticed immediately."""
 
 
 class Settings(TypedDict, total=False):
@@ -70,6 +79,11 @@ class Lazy(Generic[C]):
             self._unregister()
             raise
 
+    def close_soon(self) -> None:
+        """Begin `aclose` from any thread, without waiting for it."""
+        if self._opening is not None and self.is_used:
+            self._opening.get_loop().call_soon_threadsafe(lambda: loop.spawn(self.aclose(), "close"))
+
     async def aclose(self) -> None:
         """Close it if it is open, or stop opening it."""
         if (opening := self._opening) is None or not self.is_used:
@@ -88,7 +102,26 @@ class _Group:
         self.name = name
         self.settings: dict[str, Any] = {}
         self.users: WeakSet[SharedNode] = WeakSet()
-        self.node = Lazy(lambda: Node(name, **self.settings).open())
+        self.node = Lazy(self._open_node)
+        self.client = Lazy(self._connect)
+        self.setups: dict[Hashable, Callable[[Node], object]] = {}
+
+    async def _open_node(self) -> Node:
+        node = await Node(self.name, **self.settings).open()
+        node.ring.presence.put(STALL_KEY, MAX_STALL)
+        for setup in list(self.setups.values()):
+            set_up(node, setup)
+        return node
+
+    async def _connect(self) -> ClusterClient:
+        settings = {key: value for key, value in self.settings.items() if key in ("seeds", "cookie", "tls", "config")}
+        return await connect(self.name, **settings)
+
+    async def aclose(self) -> None:
+        try:
+            await self.client.aclose()
+        finally:
+            await self.node.aclose()
 
     def add(self, user: "SharedNode", settings: dict[str, Any]) -> None:
         if not self.users and not self.node.is_used:
@@ -108,6 +141,14 @@ class _Group:
             Node(self.name, **(self.settings | settings))  # reports invalid settings now, and opens nothing
         self.settings |= settings
         self.users.add(user)
+
+
+def set_up(node: Node, setup: Callable[[Node], object]) -> None:
+    """Call a function of `SharedNode.on_open`. Its failure must not keep others from using the node."""
+    try:
+        setup(node)
+    except Exception:
+        logger.exception("could not set up the node %s", node.id.name)
 
 
 class _Groups:
@@ -131,7 +172,7 @@ def _normalized(settings: Settings) -> dict[str, Any]:
         raise ConfigError(f"unknown setting {unknown[0]!r}: a node takes {', '.join(Settings.__annotations__)}")
     given: dict[str, Any] = {}
     for key, value in settings.items():
-        if isinstance(value, list | tuple):
+        if isinstance(value, list | tuple | Iterator):
             given[key] = list(value)
         else:
             given[key] = os.fspath(value) if isinstance(value, os.PathLike) else value
@@ -157,9 +198,44 @@ class SharedNode:
 
     async def node(self) -> Node:
         """Return the open node. On the background loop only. Raises what `Node.open` raises."""
+        self._check_open()
+        return await self._group.node.get()
+
+    async def client(self) -> ClusterClient:
+        """Return the connected client, which never joins the ring. On the background loop only.
+
+        It ignores the settings that only members have. Raises what `ClusterClient.open` raises.
+        """
+        self._check_open()
+        return await self._group.client.get()
+
+    @property
+    def is_member(self) -> bool:
+        """Whether the node is open or opening in this process."""
+        return self._group.node.is_used
+
+    async def node_or_client(self) -> Node | ClusterClient:
+        """Return the node if this process is a member, else the client. If no member is running, become the first one."""
+        if not self.is_member:
+            with suppress(NodeDown):
+                return await self.client()
+        return await self.node()
+
+    def on_open(self, key: Hashable, setup: Callable[[Node], object]) -> None:
+        """Call ``setup`` with the node on the background loop in each process that opens it, and now if it is open.
+
+        Only the first function for a ``key`` counts.
+        """
+        if self._group.setups.setdefault(key, setup) is setup and self.is_member:
+
+            async def set_up_now(node: Node) -> None:
+                set_up(node, setup)
+
+            self.run(set_up_now)
+
+    def _check_open(self) -> None:
         if self._is_closed:
             raise UsageError(f"the node of {self.group!r} was closed: create a new one")
-        return await self._group.node.get()
 
     async def _apply(self, work: Callable[[Node], Awaitable[T]]) -> T:
         return await work(await self.node())
@@ -180,7 +256,7 @@ class SharedNode:
             if self._group.users or _groups.by_name.get(self.group) is not self._group:
                 return
             del _groups.by_name[self.group]
-        await loop.arun(self._group.node.aclose())
+        await loop.arun(self._group.aclose())
 
     def close(self) -> None:
         """Block until `aclose` has ended."""

@@ -81,7 +81,7 @@ class PackingKernel(Kernel):
         await super().cast(address, handler, args, kwargs, timeout, signature)
 
     def _put_here(self, address: Address, request: Request, call: Call | None = None) -> tuple[Inbox, Request] | None:
-        if not self._stays_here(address, request):
+        if not request.packed and not self._stays_here(address, request):
             size = LargeMessage(self._pack(address, request)).size
             target = f"{address.to}.{request.handler}"
             self._check_size(size, f"a message of {size} bytes to {address}", target)

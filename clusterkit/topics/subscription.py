@@ -56,6 +56,8 @@ class Subscription(EventStream[TopicMessage]):
         self._arrival = Arrival(loop)
         self.topic = topic
         self.name = name
+        self.keeps_packed = False
+        """Whether values arrive as bytes, for a client. Set before it begins; not part of the public interface."""
         self._messages = queue
         self._begin = begin
         self._has_begun = False

@@ -42,6 +42,7 @@ class Subscriptions:
         self._by_topic: defaultdict[str, dict[int, Subscription]] = defaultdict(dict)  # by topic or pattern
         self._patterns: dict[str, None] = {}  # those of them that are patterns
         self._matching: dict[str, tuple[Subscription, ...]] = {}  # by topics that had messages
+        self._packed = 0  # subscriptions with `keeps_packed`
         self._is_closed = False
 
     def __len__(self) -> int:
@@ -67,14 +68,18 @@ class Subscriptions:
                 self._interrupt([topic])
         if exclude is not None:
             subscriptions = tuple(each for each in subscriptions if each is not exclude)
+        is_taken = False
+        if self._packed and (packed := [each for each in subscriptions if each.keeps_packed]):
+            relayed = TopicMessage(topic, value, publisher[0], stamp, publisher[1])
+            is_taken = sum(each.receive(publisher, number, relayed, woken) for each in packed) > 0
+            subscriptions = tuple(each for each in subscriptions if not each.keeps_packed)
         if not subscriptions:
-            return False
+            return is_taken
         message = self.unpack(topic, publisher, stamp, value)
         if message is None:
             for each in subscriptions:
                 each.put_gap(1)
-            return False
-        is_taken = False
+            return is_taken
         for each in subscriptions:
             if each.receive(publisher, number, message, woken):
                 is_taken = True
@@ -141,6 +146,7 @@ class Subscriptions:
 
     async def _begin(self, subscription: Subscription, history: int) -> None:
         number = self._numbers[subscription] = self._peers.new_number()
+        self._packed += subscription.keeps_packed
         topic = subscription.topic
         if history:
             subscription.hold()
@@ -158,7 +164,7 @@ class Subscriptions:
             silent = await self._inform(subscription, deadline)
             if history:
                 kept, until = await self._earlier.collect(topic, history, published, silent)
-                subscription.release([self._unpack_kept(topic, item) for item in kept], until)
+                subscription.release([self._kept_for(subscription, item) for item in kept], until)
             if self._is_closed:
                 subscription.close()
                 self._end(subscription)
@@ -166,15 +172,18 @@ class Subscriptions:
             await subscription.aclose()
             raise
 
-    def _unpack_kept(self, topic: str, item: KeptMessage | Lagged) -> TopicMessage | Lagged:
+    def _kept_for(self, subscription: Subscription, item: KeptMessage | Lagged) -> TopicMessage | Lagged:
         if isinstance(item, Lagged):
             return item
-        return self.unpack(topic, item.publisher, item.stamp, item.value) or Lagged(1)
+        if subscription.keeps_packed:
+            return TopicMessage(subscription.topic, item.value, item.publisher[0], item.stamp, item.publisher[1])
+        return self.unpack(subscription.topic, item.publisher, item.stamp, item.value) or Lagged(1)
 
     def _end(self, subscription: EventStream[TopicMessage]) -> None:
         if not isinstance(subscription, Subscription) or (number := self._numbers.pop(subscription, None)) is None:
             return
         topic = subscription.topic
+        self._packed -= subscription.keeps_packed
         del self._by_topic[topic][number]
         if not self._by_topic[topic]:
             del self._by_topic[topic]

@@ -94,11 +94,13 @@ class FailureDetector:
         rng: Rng,
         timers: Timers | None = None,
         safeguards: LivenessSafeguards | None = None,
+        stall_of: Callable[[str], float] = lambda _: 0.0,
     ) -> None:
         self.next_deadline: float | None = None
         self._me = me
         self._beliefs = beliefs
         self._rng = rng
+        self._stall_of = stall_of  # the seconds for which a member has said that it may be silent
         self._timers = timers or Timers()
         self._guards = safeguards or LivenessSafeguards()
         self._lag = LoopLag(self._timers, self._guards)
@@ -328,7 +330,9 @@ class FailureDetector:
             timers = self._timers
             others = (other for other in self._members if other != name and self._rank(other) < Rank.DOWN)
             enough = len(list(islice(others, timers.confirmations))) if self._guards.confirmations else 0
-            suspicion = Suspicion((claim.boot, claim.inc), now, timers.suspicion_least, timers.suspicion_most, enough)
+            stall = self._stall_of(name)
+            shortest, longest = max(timers.suspicion_least, stall), max(timers.suspicion_most, stall)
+            suspicion = Suspicion((claim.boot, claim.inc), now, shortest, longest, enough)
             self._suspicions[name] = suspicion
         return suspicion
 

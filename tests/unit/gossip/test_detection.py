@@ -4,12 +4,13 @@ from random import Random
 
 from clusterkit.config import Timers
 from clusterkit.gossip.broadcast import Broadcast
-from clusterkit.gossip.detection import Detection
+from clusterkit.gossip.detection import STALL_KEY, Detection
 from clusterkit.gossip.liveness import events as liveness
 from clusterkit.gossip.messages import Ask, Asked, News, Probe, RingMessage, Urge
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
 from clusterkit.gossip.replication.state import RingState
 from clusterkit.gossip.sync import AntiEntropy
+from clusterkit.wire.payload import encode
 
 TIMERS = Timers(probe_interval=100.0)
 
@@ -130,3 +131,17 @@ def test_what_is_seen_here_is_told_once() -> None:
     watcher.detection.observe("b", Claim(7, 0, Rank.DOWN, True))
     assert watcher.told() == []
     assert watcher.detection.answer_timeout == TIMERS.probe_timeout + TIMERS.indirect_timeout
+
+
+def test_a_member_that_has_announced_stalls_is_suspected_for_longer() -> None:
+    watcher = Watcher()
+    metas = {"patient": encode({STALL_KEY: 15}), "plain": encode({"zone": "a"}), "unreadable": b"\xc1"}
+    for name, meta in metas.items():
+        watcher.ring.insert(name, "10.0.0.1", 7022, 0.0, meta=meta)
+        watcher.ring.merge_claim(name, Claim(7, 0, Rank.ALIVE, True))
+        watcher.take(liveness.Watch(name))
+        watcher.take(liveness.ProbeUrged(name))
+    watcher.pass_time(12.0)
+    assert [watcher.ring.claim(name).rank for name in metas] == [Rank.SUSPECT, Rank.DOWN, Rank.DOWN]
+    watcher.pass_time(12.0)
+    assert watcher.ring.claim("patient").rank is Rank.DOWN

@@ -1,0 +1,106 @@
+"""Messages from a client to actors, by name and by key. They are packed here, and the member passes them on."""
+
+from functools import partial
+from typing import Any, NoReturn, TypeVar
+
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.client.connection import new_identity
+from clusterkit.client.connector import Connector
+from clusterkit.client.target import Target
+from clusterkit.config import Config
+from clusterkit.errors import ConfigError, RemoteError, UsageError
+from clusterkit.kernel.address import Address
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.keyed.actors import Actors, proxy_class
+from clusterkit.keyed.classes import check_class_name
+from clusterkit.keyed.storage import SnapshotStore
+from clusterkit.store.stores import StoreFactory
+from clusterkit.transport.base import Network
+from clusterkit.wire.payload import PayloadError, decode, encode
+from clusterkit.wire.signatures import UNTYPED, Signature
+
+A = TypeVar("A", bound=GenServer)
+
+
+class RelayKernel(Kernel):
+    """The kernel of a client. It has no links of its own, and sends each message through the `connector`."""
+
+    def __init__(self, target: Target, network: Network, config: Config) -> None:
+        super().__init__(*new_identity(), (), network, config)
+        self.connector = Connector(target, self, network)
+
+    async def call(
+        self,
+        address: Address,
+        handler: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        timeout: float,
+        signature: Signature = UNTYPED,
+    ) -> Any:
+        """Call an actor by its name."""
+        return await self.relay("call", *_place(address), handler, args, kwargs, timeout, signature)
+
+    async def cast(
+        self,
+        address: Address,
+        handler: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        timeout: float,
+        signature: Signature = UNTYPED,
+    ) -> None:
+        """Cast to an actor by its name, and return when the member has taken the message."""
+        await self.relay("cast", *_place(address), handler, args, kwargs, timeout, signature)
+
+    async def info(self, address: Address, value: Any, timeout: float) -> None:
+        """Send a value to ``handle_info``, and return when the member has taken it."""
+        await self.connector.request("info", *_place(address), encode(value, "info"), timeout=timeout)
+
+    async def relay(
+        self,
+        operation: str,
+        where: str | None,
+        to: str,
+        handler: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        timeout: float,
+        signature: Signature,
+    ) -> Any:
+        """Send a call or a cast. ``where`` and ``to`` are a node and a name, or a class and a key."""
+        packed = encode(args, "args", signature.arguments), encode(kwargs, "kwargs", signature.named)
+        reply = await self.connector.request(operation, where, to, handler, *packed, timeout=timeout)
+        try:
+            return None if reply is None else decode(reply, "reply", signature.result)
+        except PayloadError as error:
+            raise RemoteError("PayloadError", f"the reply of {to!r} to {handler!r} cannot be read: {error}") from None
+
+
+def _place(address: Address) -> tuple[str | None, str]:
+    return None if address.node is None else address.node.name, str(address.to)
+
+
+class ClientActors:
+    """Actors by key, for a client: call it with a class to get its `Actors`."""
+
+    def __init__(self, kernel: RelayKernel, stores: StoreFactory) -> None:
+        self._kernel = kernel
+        self._stores = stores
+        self._known: dict[tuple[type, str], Actors[Any]] = {}
+
+    def __call__(self, cls: type[A], *, name: str | None = None) -> Actors[A]:
+        """Return the actors of a class, which members run. ``name`` is the one that they gave it, if any."""
+        if not isinstance(cls, type) or not issubclass(cls, GenServer):
+            raise ConfigError(f"actors takes a class that is derived from GenServer, not {cls!r:.80}")
+        if name is None:
+            name = next((name for known, name in self._known if known is cls), cls.__name__)
+        if (actors := self._known.get((cls, check_class_name(name)))) is None:
+            relay, timeout = self._kernel.relay, self._kernel.config.call_timeout
+            proxy = proxy_class(cls, name, partial(relay, "key.call", name), partial(relay, "key.cast", name), timeout)
+            actors = self._known[cls, name] = Actors(proxy, self, SnapshotStore(self._stores, name, timeout))
+        return actors
+
+    def find(self, key: str) -> NoReturn:
+        """Raise `UsageError`: only members know the hash ring."""
+        raise UsageError(f"a client does not know which member owns the key {key!r:.80}: ask on a Node")

@@ -1,0 +1,197 @@
+"""`connect`: use a cluster without joining it."""
+
+import asyncio
+from collections.abc import Generator, Iterable
+from contextlib import AsyncExitStack, suppress
+from typing import Any, NamedTuple, Self, TypeVar
+
+from clusterkit.actors.addressing import named_ref
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.ref import Ref
+from clusterkit.client.actors import ClientActors, RelayKernel
+from clusterkit.client.locks import ClientLocks
+from clusterkit.client.stores import RemoteBackend
+from clusterkit.client.target import Cookie, Target
+from clusterkit.client.topics import ClientTopics
+from clusterkit.config import Config
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import ConfigError, UsageError
+from clusterkit.gossip.discovery import Seeds
+from clusterkit.keyed.actors import Actors
+from clusterkit.locks.jobs import Job
+from clusterkit.locks.lock import Lock
+from clusterkit.runtime import Uninterrupted
+from clusterkit.store.protocol.merging import Merge
+from clusterkit.store.protocol.placement import USUAL_COPIES
+from clusterkit.store.store import Store
+from clusterkit.store.stores import StoreFactory
+from clusterkit.topics.topic import Topic
+from clusterkit.transport.base import Network
+from clusterkit.transport.tcp import TcpNetwork
+from clusterkit.transport.tls import TLS
+
+A = TypeVar("A", bound=GenServer)
+
+
+class _Parts(NamedTuple):
+    kernel: RelayKernel
+    stores: StoreFactory
+    topics: ClientTopics
+    locks: ClientLocks
+    actors: ClientActors
+
+
+class ClusterClient:
+    """A client of a cluster, as `connect` returns it. Open it with ``async with``, or with ``await`` and `aclose`.
+
+    Its stores, topics, locks and actors are the same classes as those of a `Node`. It talks to one member at a time, and
+    moves to another when that one stops or does not answer.
+    """
+
+    def __init__(self, target: Target, network: Network, config: Config) -> None:
+        self.config = config
+        """The settings of this client."""
+        self._target = target
+        self._network = network
+        self._opened: _Parts | None = None
+        self._has_begun = False
+        self._closing: Uninterrupted[None] | None = None
+
+    def __repr__(self) -> str:
+        state = (
+            "closed" if self._closing else "not connected" if self._opened is None else f"through {self.member.name}"
+        )
+        return f"<ClusterClient of {self._target}, {state}>"
+
+    # -- opening and closing
+
+    async def open(self) -> Self:
+        """Connect to a member, and return the client.
+
+        Raises `NodeDown` immediately if no member is running, `AuthFailed` for a wrong cookie, and `VersionMismatch` if
+        all members are of a release that does not serve clients.
+        """
+        if self._has_begun:
+            raise UsageError(f"{self!r} was opened before: call connect() again")
+        self._has_begun = True
+        kernel = RelayKernel(self._target, self._network, self.config)
+        connector = kernel.connector
+        try:
+            await connector.open()
+        except BaseException:
+            await Uninterrupted(connector.aclose(), "client/closing").wait()
+            self._has_begun = False
+            raise
+        stores = StoreFactory(kernel, RemoteBackend(connector), {}, has_database=connector.hello.has_database)
+        self._opened = _Parts(
+            kernel, stores, ClientTopics(connector), ClientLocks(connector), ClientActors(kernel, stores)
+        )
+        return self
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.open().__await__()
+
+    async def __aenter__(self) -> Self:
+        return await self.open()
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        await self.aclose(drain=kind is None or issubclass(kind, Exception))
+
+    async def aclose(self, *, drain: bool = True) -> None:
+        """Release the locks, end subscriptions and watches, and disconnect. Closing a closed client does nothing.
+
+        With ``drain``, the messages of ``publish_nowait`` are sent first, for up to `Config.drain_timeout` seconds.
+        """
+        if self._opened is not None and not (self._closing and self._closing.task.done()):
+            self._opened.kernel.check_loop()
+            self._closing = self._closing or Uninterrupted(self._close(self._opened, drain=drain), "client/closing")
+            await self._closing.wait()
+
+    async def _close(self, parts: _Parts, *, drain: bool) -> None:
+        async with AsyncExitStack() as steps:
+            for step in (parts.kernel.connector.aclose, parts.stores.aclose, parts.locks.aclose):
+                steps.push_async_callback(step)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self.config.drain_timeout if drain else 0):
+                    await parts.topics.flush()
+
+    @property
+    def _parts(self) -> _Parts:
+        if self._opened is None:
+            raise UsageError("the client is not connected: use `async with clusterkit.connect(...) as client:`")
+        return self._opened
+
+    # -- members
+
+    @property
+    def member(self) -> NodeId:
+        """The member that this client is connected to, or was connected to last."""
+        connection = self._parts.kernel.connector.connection
+        assert connection is not None
+        return connection.member
+
+    async def members(self) -> list[NodeId]:
+        """Return the members that are alive, as the connected member sees them."""
+        return [NodeId.parse(member) for member in await self._parts.kernel.connector.request("members")]
+
+    # -- what a node has too
+
+    def store(self, name: str, *, copies: int = USUAL_COPIES, merge: Merge | None = None) -> Store:
+        """Return a store by name, as ``node.store(...)`` does."""
+        return self._parts.stores(name, copies=copies, merge=merge)
+
+    def topic(self, name: str, *, history: int = 0) -> Topic:
+        """Refer to a topic or a pattern, as ``node.topic(...)`` does. The connected member keeps the ``history``."""
+        return self._parts.topics(name, history=history)
+
+    def actors(self, cls: type[A], *, name: str | None = None) -> Actors[A]:
+        """Return the actors of a class by key. They run on the members that have called ``node.actors(cls)``."""
+        return self._parts.actors(cls, name=name)
+
+    def ref(self, cls: type[A], name: str, *, on: NodeId | str | None = None) -> Ref[A]:
+        """Refer to the actor with a name ``on`` a member; by default on whichever member this client is connected to."""
+        return named_ref(self._parts.kernel, cls, name, on)
+
+    def lock(self, name: str, *, wait: float | None = None) -> Lock:
+        """Hold a lock while a block runs, as `Node.lock` does. If the client dies, it expires after `Config.lock_lease`."""
+        return self._parts.locks.lock(name, wait=wait)
+
+    def semaphore(self, name: str, size: int, *, wait: float | None = None) -> Lock:
+        """Hold one of ``size`` places while a block runs, as `Node.semaphore` does."""
+        return self._parts.locks.semaphore(name, size, wait=wait)
+
+    def elected(self, name: str) -> Lock:
+        """Run a block in one process at a time, as `Node.elected` does."""
+        return self._parts.locks.elected(name)
+
+    async def once(self, name: str, job: Job, *, wait: float | None = None) -> bool:
+        """Run a job once in the whole cluster, as `Node.once` does."""
+        return await self._parts.locks.once(name, job, wait=wait)
+
+
+def connect(
+    target: str | Iterable[str],
+    *,
+    seeds: Seeds = (),
+    cookie: Cookie | None = None,
+    tls: TLS | None = None,
+    config: Config | None = None,
+    network: Network | None = None,
+) -> ClusterClient:
+    """Return a client of a running cluster: ``async with clusterkit.connect("shop") as shop``.
+
+    A client holds no data and is not in the ring, so it may come and go at no cost to the members.
+
+    - ``target``: the name of a group, or the address of a member, or a list of addresses.
+    - ``seeds``: where members of the group run on other machines. Without it, CLUSTERKIT_SEEDS is read.
+    - ``cookie``: the secret of the cluster. Without it, CLUSTERKIT_COOKIE or CLUSTERKIT_COOKIE_FILE is read. A group on
+      this machine needs none, unless its members were given one.
+    - ``tls``, ``config`` and ``network``: as for `Node`.
+
+    Raises `ConfigError` for invalid arguments. `ClusterClient.open` lists the errors of connecting.
+    """
+    if tls is not None and network is not None:
+        raise ConfigError("tls and network exclude each other: give the TLS settings to the network")
+    if config is not None and not isinstance(config, Config):
+        raise ConfigError(f"config is {config!r:.80}: it must be a Config")
+    return ClusterClient(Target(target, seeds, cookie), network or TcpNetwork(tls), config or Config())

@@ -1,0 +1,143 @@
+"""One connection of a client to one member. It is never resumed: the next one has a new kernel and a new name."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any, NamedTuple, Self
+
+from clusterkit.client.protocol import HARMLESS, Hello
+from clusterkit.config import Config
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import NodeDown, NoSuchServer, VersionMismatch
+from clusterkit.kernel.address import Address
+from clusterkit.kernel.exceptions import unpack_exception
+from clusterkit.kernel.inbound import GATEWAY
+from clusterkit.kernel.kernel import Kernel, new_incarnation
+from clusterkit.runtime import Tasks, entropy, now, uninterrupted
+from clusterkit.transport.base import Network
+from clusterkit.transport.link import Link
+from clusterkit.wire.channel import Reason
+from clusterkit.wire.proof import Party, Role
+
+_QUIET = 1.0  # seconds without a record from the member, while requests wait, after which it is pinged
+_PINGS = (1.5, 0.5)  # seconds for each ping; the second one covers a stall of the client's own process
+
+
+def new_identity(ring: str = "") -> tuple[NodeId, Party]:
+    """Return a new name for a client. With a ``ring``, members of other rings refuse it."""
+    me = NodeId(f"client-{entropy(6).hex()}", "client", 0, new_incarnation())
+    return me, Party(me.name, me.incarnation, ring, Role.CLIENT)
+
+
+class Reply(NamedTuple):
+    """What a member has answered: the result of an operation, or its error."""
+
+    value: Any
+    error: Exception | None = None
+
+    def result(self) -> Any:
+        """Return the result, or raise the error."""
+        if self.error is not None:
+            raise self.error
+        return self.value
+
+
+class Connection:
+    """Create it with `open`. It closes itself when it is retired and its last request has ended."""
+
+    hello: Hello
+
+    def __init__(self, kernel: Kernel, link: Link, tasks: Tasks) -> None:
+        self.member = link.peer
+        self._kernel = kernel
+        self._link = link
+        self._gateway = Address(link.peer, GATEWAY)
+        self._requests = 0
+        self._is_retired = False
+        self._is_done = asyncio.Event()
+        tasks.spawn(self._live(), f"connection/{link.peer.name}")
+
+    @classmethod
+    async def open(
+        cls, host: str, port: int, *, ring: str, keys: tuple[bytes, ...], network: Network, config: Config, tasks: Tasks
+    ) -> Self:
+        """Connect to a member. Raises `OSError`, or a `ClusterError` if it refuses this client."""
+        kernel = Kernel(*new_identity(ring), keys, network, config)
+        try:
+            self = cls(kernel, await kernel.links.dial_seed(host, port), tasks)
+        except BaseException:
+            await kernel.aclose(Reason.STOP, now())
+            raise
+        try:
+            fields = (await self.request("hello", (), config.call_timeout)).result()
+            self.hello = Hello(*fields[: len(Hello._fields)])
+        except NoSuchServer:
+            self.abort()
+            raise VersionMismatch(
+                f"{self.member.name} runs a release of clusterkit that does not serve clients: upgrade it"
+            ) from None
+        except BaseException:
+            self.abort()
+            raise
+        return self
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether new requests should use this connection."""
+        return not self._is_retired and self._link.open
+
+    async def request(self, operation: str, arguments: Sequence[Any], timeout: float) -> Reply:
+        """Send a request and return the reply. Raises a `CallError` if there is none."""
+        if self._is_done.is_set():
+            raise NodeDown(f"the connection to {self.member.name} is closed", node=self.member, reason="closed")
+        self._requests += 1
+        try:
+            is_result, value = await self._kernel.call(self._gateway, operation, tuple(arguments), {}, timeout)
+        except NodeDown:
+            self.retire("it is unreachable or stopping")
+            raise
+        finally:
+            self._requests -= 1
+            if self._is_retired and not self._requests:
+                self._is_done.set()
+        return Reply(value) if is_result else Reply(None, unpack_exception(value))
+
+    def retire(self, why: str) -> None:
+        """Take no new requests, and fail those that can be repeated elsewhere. The others may still be answered."""
+        if not self._is_retired:
+            self._is_retired = True
+            for call in [call for call in self._link.waiting.values() if call.handler in HARMLESS]:
+                call.lose(why, never_sent=False)
+            if not self._requests:
+                self._is_done.set()
+
+    def abort(self) -> None:
+        """Close now. Requests that wait fail with `NodeDown`."""
+        self._is_retired = True
+        self._is_done.set()
+        self._link.end_session("closed")  # this also ends a ping that waits
+
+    async def _live(self) -> None:
+        """Retire the connection when its member is silent, and close it in the end."""
+        link = self._link
+        try:
+            while not self._is_done.is_set():
+                try:
+                    async with asyncio.timeout(_QUIET):
+                        await self._is_done.wait()
+                except TimeoutError:
+                    if link.down or (self._requests and now() - link.heard_at > _QUIET and not await self._answers()):
+                        self.retire("it does not answer")
+        finally:
+            await self._close()
+
+    @uninterrupted
+    async def _close(self) -> None:
+        self.abort()
+        await self._link.forget("closed")  # without a goodbye, which a silent member would not answer
+        await self._kernel.aclose(Reason.STOP, now())
+
+    async def _answers(self) -> bool:
+        for timeout in _PINGS:
+            if await self._link.alive(timeout):
+                return True
+        return False

@@ -1,0 +1,206 @@
+"""Sends the requests of a client to a member, and fails over to another one.
+
+Rules:
+
+- A request is sent again only if it certainly was not executed, or if repeating it cannot apply it twice (see
+  `clusterkit.client.protocol`). Otherwise its caller gets the error, with ``executed="maybe"``.
+- Once an attempt may have been executed, every later error of the request says "maybe" too.
+- A client stays with the ring that it first connected to.
+"""
+
+import asyncio
+from contextlib import suppress
+from math import inf
+from typing import Any
+
+from clusterkit.client.connection import Connection
+from clusterkit.client.protocol import DEDUPLICATED, HARMLESS, Hello
+from clusterkit.client.target import Target, unreachable
+from clusterkit.core.identity import format_host_port
+from clusterkit.errors import (
+    CallError,
+    CallTimeout,
+    ClusterError,
+    JoinError,
+    LinkFull,
+    MailboxFull,
+    NodeDown,
+    NoQuorum,
+    StoreError,
+)
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.kernel.turns import inherited
+from clusterkit.runtime import Tasks, now, until
+from clusterkit.transport.base import Network
+from clusterkit.transport.racing import Address, connect_first
+
+SLACK = 1.0
+"""Seconds that a request waits beyond its timeout. The member's own error is more exact than a timeout here."""
+PAUSE = 0.1
+"""Seconds between two attempts."""
+_MAX_REQUESTS = 1_000  # under way; the others wait here, in order
+_REFRESH = 10.0  # seconds between two requests for the members
+_MAX_FORMER = 8  # addresses that are kept of members which seem to be down: they may be beyond a network split
+_MIN_TIMEOUT = 0.001  # seconds
+
+
+class Connector:
+    """The current connection of a client. ``kernel`` has the client's settings, and says where it may be used."""
+
+    hello: Hello
+    """Set by `open`, and by each later connection."""
+
+    def __init__(self, target: Target, kernel: Kernel, network: Network) -> None:
+        self.kernel = kernel
+        self.tasks = Tasks(kernel.id.name)
+        self.connection: Connection | None = None
+        self._target = target
+        self._network = network
+        self._dialling: asyncio.Task[ClusterError | None] | None = None
+        self._members: list[str] = []  # addresses, the latest first
+        self._window = asyncio.Semaphore(_MAX_REQUESTS)
+
+    # -- connecting
+
+    async def open(self) -> None:
+        """Connect for the first time. Only members that are starting or stopping are waited for."""
+        deadline = now() + self.kernel.config.call_timeout
+        while (error := await self._dial()) is not None:
+            if not (isinstance(error, JoinError) and error.retryable) or now() >= deadline:
+                raise error
+            await asyncio.sleep(PAUSE)
+        if self._target.has_seeds:
+            self.tasks.spawn(self._follow_members(), "members")
+
+    async def _follow_members(self) -> None:
+        """Keep the addresses of the members up to date, for a fail-over when the seeds are gone."""
+        while True:
+            await asyncio.sleep(_REFRESH)
+            if self.connection is not None and self.connection.is_usable:
+                with suppress(ClusterError):
+                    self._note_members(await self.request("members", urgent=True))
+
+    def _note_members(self, alive: list[str]) -> None:
+        self._members = list(dict.fromkeys([*alive, *self._members]))[: len(alive) + _MAX_FORMER]
+
+    async def current(self, deadline: float) -> Connection:
+        """Return a usable connection, and wait for a member until ``deadline``. Raises `NodeDown`."""
+        error: ClusterError | None = None
+        while True:
+            self.kernel.home.check()
+            if self.connection is not None and self.connection.is_usable:
+                return self.connection
+            if now() >= deadline:
+                raise unreachable(str(error) if error else f"no member of {self._target} answered in time")
+            if self._dialling is None or self._dialling.done():
+                self._dialling = self.tasks.spawn(self._dial(PAUSE if error else 0.0), "dial")
+            dialling = self._dialling
+            await asyncio.wait({dialling}, timeout=None if deadline == inf else deadline - now())
+            if dialling.done() and not dialling.cancelled():
+                error = dialling.result()
+
+    async def _dial(self, delay: float = 0.0) -> ClusterError | None:
+        """Try each member once. Return the error if none accepts this client."""
+        await asyncio.sleep(delay)
+        former, config = self.connection, self.kernel.config
+        ring = self._target.group or (former.hello.ring if former else "")
+        failures: dict[Address, Exception] = {}
+        try:
+            addresses, keys = await self._target.find(self._members)
+        except ClusterError as error:
+            return error
+        if former is not None:
+            former.retire("it is unreachable")
+            addresses.sort(key=lambda address: address == (former.member.host, former.member.port))
+
+        async def connect(host: str, port: int) -> Connection:
+            try:
+                return await Connection.open(
+                    host, port, ring=ring, keys=keys, network=self._network, config=config, tasks=self.tasks
+                )
+            except (OSError, ClusterError) as error:
+                failures[host, port] = error
+                raise OSError from None  # `connect_first` goes on to the next address only after this class
+
+        try:
+            self.connection, _ = await connect_first(addresses, connect)
+        except OSError:
+            return self._explain(failures)
+        self.hello = self.connection.hello
+        self._note_members(self.hello.members)
+        return None
+
+    def _explain(self, failures: dict[Address, Exception]) -> ClusterError:
+        """Return one error for all attempts. A refusal says more than a member that is not there, so its class counts."""
+        reasons = "; ".join(
+            f"{format_host_port(*address)}: {getattr(error, 'strerror', None) or error}"
+            for address, error in failures.items()
+        )
+        message = f"cannot connect to {self._target}: {reasons}"
+        refusals = sorted((e for e in failures.values() if isinstance(e, JoinError)), key=lambda e: not e.retryable)
+        return type(refusals[0])(message) if refusals else unreachable(message)
+
+    # -- requests
+
+    async def request(self, operation: str, *arguments: Any, timeout: float | None = None, urgent: bool = False) -> Any:
+        """Let a member perform an operation. An ``urgent`` one does not wait behind the client's other requests.
+
+        Raises the operation's error, or a `CallError` if no member has answered.
+        """
+        self.kernel.home.check()
+        deadline = inherited(now() + (self.kernel.config.call_timeout if timeout is None else timeout))[0]
+        if urgent:
+            return await self._request(operation, arguments, deadline)
+        try:
+            await (until(deadline, self._window.acquire()) if self._window.locked() else self._window.acquire())
+        except TimeoutError:
+            raise CallTimeout(f"{_MAX_REQUESTS:,} earlier requests of this client were not answered in time") from None
+        try:
+            return await self._request(operation, arguments, deadline)
+        finally:
+            self._window.release()
+
+    async def _request(self, operation: str, arguments: tuple[Any, ...], deadline: float) -> Any:
+        may_repeat, is_in_doubt = operation in HARMLESS or operation in DEDUPLICATED, False
+        try:
+            while True:
+                connection = await self.current(deadline)
+                left = max(deadline - now(), _MIN_TIMEOUT)
+                try:
+                    reply = await connection.request(operation, (left, *arguments), left + SLACK)
+                except (NodeDown, MailboxFull) as error:
+                    is_in_doubt |= error.executed != "no"
+                    if (is_in_doubt and not may_repeat) or now() >= deadline:
+                        raise
+                    if isinstance(error, MailboxFull):
+                        await asyncio.sleep(PAUSE)
+                    continue
+                if isinstance(reply.error, LinkFull) and operation in HARMLESS and now() < deadline:
+                    continue  # the member had no room for the reply
+                self._avoid_if_cut_off(connection, reply.error)
+                return reply.result()
+        except (CallError, NoQuorum, StoreError) as error:
+            if is_in_doubt:
+                error.executed = "maybe"
+            raise
+
+    def _avoid_if_cut_off(self, connection: Connection, error: Exception | None) -> None:
+        """Leave a member that cannot reach other members: it may be on the small side of a network split."""
+        if isinstance(error, NoQuorum) and not self.hello.has_database and self._members[1:]:
+            connection.retire("it has no quorum")
+
+    def notify(self, operation: str, *arguments: Any) -> None:
+        """Send a request in the background, for an operation that only saves time."""
+
+        async def send() -> None:
+            with suppress(ClusterError):
+                await self.request(operation, *arguments)
+
+        if not self.kernel.closed:
+            self.tasks.spawn(send(), operation)
+
+    async def aclose(self) -> None:
+        """Close all connections, and end all tasks of the client."""
+        self.kernel.home.close()
+        await asyncio.sleep(0)  # a connection's task must have begun, or it would not clean up
+        await self.tasks.aclose()

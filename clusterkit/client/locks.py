@@ -1,0 +1,131 @@
+"""The locks of a client. It runs its own `LockClient` and renews its own lease, on registers that it reaches through a member.
+
+So a lock survives a fail-over, and it expires when the client stops renewing it, whatever the members do.
+"""
+
+import asyncio
+from collections import Counter
+from contextlib import suppress
+from typing import Any
+
+from clusterkit.client.connector import Connector
+from clusterkit.client.stores import as_no_quorum
+from clusterkit.errors import ClusterError
+from clusterkit.locks.client import LockClient
+from clusterkit.locks.locks import LockFactory
+from clusterkit.locks.registers import Versioned
+from clusterkit.locks.session import register_of
+from clusterkit.locks.ticket import Ticket
+from clusterkit.runtime import Tasks, now
+
+_FIRST_POLL, _LAST_POLL = 0.005, 0.5  # seconds
+_POLL_SHARE = 0.1  # of the time since a lock last changed
+
+
+class RemoteRegisters:
+    """Implements `clusterkit.locks.registers.Registers`."""
+
+    def __init__(self, connector: Connector) -> None:
+        self._connector = connector
+        self._ended = ""  # the register of the last session that was read and whose process has ended
+
+    async def ask(self, operation: str, *arguments: Any) -> Any:
+        """Send a request ahead of the client's other ones, which must not delay the renewal of a lease."""
+        with as_no_quorum():
+            return await self._connector.request(operation, *arguments, urgent=True)
+
+    async def read(self, key: str) -> Versioned:
+        """Return what a register has."""
+        version, value, has_ended = await self.ask("locks.read", key)
+        if has_ended:
+            self._ended = key
+        return Versioned(version, value)
+
+    async def change(self, key: str, seen: Versioned, value: bytes | None, *, durable: bool) -> tuple[bool, Versioned]:
+        """Replace a value if its version is still the one that was seen."""
+        is_changed, version, value = await self.ask("locks.change", key, *seen, value, durable)
+        return is_changed, Versioned(version, value)
+
+    async def keys(self, prefix: str, most: int) -> list[str]:
+        """List the registers that have a value."""
+        found: list[str] = await self.ask("locks.keys", prefix, most)
+        return found
+
+    def has_ended(self, session: str) -> bool:
+        """Return whether the member knew, when the session was just read, that its process has ended."""
+        return self._ended == register_of(session)
+
+    async def begin(self, session: str) -> None:
+        """Do nothing: only its lease shows that a client has ended."""
+
+    async def end(self, session: str) -> None:
+        """Do nothing, as in `begin`."""
+
+    async def aclose(self) -> None:
+        """Do nothing: the connection belongs to the client."""
+
+
+class _PollingLockClient(LockClient):
+    """Members cannot notify a client that a lock is free. So it looks often at a lock that has changed recently."""
+
+    def __init__(self, connector: Connector, registers: RemoteRegisters, tasks: Tasks) -> None:
+        config = connector.kernel.config
+
+        def notify(node: str, key: str, seen: Versioned) -> None:
+            connector.notify("locks.notify", node, key, *seen)
+
+        name = connector.kernel.id.name
+        super().__init__(name, registers, notify, lease=config.lock_lease, timeout=config.call_timeout, parent=tasks)
+        self._poll_tasks = tasks
+        self._polls: dict[str, asyncio.Task[None]] = {}
+        self._waiters: Counter[str] = Counter()
+
+    async def enter(self, key: str, size: int, deadline: float, *, once: bool = False) -> Ticket | None:
+        if key not in self._polls:
+            self._polls[key] = self._poll_tasks.spawn(self._poll(key), "poll")
+        self._waiters[key] += 1
+        try:
+            return await super().enter(key, size, deadline, once=once)
+        finally:
+            self._waiters[key] -= 1
+            if not self._waiters[key]:
+                del self._waiters[key]
+                self._polls.pop(key).cancel()
+
+    async def _poll(self, key: str) -> None:
+        version, changed_at = 0, now()
+        while True:
+            await asyncio.sleep(min(_FIRST_POLL + (now() - changed_at) * _POLL_SHARE, _LAST_POLL))
+            with suppress(ClusterError, OSError):  # `enter` reports it
+                self.look(key, seen := await self.registers.read(key))
+                if seen.version != version:
+                    version, changed_at = seen.version, now()
+
+
+class ClientLocks(LockFactory):
+    """The locks of a client."""
+
+    def __init__(self, connector: Connector) -> None:
+        super().__init__(connector.kernel.id.name)
+        self._home = connector.kernel.home
+        self._registers = RemoteRegisters(connector)
+        self._client = _PollingLockClient(connector, self._registers, self._tasks)
+        self._prefix = ""
+
+    async def client(self) -> LockClient:
+        """Return what takes locks; raises `ConfigError` if this cluster cannot have any."""
+        self._home.check()
+        if not self._prefix:
+            self._prefix = await self._registers.ask("locks.prepare")
+        return self._client
+
+    def key(self, name: str) -> str:
+        """Return the register of a lock."""
+        return self._prefix + name
+
+    async def aclose(self) -> None:
+        """Give all locks back."""
+        try:
+            await self._client.aclose()
+        finally:
+            await self._tasks.aclose()

@@ -1,0 +1,164 @@
+"""The `Backend` of a client's stores: each operation goes to the back end of a member."""
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from itertools import count
+from typing import Any
+
+from clusterkit.client.connector import Connector
+from clusterkit.client.feed import Feed
+from clusterkit.client.protocol import STATUS
+from clusterkit.errors import CallError, MessageTooLarge, NoQuorum
+from clusterkit.runtime import Tasks, entropy
+from clusterkit.store.client.backlog import RESYNCED
+from clusterkit.store.client.pages import KeyUpdate, Page, Scope
+from clusterkit.store.client.pending import OnOutcome, report_to
+from clusterkit.store.client.status import StoreStatus
+from clusterkit.store.client.watch import Source
+from clusterkit.store.protocol.fencing import NamedToken
+from clusterkit.store.protocol.operations import KeyOperation, Outcome
+from clusterkit.store.ring import OVERHEAD
+from clusterkit.wire.payload import decode
+
+
+@contextmanager
+def as_no_quorum(request: bytes = b"") -> Iterator[None]:
+    """Raise `NoQuorum`, as a node does, if no member has answered. ``request`` is the id of a write."""
+    try:
+        yield
+    except MessageTooLarge:
+        raise
+    except CallError as error:
+        executed = error.executed if request else "no"
+        outcome = "the write may have happened" if executed == "maybe" else "nothing was written"
+        raise NoQuorum(f"{error}; {outcome}", executed=executed, request=request) from None
+    except NoQuorum as error:
+        if request:
+            error.request = request
+        raise
+
+
+class RemoteBackend:
+    """Implements `clusterkit.store.backend.Backend`."""
+
+    is_used = True
+
+    def __init__(self, connector: Connector) -> None:
+        self.max_value = min(connector.hello.max_value, connector.kernel.config.message_limit - OVERHEAD)
+        self.operations: Counter[tuple[str, int]] = Counter()
+        self._connector = connector
+        self._submitted = Tasks(f"stores/{connector.kernel.id.name}", logged=False)
+        self._prefix = entropy(10)  # longer than a node's, because clients come and go by the million
+        self._numbers = count(1)
+
+    def new_request(self) -> bytes:
+        """Return an id for a write. It is the client's own, so it stays the same on another member."""
+        return self._prefix + next(self._numbers).to_bytes(6)
+
+    async def _ask(self, operation: str, *arguments: Any, timeout: float | None = None, request: bytes = b"") -> Any:
+        with as_no_quorum(request):
+            return await self._connector.request(operation, *arguments, timeout=timeout)
+
+    async def do(self, operation: KeyOperation, timeout: float | None = None) -> Outcome:
+        """Read or write one key. Raises `NoQuorum` and `StoreError`."""
+        name = "store.read" if operation.kind == "get" else "store.write"
+        outcome: Outcome = tuple(await self._ask(name, list(operation), timeout=timeout, request=operation.request))
+        self.operations[operation.kind, outcome[0]] += 1
+        return outcome
+
+    def submit(self, operation: KeyOperation, timeout: float, callback: OnOutcome) -> None:
+        """Start `do`; ``callback`` gets the outcome or the error."""
+        report_to(callback, self._submitted.spawn(self.do(operation, timeout), "operation"))
+
+    def own_entries(self, part: int) -> None:
+        """Return None: a client holds no data."""
+
+    async def stale(self, part: int, key: str) -> Outcome:
+        """Read a key in the member's quickest way."""
+        outcome: Outcome = tuple(await self._ask("store.stale", list(KeyOperation("get", part, key))))
+        return outcome
+
+    async def page(self, scope: Scope, after: str, timeout: float | None = None) -> Page:
+        """Return the first keys after one, in order."""
+        updates, last = await self._ask("store.page", *scope, after, self.max_value, timeout=timeout)
+        return Page([KeyUpdate(*fields) for fields in updates], {}, last)
+
+    async def fences(self, copies: int, after: str, timeout: float | None = None) -> list[NamedToken]:
+        """Return the first fences after one, in order."""
+        return [(name, token) for name, token in await self._ask("store.fences", copies, after, timeout=timeout)]
+
+    async def watch(self, scope: Scope) -> Source:
+        """Begin to watch the keys of a scope."""
+        watch = _RemoteWatch(self._connector, scope)
+        with as_no_quorum():
+            await watch.feed.open()
+        return watch
+
+    async def wait_for_members(self) -> None:
+        """Return immediately: the member waits for the others itself."""
+
+    async def copies_in_use(self) -> list[int]:
+        """Return the values of ``copies`` under which keys may be stored."""
+        found: list[int] = await self._ask("store.copies")
+        return found
+
+    async def status(self, scope: Scope) -> StoreStatus:
+        """Return how well the keys of a scope are replicated."""
+        status: StoreStatus = decode(await self._ask("store.status", *scope), "status", STATUS)
+        return status
+
+    def holding(self) -> None:
+        """Return None: a client has no replicas."""
+
+    async def aclose(self) -> None:
+        """End the operations that nobody waits for."""
+        await self._submitted.aclose()
+
+
+class _RemoteWatch:
+    """The `Source` of a watch. It polls only when its reader has taken all, so the member's backlog does the merging."""
+
+    def __init__(self, connector: Connector, scope: Scope) -> None:
+        self.feed = Feed(connector, "store.watch", self)
+        self._scope = scope
+        self._updates: deque[KeyUpdate] = deque()
+        self._changed = asyncio.Event()
+        self._has_ended = False
+        self._error: Exception | None = None
+
+    def arguments(self) -> Sequence[Any]:
+        return self._scope
+
+    async def deliver(self, items: list[Any]) -> None:
+        self._updates.extend(KeyUpdate(*fields) for fields in items)
+        self._changed.set()
+        while self._updates:
+            await self._wait()
+
+    def restarted(self) -> None:
+        self._updates.append(RESYNCED)
+        self._changed.set()
+
+    def ended(self, error: Exception | None) -> None:
+        self._has_ended, self._error = True, error
+        self._changed.set()
+
+    async def _wait(self) -> None:
+        self._changed.clear()
+        await self._changed.wait()
+
+    async def next(self) -> KeyUpdate | None:
+        while not self._updates:
+            if self._error is not None:
+                raise self._error
+            if self._has_ended:
+                return None
+            await self._wait()
+        if len(self._updates) == 1:
+            self._changed.set()
+        return self._updates.popleft()
+
+    async def aclose(self) -> None:
+        self.feed.close()

@@ -1,0 +1,218 @@
+"""The topics of a client. Its member publishes and subscribes for it."""
+
+import asyncio
+import logging
+from collections import Counter, deque
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, NamedTuple, NoReturn, Self
+
+from clusterkit.actors.handlers import check_timeout
+from clusterkit.client.connector import Connector
+from clusterkit.client.feed import Feed
+from clusterkit.core.event_queue import Lagged
+from clusterkit.core.text import one_line
+from clusterkit.errors import ClusterError, LinkFull, MessageTooLarge, UsageError
+from clusterkit.topics.batch import HEAD
+from clusterkit.topics.delivery import Sent
+from clusterkit.topics.queue import MessageQueue
+from clusterkit.topics.subscription import Subscription, TopicMessage
+from clusterkit.topics.topic import Topic
+from clusterkit.wire.payload import PayloadError, decode, encode
+from clusterkit.wire.signatures import UNTYPED
+
+logger = logging.getLogger("clusterkit.client")
+
+_MAX_BATCH = 48 << 10  # bytes of a request with several messages
+_MAX_KEPT = 10_000  # topics whose `history=` is remembered
+_MESSAGE = 32  # bytes of a message besides its topic and value
+
+
+class _Message(NamedTuple):
+    """A message as it is sent to the member."""
+
+    topic: str
+    keep: int
+    value: bytes
+    exclude: int | None
+
+    @property
+    def size(self) -> int:
+        return _MESSAGE + len(self.topic.encode()) + len(self.value)
+
+
+class ClientTopics:
+    """The topics of a client: call it with a name to get a `Topic`."""
+
+    def __init__(self, connector: Connector) -> None:
+        self.counters: Counter[str] = Counter()
+        self._connector = connector
+        self._kernel = connector.kernel
+        self._kept: dict[str, int] = {}
+        self._feeds: dict[object, Feed] = {}  # by subscription
+        self._outbox: deque[_Message] = deque()  # of `publish_nowait`
+        self._outbox_size = 0
+        self._sending: asyncio.Task[None] | None = None
+        self._progress = asyncio.Event()
+        self._queued = self._sent = 0  # messages that have entered and left the outbox
+
+    def __call__(self, name: str, *, history: int = 0) -> Topic:
+        """Refer to a topic, or to all topics that match a pattern. The member keeps the ``history``."""
+        return Topic(self, name, history)
+
+    def keep(self, topic: str, count: int) -> None:
+        """Ask the member to keep the last messages of a topic, with each message and subscription from now on."""
+        self._kept[topic] = max(count, self._kept.pop(topic, 0))
+        if len(self._kept) > _MAX_KEPT:
+            del self._kept[next(iter(self._kept))]
+
+    def subscribers(self, topic: str) -> NoReturn:
+        """Raise `UsageError`: only members know the subscribers."""
+        raise UsageError(f"a client does not know the subscribers of {topic!r}: ask on a Node, or look at Sent.reached")
+
+    # -- publishing
+
+    @property
+    def publisher(self) -> Self:
+        """Publishes the messages of the client."""
+        return self
+
+    def _message(self, topic: str, value: Any, exclude: Subscription | None) -> _Message:
+        self._kernel.home.check()
+        feed = self._feeds.get(exclude) if isinstance(exclude, Subscription) else None
+        if exclude is not None and feed is None and not (isinstance(exclude, Subscription) and exclude.has_ended):
+            raise UsageError(f"exclude is {exclude!r:.80}: give a subscription that was entered on this client")
+        packed, limit = encode(value, "value", UNTYPED.result), self._kernel.config.message_limit - HEAD
+        if len(packed) > limit:
+            raise MessageTooLarge(f"the value has {len(packed):,} bytes when packed; the maximum is {limit:,}")
+        return _Message(topic, self._kept.get(topic, 0), packed, None if feed is None else feed.number)
+
+    async def publish(self, topic: str, value: Any, timeout: float | None, exclude: Subscription | None) -> Sent:
+        """Publish a value after those of `publish_nowait`, and wait for the nodes that have subscribers."""
+        seconds = None if timeout is None else check_timeout(timeout)
+        message = self._message(topic, value, exclude)
+        await self.flush()
+        reached, missed = await self._connector.request("topic.publish", *message, timeout=seconds)
+        return Sent(tuple(reached), tuple(missed))
+
+    def publish_nowait(self, topic: str, value: Any, exclude: Subscription | None) -> None:
+        """Queue a value. Raises `LinkFull` if the member has not taken `Config.outbox_size` bytes of earlier ones."""
+        message = self._message(topic, value, exclude)
+        if self._outbox_size >= self._kernel.config.outbox_size:
+            raise LinkFull(
+                f"{len(self._outbox):,} messages of this client are not sent yet: use publish(), which waits"
+            )
+        self._outbox.append(message)
+        self._outbox_size += message.size
+        self._queued += 1
+        if self._sending is None or self._sending.done():
+            self._sending = self._connector.tasks.spawn(self._send_outbox(), "publish")
+
+    async def _send_outbox(self) -> None:
+        batch: list[_Message] = []
+        try:
+            while self._outbox:
+                batch = [self._outbox.popleft()]
+                size = batch[0].size
+                while self._outbox and size + self._outbox[0].size <= _MAX_BATCH:
+                    batch.append(self._outbox.popleft())
+                    size += batch[-1].size
+                self._outbox_size -= size
+                await self._connector.request("topic.publish_nowait", [list(message) for message in batch])
+                self._sent += len(batch)
+                self._progress.set()
+        except ClusterError as error:
+            self._drop_outbox(str(error))
+        except asyncio.CancelledError:
+            self._drop_outbox("the client was closed")
+            raise
+
+    def _drop_outbox(self, why: str) -> None:
+        logger.warning("%d messages of publish_nowait may be lost: %s", self._queued - self._sent, one_line(why))
+        self._outbox.clear()
+        self._outbox_size, self._sent = 0, self._queued
+        self._progress.set()
+
+    async def flush(self) -> None:
+        """Wait until the messages that are queued now have been sent, or dropped."""
+        queued = self._queued
+        while self._sent < queued:
+            self._progress.clear()
+            await self._progress.wait()
+
+    # -- subscribing
+
+    def subscription(
+        self, topic: str, name: str | None, queue: MessageQueue[TopicMessage], history: int
+    ) -> Subscription:
+        """Make a subscription, which begins when it is entered, with up to ``history`` earlier messages."""
+        begin = partial(self._begin, queue, history)
+        return Subscription(topic, name, queue, begin, self._end, self._kernel.loop)
+
+    async def _begin(self, queue: MessageQueue[TopicMessage], history: int, subscription: Subscription) -> None:
+        self._kernel.home.check()
+        await self.flush()
+        reader = _Subscriber(subscription, queue, self._kept.get(subscription.topic, 0), history)
+        feed = Feed(self._connector, "topic.subscribe", reader)
+        await feed.open()
+        reader.history = 0  # after a fail-over it would repeat messages
+        self._feeds[subscription] = feed
+
+    def _end(self, subscription: object) -> None:
+        if (feed := self._feeds.pop(subscription, None)) is not None:
+            feed.close()
+
+
+class _Subscriber:
+    """Puts what a feed delivers into a subscription."""
+
+    def __init__(self, subscription: Subscription, queue: MessageQueue[TopicMessage], keep: int, history: int) -> None:
+        self.history = history
+        self._subscription = subscription
+        self._queue = queue
+        self._keep = keep
+        self._earlier: list[TopicMessage | Lagged] | None = []  # None once the history is complete
+
+    def arguments(self) -> Sequence[Any]:
+        return self._subscription.topic, self._keep, self._subscription.name, self.history
+
+    async def deliver(self, items: list[Any]) -> None:
+        for fields in items:
+            if fields is None:
+                self._end_history()
+                continue
+            item = Lagged(fields) if isinstance(fields, int) else _unpack(*fields)
+            if self._earlier is not None:
+                self._earlier.append(item)
+                continue
+            if self._subscription.unread >= self._queue.limit:
+                await asyncio.sleep(0)  # one reply may hold more than the queue: let a reader that keeps up take some
+            if self._subscription.has_ended:
+                return
+            if isinstance(item, Lagged):
+                self._subscription.put_gap(item.missed)
+            else:
+                self._subscription.receive((item.sender, item.incarnation), 0, item)
+
+    def _end_history(self) -> None:
+        if self._earlier:
+            self._queue.begin_with(self._earlier)
+            self._subscription.wake()
+        self._earlier = None
+
+    def restarted(self) -> None:
+        self._end_history()
+        self._subscription.put_gap(0)
+
+    def ended(self, error: Exception | None) -> None:
+        if error is not None:
+            logger.error("the subscription to %r has ended: %s", self._subscription.topic, one_line(str(error)))
+        self._subscription.close()
+
+
+def _unpack(topic: str, packed: bytes, sender: str, stamp: int, incarnation: int) -> TopicMessage | Lagged:
+    try:
+        return TopicMessage(topic, decode(packed, "value", UNTYPED.result), sender, stamp, incarnation)
+    except PayloadError as error:
+        logger.warning("a message of the topic %r cannot be read here: %s", topic, one_line(str(error)))
+        return Lagged(1)

@@ -1,0 +1,140 @@
+"""Messages to actors from synchronous code. The actors themselves are ordinary ones, and run on an event loop."""
+
+from collections.abc import Callable, Coroutine, Iterator
+from types import EllipsisType
+from typing import Any, Concatenate, ParamSpec, TypeVar, overload
+
+from clusterkit.actors import ref
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.actors.signals import AlarmInfo
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import ConfigError, UsageError
+from clusterkit.keyed import actors
+from clusterkit.store.limits import check_key
+from clusterkit.sync.source import Cluster, Source, Wrapper
+
+A = TypeVar("A", bound=GenServer)
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class Proxy(Wrapper[Any]):
+    """The exported methods of an actor, blocking. Type checkers do not know them: ``call`` is the typed way."""
+
+    def __init__(self, source: Source, make: Callable[[Cluster], Any], cls: type[GenServer]) -> None:
+        super().__init__(source, make)
+        self._cls = cls
+
+    def __repr__(self) -> str:
+        return f"<sync proxy of {self._cls.__name__}>"
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        if name not in (exported := _exported(self._cls)):
+            known = ", ".join(sorted(exported)) or "none"
+            raise AttributeError(f"{self._cls.__name__} has no exported method {name!r}; it exports {known}")
+        return lambda *args, **kwargs: self._run(lambda proxy: getattr(proxy, name)(*args, **kwargs))
+
+
+def _exported(cls: type[GenServer]) -> set[str]:
+    return {handler.attribute for handler in cls.__handlers__.values()}
+
+
+def check_class(cls: type[A]) -> type[A]:
+    """Return a class of actors. Raises `ConfigError`."""
+    if not isinstance(cls, type) or not issubclass(cls, GenServer):
+        raise ConfigError(f"{cls!r:.80} is not a class that is derived from GenServer")
+    return cls
+
+
+class Ref(Wrapper[ref.Ref[A]]):
+    """A `clusterkit.Ref` with blocking methods."""
+
+    def __init__(self, source: Source, make: Callable[[Cluster], ref.Ref[A]], cls: type[A]) -> None:
+        super().__init__(source, make)
+        self._cls = cls
+
+    def __repr__(self) -> str:
+        return f"<sync.Ref[{self._cls.__name__}]>"
+
+    def with_(self, *, timeout: float | EllipsisType = ..., retry: int | EllipsisType = ...) -> "Ref[A]":
+        """Return a reference to the same actor with another timeout or with retries, as `clusterkit.Ref.with_` does."""
+        return Ref(self._source, lambda cluster: self._make(cluster).with_(timeout=timeout, retry=retry), self._cls)
+
+    @property
+    def proxy(self) -> Proxy:
+        """An object with the exported methods of the actor: ``ref.proxy.withdraw(5)``."""
+        return Proxy(self._source, lambda cluster: self._make(cluster).proxy, self._cls)
+
+    @overload
+    def call(
+        self, method: Callable[Concatenate[A, P], Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
+    @overload
+    def call(self, event: str, data: Any = ..., /) -> Any: ...
+    def call(self, method: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Call a handler of the actor and return its result: ``ref.call(Account.withdraw, 5)``."""
+        return self._run(lambda target: target.call(method, *args, **kwargs))
+
+    @overload
+    def cast(
+        self, method: Callable[Concatenate[A, P], Coroutine[Any, Any, None]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> None: ...
+    @overload
+    def cast(self, event: str, data: Any = ..., /) -> None: ...
+    def cast(self, method: Any, /, *args: Any, **kwargs: Any) -> None:
+        """Send a message to a handler of the actor, without waiting for the handler to run."""
+        self._run(lambda target: target.cast(method, *args, **kwargs))
+
+    def send(self, info: Any, /) -> None:
+        """Send a value to the ``handle_info`` of the actor."""
+        self._run(lambda target: target.send(info))
+
+
+class Actors(Wrapper[actors.Actors[A]]):
+    """A `clusterkit.Actors` with blocking methods: ``node.actors(Cart)["ada"].add("pear")``."""
+
+    __iter__ = None  # every key has an actor: Python would try 0, 1, 2, ...
+
+    def __init__(self, source: Source, make: Callable[[Cluster], actors.Actors[A]], cls: type[A]) -> None:
+        super().__init__(source, make)
+        self._cls = cls
+
+    def __repr__(self) -> str:
+        return f"<sync.Actors[{self._cls.__name__}]>"
+
+    def __getitem__(self, key: str) -> Proxy:
+        """Return an object with the exported methods of a key's actor. Nothing is sent or started."""
+        check_key(key)
+        return Proxy(self._source, lambda cluster: self._make(cluster)[key], self._cls)
+
+    def call(
+        self,
+        key: str,
+        method: Callable[Concatenate[A, P], Coroutine[Any, Any, R]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> R:
+        """Do the same as ``actors[key].method(...)``, with types that are checked: ``carts.call("ada", Cart.add, "pear")``."""
+        if (name := getattr(method, "__name__", "")) not in _exported(self._cls):
+            raise UsageError(f"{method!r:.80} is not an exported method of {self._cls.__name__}")
+        result: R = getattr(self[key], name)(*args, **kwargs)
+        return result
+
+    def with_(self, *, timeout: float) -> "Actors[A]":
+        """Return the same actors with another timeout, in seconds."""
+        return Actors(self._source, lambda cluster: self._make(cluster).with_(timeout=timeout), self._cls)
+
+    def owner(self, key: str) -> NodeId | None:
+        """Return the member on which the actor of a key runs, or would start. A client raises `UsageError`."""
+        return self._get(lambda target: target.owner(key))
+
+    def keys(self, prefix: str = "", *, after: str = "") -> Iterator[str]:
+        """Iterate in order over the keys that have a saved state or an alarm."""
+        return self._iterate(lambda target: target.keys(prefix, after=after))
+
+    def alarms(self, key: str) -> dict[str, AlarmInfo]:
+        """Return the saved alarms of a key by their tags, the next one first."""
+        return self._run(lambda target: target.alarms(key))

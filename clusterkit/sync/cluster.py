@@ -1,0 +1,234 @@
+"""`Node` and `connect` for synchronous code."""
+
+import weakref
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from functools import partial
+from typing import Any, Self, TypedDict, TypeVar, Unpack, get_origin
+
+from clusterkit import node
+from clusterkit.actors.gen_server import GenServer
+from clusterkit.client import client
+from clusterkit.client.target import Cookie
+from clusterkit.config import Config
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import UsageError
+from clusterkit.gossip.discovery import Seeds
+from clusterkit.keyed.options import ActorOptions, Save
+from clusterkit.store.protocol.merging import Merge
+from clusterkit.store.protocol.placement import USUAL_COPIES
+from clusterkit.sync import loop
+from clusterkit.sync.actors import Actors, Ref, check_class
+from clusterkit.sync.locks import Job, Lock
+from clusterkit.sync.shared import Lazy, Settings, SharedNode
+from clusterkit.sync.source import Source
+from clusterkit.sync.stores import Store
+from clusterkit.sync.topics import Topic
+from clusterkit.transport.tls import TLS
+
+A = TypeVar("A", bound=GenServer)
+T = TypeVar("T")
+
+
+class ActorSettings(TypedDict, total=False):
+    """The options of ``clusterkit.Node.actors``."""
+
+    hold: bool
+    save: Save
+    idle_timeout: float
+    max_actors: int
+    max_memory: int
+    factory: Callable[[], Any]
+    alarm_attempts: int
+    alarm_backoff: float
+
+
+class _Features:
+    """What a node and a client both have. None of these methods opens anything, except `once`."""
+
+    def __init__(self, source: Source) -> None:
+        self._source = source
+
+    def open(self) -> Self:
+        """Open it in this process now instead of at its first use, and return it. Does nothing if it is open."""
+
+        async def open_() -> None:
+            await self._source()
+
+        loop.run(open_())
+        return self
+
+    def __enter__(self) -> Self:
+        return self.open()
+
+    def store(self, name: str, *, copies: int = USUAL_COPIES, merge: Merge | None = None) -> Store:
+        """Return a store by name."""
+        return Store(self._source, name, copies, merge)
+
+    def topic(self, name: str, *, history: int = 0) -> Topic:
+        """Refer to a topic, or to all topics that match a pattern such as ``"room:*"``."""
+        return Topic(self._source, name, history)
+
+    def ref(self, cls: type[A], name: str, *, on: NodeId | str | None = None) -> Ref[A]:
+        """Refer to an actor by its class and name, ``on`` a member; by default this node, or the client's member."""
+        kind: type[A] = check_class(get_origin(cls) or cls)
+        return Ref(self._source, lambda cluster: cluster.ref(kind, name, on=on), kind)
+
+    def lock(self, name: str, *, wait: float | None = None) -> Lock:
+        """Hold a lock while a block runs: ``with node.lock("invoice:7", wait=10) as lock``. See `Lock`.
+
+        Raises `LockTimeout` after ``wait`` seconds; 0 tries once, and None waits until the lock is free.
+        """
+        return Lock(self._source, name, lambda cluster: cluster.lock(name, wait=wait))
+
+    def semaphore(self, name: str, size: int, *, wait: float | None = None) -> Lock:
+        """Hold one of ``size`` places while a block runs. Otherwise as `lock`."""
+        return Lock(self._source, name, lambda cluster: cluster.semaphore(name, size, wait=wait))
+
+    def elected(self, name: str) -> Lock:
+        """Run a block in one process at a time. Call `Lock.check` in its loop, to stop when another one has taken over."""
+        return self.lock(name)
+
+    def once(self, name: str, job: Job, *, wait: float | None = None) -> bool:
+        """Run a function once in the whole cluster, in this thread. Returns False if it was done before."""
+        return self.lock(name, wait=wait).run_once(job)
+
+
+class Node(_Features):
+    """A member of a group, for synchronous code. It takes the settings of `clusterkit.Node`.
+
+    Create it at module level. It opens on first use in each process, also after a fork, and closes when the process exits.
+    It may be used from any thread that does not run an event loop. All `Node` objects and back ends of one group in a
+    process share one member, so they must not be given different settings.
+    """
+
+    def __init__(self, group: str, **settings: Unpack[Settings]) -> None:
+        self._shared = SharedNode(group, **settings)
+        super().__init__(self._shared.node)
+
+    def __repr__(self) -> str:
+        return f"<sync.Node {self._shared.group!r}, {'open' if self._shared.is_member else 'not open'}>"
+
+    def close(self) -> None:
+        """Stop using the node. It leaves the ring unless a back end or another `Node` object still uses it."""
+        self._shared.close()
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def run(self, function: Callable[[node.Node], Awaitable[T]]) -> T:
+        """Await ``function(node)`` on the background loop and return its result, for what has no blocking wrapper."""
+        return self._shared.run(function)
+
+    def _get(self, read: Callable[[node.Node], T]) -> T:
+        async def apply(member: node.Node) -> T:
+            return read(member)
+
+        return self.run(apply)
+
+    @property
+    def id(self) -> NodeId:
+        """The name, address and incarnation of the member in this process."""
+        return self._get(lambda member: member.id)
+
+    def members(self) -> list[NodeId]:
+        """Return the members that are alive, as this one sees them."""
+        return self._get(lambda member: list(member.ring.alive))
+
+    def actors(self, cls: type[A], *, name: str | None = None, **options: Unpack[ActorSettings]) -> Actors[A]:
+        """Return the actors of a class by key. Each process runs its share of them from when its node is open.
+
+        The options are those of ``clusterkit.Node.actors``.
+        """
+        check_class(cls)
+        ActorOptions(**options)  # reports invalid options now
+
+        def register(member: Any) -> Any:
+            return member.actors(cls, name=name, **options)
+
+        self._shared.on_open((id(cls), name), register)
+        return Actors(self._source, register, cls)
+
+    def start(self, actor: A, *, name: str | None = None) -> Ref[A]:
+        """Start an actor in this process, and return a reference to it. This opens the node, so call it after any fork."""
+        started = self.run(lambda member: member.start(actor, name=name))
+        return Ref(self._source, lambda _: started, type(actor))
+
+    def stop(self, actor: Ref[Any] | str, *, timeout: float = 5.0) -> None:
+        """Stop an actor of this process after its queued messages, as `clusterkit.Node.stop` does."""
+        find = actor._make if isinstance(actor, Ref) else lambda _: actor
+        self.run(lambda member: member.stop(find(member), timeout=timeout))
+
+
+class _ClientOfProcess:
+    """The connection of a `Client` in each process. It is closed when no wrapper uses it any more."""
+
+    def __init__(self, make: Callable[[], client.ClusterClient]) -> None:
+        self.lazy = Lazy(lambda: make().open())
+        self.is_closed = False
+        weakref.finalize(self, self.lazy.close_soon).atexit = False
+
+    async def get(self) -> client.ClusterClient:
+        if self.is_closed:
+            raise UsageError("the client was closed: call connect() again")
+        return await self.lazy.get()
+
+
+class Client(_Features):
+    """A client of a cluster for synchronous code, as `connect` returns it.
+
+    It connects when its ``with`` block begins, or else on first use in each process, also after a fork. It may be used from
+    any thread that does not run an event loop.
+    """
+
+    def __init__(self, make: Callable[[], client.ClusterClient]) -> None:
+        self._client = _ClientOfProcess(make)
+        super().__init__(self._client.get)
+
+    def close(self) -> None:
+        """Send what is queued, release the locks and disconnect. Without it, this happens when the process exits."""
+        loop.check_may_block()
+        self._client.is_closed = True
+        if self._client.lazy.is_used:
+            loop.run(self._client.lazy.aclose())
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def run(self, function: Callable[[client.ClusterClient], Awaitable[T]]) -> T:
+        """Await ``function(client)`` on the background loop and return its result."""
+
+        async def apply() -> T:
+            return await function(await self._client.get())
+
+        return loop.run(apply())
+
+    @property
+    def member(self) -> NodeId:
+        """The member that this client is connected to, or was connected to last."""
+        return loop.run(self._client.get()).member
+
+    def members(self) -> list[NodeId]:
+        """Return the members that are alive, as the connected member sees them."""
+        return self.run(client.ClusterClient.members)
+
+    def actors(self, cls: type[A], *, name: str | None = None) -> Actors[A]:
+        """Return the actors of a class by key, which members run. ``name`` is the one that they gave it, if any."""
+        return Actors(self._source, lambda cluster: cluster.actors(cls, name=name), check_class(cls))
+
+
+def connect(
+    target: str | Iterable[str],
+    *,
+    seeds: Seeds = (),
+    cookie: Cookie | None = None,
+    tls: TLS | None = None,
+    config: Config | None = None,
+) -> Client:
+    """Return a blocking client: ``with clusterkit.sync.connect("shop") as shop``. See `clusterkit.connect`."""
+    make = partial(client.connect, _reusable(target), seeds=_reusable(seeds), cookie=cookie, tls=tls, config=config)
+    make()  # reports invalid arguments now, and opens nothing
+    return Client(make)
+
+
+def _reusable(value: Any) -> Any:
+    return list(value) if isinstance(value, Iterator) else value

@@ -1,0 +1,74 @@
+"""Topics for synchronous code."""
+
+from typing import Any
+
+from clusterkit.core.event_queue import Lagged
+from clusterkit.errors import UsageError
+from clusterkit.sync.source import Source, Stream, Wrapper
+from clusterkit.topics import subscription, topic
+from clusterkit.topics.delivery import Sent
+from clusterkit.topics.history import check_history
+from clusterkit.topics.interest import Subscriber
+from clusterkit.topics.names import check_topic
+from clusterkit.topics.queue import Overflow
+
+
+class Subscription(Stream[subscription.Subscription, subscription.TopicMessage | Lagged]):
+    """The messages of a topic: ``with topic.subscribe() as messages: for message in messages``."""
+
+    def __repr__(self) -> str:
+        return "<sync.Subscription>"
+
+    @property
+    def unread(self) -> int:
+        """The number of messages in its queue."""
+        return self._get(lambda _: self._current.unread)
+
+    @property
+    def missed(self) -> int:
+        """How many messages are known to be missing, in all its `Lagged`."""
+        return self._current.missed
+
+
+def _unwrap(exclude: Subscription | None) -> subscription.Subscription | None:
+    if exclude is not None and not isinstance(exclude, Subscription):
+        raise UsageError(f"exclude is {exclude!r:.80}: give a subscription of clusterkit.sync")
+    return None if exclude is None else exclude._entered  # noqa: SLF001 - of this module
+
+
+class Topic(Wrapper[topic.Topic]):
+    """A `clusterkit.Topic` with blocking methods."""
+
+    def __init__(self, source: Source, name: str, history: int) -> None:
+        self.name = check_topic(name)
+        check_history(history)
+        super().__init__(source, lambda cluster: cluster.topic(name, history=history))
+
+    def __repr__(self) -> str:
+        return f"<sync.Topic {self.name!r}>"
+
+    def publish(self, value: Any, *, timeout: float | None = None, exclude: Subscription | None = None) -> Sent:
+        """Send a value to all subscribers, and return which nodes it has reached, as `clusterkit.Topic.publish` does."""
+        return self._run(lambda target: target.publish(value, timeout=timeout, exclude=_unwrap(exclude)))
+
+    def publish_nowait(self, value: Any, *, exclude: Subscription | None = None) -> None:
+        """Send a value to all subscribers, and return as soon as it is queued."""
+        self._get(lambda target: target.publish_nowait(value, exclude=_unwrap(exclude)))
+
+    def subscribe(
+        self,
+        *,
+        name: str | None = None,
+        limit: int = 1_000,
+        overflow: Overflow = "drop_oldest",
+        history: int | None = None,
+    ) -> Subscription:
+        """Make a subscription for a ``with`` block. The options are those of `clusterkit.Topic.subscribe`."""
+        return Subscription(
+            self._source,
+            lambda cluster: self._make(cluster).subscribe(name=name, limit=limit, overflow=overflow, history=history),
+        )
+
+    def subscribers(self) -> list[Subscriber]:
+        """List the subscribers that this node knows of. A client raises `UsageError`."""
+        return self._get(topic.Topic.subscribers)

@@ -1,0 +1,84 @@
+"""A client has the stores, locks and actors of a node, with every storage."""
+
+import asyncio
+
+import pytest
+
+from clusterkit import (
+    ConfigError,
+    Conflict,
+    KeyDeleted,
+    KeyPut,
+    LockTimeout,
+    StaleToken,
+    Store,
+    StoreStatus,
+    Synced,
+    connect,
+)
+from tests.support.carts import Cart
+from tests.support.nodes import QUICK
+
+
+@pytest.mark.parametrize("kind", ["memory", "disk", "sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
+async def test_a_client_uses_the_storage_of_the_members(make_storage, kind):
+    first, second = await make_storage(kind).start(2)
+    second.actors(Cart)
+    async with connect("shop", config=QUICK) as shop:
+        await check_single_keys(shop.store("prices"), first.store("prices"))
+        await check_many_keys(shop.store("stock"), first.store("stock"))
+        await check_locks(shop, first)
+        assert await shop.actors(Cart)["ada"].add("pear") == 1
+        assert [key async for key in shop.actors(Cart).keys()] == ["ada"]  # noqa: SIM118
+        assert await shop.actors(Cart).alarms("ada") == {}
+        assert len(first.ring) == len(await shop.members()) == 2
+
+
+async def check_single_keys(store, theirs):
+    assert type(store) is Store
+    async with store.watch() as changes:
+        assert await anext(changes) == Synced()
+        version = await store.put("pear", {"cents": 30}, ttl=600)
+        assert await anext(changes) == KeyPut("pear", {"cents": 30}, version)
+        assert await theirs.get("pear") == await store.get("pear") == {"cents": 30}
+        assert 0 < (await store.item("pear")).ttl <= 600
+        with pytest.raises(Conflict) as conflict:
+            await store.put("pear", 0, version="")
+        assert conflict.value.current.version == version
+        await theirs.delete("pear")
+        assert await anext(changes) == KeyDeleted("pear", expired=False)
+    assert await store.get("never written", "none", stale=True) == "none"
+    await asyncio.gather(*(each.increment("sold") for each in (store, theirs) for _ in range(10)))
+    assert await store.update("sold", lambda sold: sold * 2) == 40
+    status = await store.status()
+    assert (type(status), status.unavailable) == (StoreStatus, 0)
+
+
+async def check_many_keys(store, theirs):
+    values = {f"item-{number}": bytes(300_000) for number in range(8)}  # more than one reply holds
+    await store.put_many(values)
+    assert await store.get_many([*values, "missing"]) == await theirs.get_many(values) == values
+    assert [pair async for pair in store.items("item-")] == list(values.items())
+
+
+async def check_locks(shop, node):
+    async with shop.lock("report") as lock:
+        with pytest.raises(LockTimeout):
+            async with node.lock("report", wait=0):
+                pass
+        await shop.store("reports").put("today", "draft", fence=lock)
+        stale = lock.name, lock.token
+    async with node.lock("report") as later:
+        await node.store("reports").put("today", "done", fence=later)
+    with pytest.raises(StaleToken):
+        await shop.store("reports").put("today", "late", fence=stale)
+    assert [await each.once("import", lambda: None) for each in (shop, node, shop)] == [True, False, False]
+
+
+async def test_a_client_is_refused_a_store_with_other_copies(make_storage):
+    (node,) = await make_storage("memory").start()
+    await node.store("prices", copies=1).put("pear", 30)
+    async with connect("shop", config=QUICK) as shop:
+        assert await shop.store("prices", copies=1).get("pear") == 30
+        with pytest.raises(ConfigError, match="copies=1"):
+            await shop.store("prices").get("pear")
