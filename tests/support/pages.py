@@ -117,6 +117,8 @@ def _run(block: Block, names: dict[str, Any]) -> None:
         elif block.is_program:
             assert not re.search(r"\b(?!127\.)\d+\.\d+\.\d+\.\d+\b", block.text), "a program may only dial this machine"
             exec(block.compiled(block.text), names)
+        elif "await " not in block.text and "async with" not in block.text and "clusterkit.sync" in block.text:
+            exec(block.compiled(block.text), names)  # blocking calls need a thread without an event loop
         else:
             asyncio.run(_run_fragment(block, names, printed))
     if block.prints is not None:
