@@ -11,7 +11,7 @@ from clusterkit.runtime import Tasks, entropy, now, until
 from clusterkit.store.protocol.operations import KeyOperation, Outcome
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.dialect import Attempt, Dialect, Unavailable
-from clusterkit.store.sql.lane import Job, Lane, retry_delays
+from clusterkit.store.sql.lane import MAX_BATCH, Job, Lane, retry_delays
 from clusterkit.store.sql.plan import EXPIRE, NOTHING_READ, READ_REGISTER, Plan, Row, RowChange, Snapshot, keys_to_read
 from clusterkit.store.sql.url import DatabaseUrl
 
@@ -77,6 +77,18 @@ class Database:
                     await asyncio.sleep(delays.next())
         except TimeoutError:
             raise NoQuorum(self._explain(failure)) from None
+
+    def read_blocking(self, keys: Collection[str]) -> dict[str, bytes] | None:
+        """Return the packed values of the keys that exist, from any thread and without the event loop.
+
+        The result is as current as that of a "get". None means that the caller has to use `submit` instead.
+        """
+        if self._is_closed or len(keys) > MAX_BATCH:
+            return None
+        if (rows := self._dialect.query_blocking(sql.LOAD, [key.encode() for key in keys], [])) is None:
+            return None
+        time = next(expires for key, _, _, expires in rows if key is None)
+        return {key.decode(): value for key, value, _, expires in rows if key and (expires is None or expires > time)}
 
     def _check_open(self) -> None:
         if self._is_closed:

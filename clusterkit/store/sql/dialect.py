@@ -64,6 +64,9 @@ class Dialect(Protocol):
     async def query(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
         """Run a statement that only reads, on one snapshot that has every acknowledged commit."""
 
+    def query_blocking(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]] | None:
+        """Do what `query` does in the calling thread, which may be any. Return None if that is not possible now."""
+
     async def execute(self, sql: str, *arguments: Any) -> None:
         """Run a statement that writes, and that does no harm if it is lost or repeated."""
 

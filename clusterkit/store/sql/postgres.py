@@ -195,6 +195,9 @@ class PostgresDialect:
         reason = {"53100": "full", "XX001": "damaged", "XX002": "damaged"}.get(state, "unusable")
         return StoreError(f"cannot use database {self._url}: {text}", reason=reason)
 
+    def query_blocking(self, sql: str, *arguments: Any) -> None:
+        """Return None: the connections belong to the event loop."""
+
     async def query(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
         """Run a statement that reads."""
         return await self._use(lambda connection: connection.fetch(_translate(sql), *arguments))

@@ -171,6 +171,13 @@ class SqliteDialect:
                 return self._query_on_loop(sql, arguments)
         return await self._readers.run(partial(self._explained, partial(self._query, sql, arguments)))
 
+    def query_blocking(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]] | None:
+        """Run a statement that reads in the calling thread. Return None after any failure, which `query` can explain."""
+        if not self._is_closed:  # a forked child must not touch the locks of its parent
+            with suppress(sqlite3.Error, OSError, StoreError, Unavailable):
+                return self._query(sql, arguments)
+        return None
+
     def _query_on_loop(self, sql: str, arguments: Sequence[Any]) -> list[Any]:
         assert self._quick is not None
         began = machine_time()

@@ -1,0 +1,132 @@
+"""Topics as the back ends use them: messages are bytes, may be larger than a topic allows, and go to a callback.
+
+Everything here runs on the background loop.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Any
+
+from clusterkit.contrib.access import Access, Cluster
+from clusterkit.contrib.pieces import PIECE, split
+from clusterkit.core.event_queue import Lagged
+from clusterkit.errors import ClusterError
+from clusterkit.node import Node
+from clusterkit.runtime import entropy, now
+from clusterkit.sync import loop
+from clusterkit.topics.delivery import Sent
+from clusterkit.topics.subscription import Subscription
+
+logger = logging.getLogger("clusterkit.contrib")
+
+MAX_MESSAGE = 8 << 20
+"""Bytes. All pieces of a message must fit into the outbox of a peer, which holds twice as much."""
+PUBLISH_TIMEOUT = 0.5
+"""Seconds for which a member waits for a slow worker. The message stays queued for that worker afterwards."""
+
+_QUEUE_LIMIT = 20_000  # messages; a listener empties its queue in each turn of the loop
+_RETRY = 1.0  # seconds
+_KEEP_PIECES = 60.0  # seconds after which the rest of a message is no longer expected
+
+
+async def publish(cluster: Cluster, name: str, data: bytes, sender: "Listener | None" = None) -> Sent:
+    """Send bytes to the listeners of a topic, except for ``sender``."""
+    topic, exclude = cluster.topic(name), None if sender is None else sender.subscription_on(cluster)
+    timeout = PUBLISH_TIMEOUT if isinstance(cluster, Node) else None  # a client also needs time to fail over
+    if len(data) <= PIECE:
+        return await topic.publish(data, timeout=timeout, exclude=exclude)
+    token, pieces = entropy(8), split(data)
+    values = ([token, len(pieces), number, piece] for number, piece in enumerate(pieces))
+    results = await asyncio.gather(*(topic.publish(value, timeout=timeout, exclude=exclude) for value in values))
+    return results[-1]
+
+
+class Listener:
+    """A subscription that is renewed until it is closed. ``on_gap`` is called when messages may have been missed."""
+
+    def __init__(
+        self,
+        access: Access,
+        topic: str,
+        on_message: Callable[[bytes], object],
+        on_gap: Callable[[], object] = lambda: None,
+    ) -> None:
+        self._access = access
+        self._topic = topic
+        self._on_message = on_message
+        self._on_gap = on_gap
+        self._incomplete: dict[bytes, tuple[float, dict[int, bytes]]] = {}
+        self._current: tuple[Cluster, Subscription] | None = None
+        self._attempt: asyncio.Future[ClusterError | None] = asyncio.Future()
+        self._task = loop.spawn(self._keep_listening(), "listener")
+
+    def subscription_on(self, cluster: Cluster) -> Subscription | None:
+        """Return the current subscription, if it was made through this node or client."""
+        return self._current[1] if self._current is not None and self._current[0] is cluster else None
+
+    async def ready(self, cluster: Cluster) -> None:
+        """Wait until the topic is subscribed through a node or client. Raises the error of a failed attempt."""
+        if self.subscription_on(cluster) is not None:
+            return
+        if self._attempt.done():  # it has failed, or this process has become a member since
+            self._task.cancel()
+            self._current, self._attempt = None, asyncio.Future()
+            self._task = loop.spawn(self._keep_listening(), "listener")
+        if (error := await asyncio.shield(self._attempt)) is not None:
+            raise error
+
+    def close(self) -> None:
+        """Stop listening."""
+        self._task.cancel()
+        self._settle(None)
+
+    def _settle(self, error: ClusterError | None) -> None:
+        if not self._attempt.done():
+            self._attempt.set_result(error)
+
+    async def _keep_listening(self) -> None:
+        has_failed = False
+        while True:
+            try:
+                await self._access.apply(self._listen)
+                has_failed = False
+            except ClusterError as error:
+                if not has_failed:
+                    logger.warning("cannot listen to %s, and will keep trying: %s", self._topic, error)
+                has_failed = True
+                self._settle(error)
+            self._current = None
+            await asyncio.sleep(_RETRY)
+
+    async def _listen(self, cluster: Cluster) -> None:
+        async with cluster.topic(self._topic).subscribe(limit=_QUEUE_LIMIT) as messages:
+            self._current = cluster, messages
+            self._on_gap()
+            self._settle(None)
+            async for message in messages:
+                if isinstance(message, Lagged):
+                    level = logging.WARNING if message.missed else logging.DEBUG
+                    logger.log(level, "%s messages of %s were lost", message.missed or "perhaps some", self._topic)
+                    self._on_gap()
+                    continue
+                try:
+                    if (data := self._assemble(message.value)) is not None:
+                        self._on_message(data)
+                except Exception:
+                    logger.exception("dropped an invalid message of %s from %s", self._topic, message.sender)
+
+    def _assemble(self, value: Any) -> bytes | None:
+        """Return a whole message, or None while pieces of it are missing."""
+        if isinstance(value, bytes):
+            return value
+        token, count, number, piece = value
+        if token not in self._incomplete:
+            self._incomplete = {key: entry for key, entry in self._incomplete.items() if entry[0] > now()}
+            self._incomplete[token] = now() + _KEEP_PIECES, {}
+        pieces = self._incomplete[token][1]
+        pieces[number] = piece
+        if len(pieces) < count:
+            return None
+        del self._incomplete[token]
+        return b"".join(pieces[place] for place in range(count))

@@ -1,0 +1,290 @@
+"""Carries the messages of one channel layer between processes. Its methods run on the background loop.
+
+The topics of a layer begin with ``channels/PREFIX/``:
+
+====================  ===================================================================================================
+``group/NAME``        the messages of a group; a process listens while one of its channels is a member
+``process/ID``        requests about the channels of one process (send, add, discard), and the replies to its own requests
+``all``               notices to every process: flush, and that the memberships of named channels have changed
+``channel/NAME``      wakes the readers of a named channel, which also poll in case that the sender dies before this
+====================  ===================================================================================================
+"""
+
+import asyncio
+import logging
+import os
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from typing import Any, NamedTuple
+
+import msgpack
+
+from clusterkit.contrib.access import Access, Cluster
+from clusterkit.contrib.broadcast import PUBLISH_TIMEOUT, Listener, publish
+from clusterkit.contrib.channels import named
+from clusterkit.contrib.channels.mailboxes import Mailboxes
+from clusterkit.contrib.pieces import delete_all
+from clusterkit.errors import CallError, ClusterError, Conflict, NoQuorum
+from clusterkit.runtime import now, wall_time
+from clusterkit.store.store import Store
+from clusterkit.sync import loop
+from clusterkit.topics.delivery import Sent
+
+logger = logging.getLogger("clusterkit.contrib")
+
+_POLL = 1.0  # seconds between two looks at an empty named channel
+_SWEEP = 10.0  # seconds between two searches for expired messages and memberships
+_CHANGE_TIMEOUT = 6.0  # seconds for another process to change a group, which may wait for a worker that has just died
+
+
+class Options(NamedTuple):
+    """The settings of a layer."""
+
+    prefix: str
+    expiry: float
+    group_expiry: float
+    capacity_of: Callable[[str], int]
+
+
+class _Group(NamedTuple):
+    listener: Listener
+    members: dict[str, float]  # channels of this process, with the loop times at which they leave
+
+
+def process_of(channel: str) -> str | None:
+    """Return the id of the process that reads a channel; None for a named channel.
+
+    >>> process_of("specific.4f2a!17"), process_of("thumbnails")
+    ('4f2a', None)
+    """
+    start, mark, _ = channel.partition("!")
+    return start.rpartition(".")[2] if mark else None
+
+
+class Exchange:
+    """The state of a layer in one process."""
+
+    def __init__(self, access: Access, options: Options) -> None:
+        self.id = os.urandom(8).hex()  # noqa: TID251 - `entropy` needs a running loop, and Django has none here
+        self.mailboxes = Mailboxes(options.expiry, options.capacity_of)
+        self._access = access
+        self._options = options
+        self._topics = f"channels/{options.prefix}/"
+        self._listeners: list[Listener] = []
+        self._sweeper: asyncio.Task[None] | None = None
+        self._groups: dict[str, _Group] = {}
+        self._replies: dict[int, asyncio.Future[bool]] = {}
+        self._numbers = count()
+        self._memberships: named.Memberships | None = None  # cached until a notice says that they have changed
+        self._notices = 0
+
+    async def open(self, cluster: Cluster) -> None:
+        """Wait until other processes can reach this one."""
+        if self._sweeper is None:
+            self._sweeper = loop.spawn(self._sweep(), "channels")
+            self._listeners = [
+                Listener(self._access, f"{self._topics}process/{self.id}", self._on_request),
+                Listener(self._access, f"{self._topics}all", self._on_notice, self._forget_memberships),
+            ]
+        for listener in self._listeners:
+            await listener.ready(cluster)
+
+    async def aclose(self) -> None:
+        """Stop listening, and drop all messages and memberships of this process."""
+        self._clear()
+        for listener in self._listeners:
+            listener.close()
+        if self._sweeper is not None:
+            self._sweeper.cancel()
+
+    def _store(self, cluster: Cluster) -> Store:
+        return cluster.store(f"channels.{self._options.prefix}")
+
+    # -- one channel
+
+    async def send(self, channel: str, data: bytes, cluster: Cluster) -> bool:
+        """Send to a named channel, or to a channel of another process. Return False if it is full."""
+        if (process := process_of(channel)) is not None:
+            return await self._ask(cluster, process, ["send", channel, data], PUBLISH_TIMEOUT)
+        capacity = self._options.capacity_of(channel)
+        if not await named.push(self._store(cluster), channel, data, capacity, self._options.expiry):
+            return False
+        await publish(cluster, f"{self._topics}channel/{channel}", b"")
+        return True
+
+    async def fetch(self, channel: str, cluster: Cluster) -> None:
+        """Wait until a message of a named channel has been moved to its mailbox here."""
+        await self.open(cluster)
+        if await self._try_fetch(cluster, channel):
+            return
+        notice = asyncio.Event()
+        listener = Listener(self._access, f"{self._topics}channel/{channel}", lambda _: notice.set(), notice.set)
+        try:
+            while True:
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(notice.wait(), _POLL)
+                notice.clear()
+                if await self._access.apply(partial(self._try_fetch, channel=channel)):
+                    return
+        finally:
+            listener.close()
+
+    async def _try_fetch(self, cluster: Cluster, channel: str) -> bool:
+        async def move() -> None:
+            try:
+                if (data := await named.pop(self._store(cluster), channel)) is not None:
+                    self.mailboxes.put([channel], data, force=True)
+            except (NoQuorum, CallError, Conflict) as error:  # raising would end `runworker`
+                logger.warning("cannot read the channel %s, and will try again: %s", channel, error)
+
+        if channel not in self.mailboxes:
+            await asyncio.shield(loop.spawn(move(), "fetch"))  # a cancelled reader leaves the message for the next one
+        return channel in self.mailboxes
+
+    # -- requests between processes
+
+    async def _ask(self, cluster: Cluster, process: str, request: list[Any], timeout: float) -> bool:
+        """Return the reply of a process. Without one the result is True: its channels may have ended with it."""
+        await self.open(cluster)
+        number = next(self._numbers)
+        reply = self._replies[number] = asyncio.Future[bool]()
+        try:
+            if (await self._tell(process, [*request, self.id, number], cluster)).reached:
+                await asyncio.wait([reply], timeout=timeout)
+            return not reply.done() or reply.result()
+        finally:
+            del self._replies[number]
+
+    async def _tell(self, process: str, fields: list[Any], cluster: Cluster) -> Sent:
+        return await publish(cluster, f"{self._topics}process/{process}", msgpack.packb(fields))
+
+    def _on_request(self, data: bytes) -> None:
+        match msgpack.unpackb(data):
+            case ["reply", number, result]:
+                if (reply := self._replies.get(number)) is not None and not reply.done():
+                    reply.set_result(result)
+            case ["send", channel, message, asker, number]:
+                is_taken = not self.mailboxes.put([channel], message)
+                self._in_background(partial(self._tell, asker, ["reply", number, is_taken]))
+            case [("add" | "discard") as verb, channel, group, asker, number]:
+                self._in_background(partial(self._change_for, verb, group, channel, asker, number))
+
+    async def _change_for(self, verb: str, group: str, channel: str, asker: str, number: int, cluster: Cluster) -> None:
+        await (self.group_add if verb == "add" else self.group_discard)(group, channel, cluster)
+        await self._tell(asker, ["reply", number, True], cluster)
+
+    def _in_background(self, work: Callable[[Cluster], Awaitable[object]]) -> None:
+        async def run() -> None:
+            try:
+                await self._access.apply(work)
+            except ClusterError as error:
+                logger.warning("cannot answer another process of the channel layer: %s", error)
+
+        loop.spawn(run(), "reply")
+
+    # -- groups
+
+    async def group_add(self, group: str, channel: str, cluster: Cluster) -> None:
+        """Add any channel to a group."""
+        if (process := process_of(channel)) is None:
+            await self._set_membership(cluster, group, channel, self._options.group_expiry)
+        elif process != self.id:
+            await self._ask(cluster, process, ["add", channel, group], _CHANGE_TIMEOUT)
+        else:
+            if (local := self._groups.get(group)) is None:
+                listener = Listener(self._access, f"{self._topics}group/{group}", partial(self._deliver, group))
+                local = self._groups[group] = _Group(listener, {})
+            local.members[channel] = now() + self._options.group_expiry
+            await local.listener.ready(cluster)
+
+    async def group_discard(self, group: str, channel: str, cluster: Cluster) -> None:
+        """Remove any channel from a group."""
+        if (process := process_of(channel)) is None:
+            await self._set_membership(cluster, group, channel, 0)
+        elif process != self.id:
+            await self._ask(cluster, process, ["discard", channel, group], _CHANGE_TIMEOUT)
+        else:
+            self._leave(group, channel)
+
+    def _leave(self, group: str, channel: str) -> None:
+        if (local := self._groups.get(group)) is not None:
+            local.members.pop(channel, None)
+            if not local.members:
+                self._groups.pop(group).listener.close()
+
+    async def group_send(self, group: str, data: bytes, cluster: Cluster) -> None:
+        """Send to all members of a group that are not full."""
+        local = self._groups.get(group)
+        own = local.listener if local is not None and local.listener.subscription_on(cluster) is not None else None
+        if own is not None:  # directly, so that it stays in order with messages sent to single channels here
+            self._deliver(group, data)
+        await publish(cluster, f"{self._topics}group/{group}", data, own)
+        for channel, end in (await self._named_members(cluster, group)).items():
+            if end > wall_time() and not await self.send(channel, data, cluster):
+                logger.info("the channel %s in group %s is full", channel, group)
+
+    def _deliver(self, group: str, data: bytes) -> None:
+        if (local := self._groups.get(group)) is not None:
+            time = now()
+            channels = [channel for channel, end in local.members.items() if end > time]
+            if full := self.mailboxes.put(channels, data):
+                logger.info("%d of this process's %d channels in group %s are full", full, len(channels), group)
+
+    async def _named_members(self, cluster: Cluster, group: str) -> dict[str, float]:
+        await self.open(cluster)
+        if (memberships := self._memberships) is None:
+            notices = self._notices
+            try:
+                memberships = await named.read_memberships(self._store(cluster))
+            except (
+                NoQuorum,
+                CallError,
+            ) as error:  # the consumers have the message, so the caller must not send it again
+                logger.warning("a message to group %s has not reached its named channels, if any: %s", group, error)
+                return {}
+            if notices == self._notices:
+                self._memberships = memberships
+        return memberships.get(group, {})
+
+    async def _set_membership(self, cluster: Cluster, group: str, channel: str, seconds: float) -> None:
+        await named.set_membership(self._store(cluster), group, channel, seconds)
+        await self._notify(cluster, "memberships")
+
+    def _forget_memberships(self) -> None:
+        self._memberships = None
+        self._notices += 1
+
+    # -- notices and upkeep
+
+    async def flush(self, cluster: Cluster) -> None:
+        """Drop all messages and groups, in the store and in all processes."""
+        await delete_all(self._store(cluster))
+        self._clear()
+        await self._notify(cluster, "flush")
+
+    async def _notify(self, cluster: Cluster, notice: str) -> None:
+        self._forget_memberships()
+        await publish(cluster, f"{self._topics}all", msgpack.packb([notice, self.id]))
+
+    def _on_notice(self, data: bytes) -> None:
+        notice, sender = msgpack.unpackb(data)
+        if sender != self.id:
+            self._forget_memberships()
+            if notice == "flush":
+                self._clear()
+
+    def _clear(self) -> None:
+        self.mailboxes.clear()
+        while self._groups:
+            self._groups.popitem()[1].listener.close()
+
+    async def _sweep(self) -> None:
+        while True:
+            await asyncio.sleep(_SWEEP)
+            self.mailboxes.drop_expired()
+            time = now()
+            for group, local in list(self._groups.items()):
+                for channel in [channel for channel, end in local.members.items() if end <= time]:
+                    self._leave(group, channel)

@@ -1,0 +1,229 @@
+"""Storages for the ``limits`` package, and so for Flask-Limiter and slowapi.
+
+Importing this module registers ``clusterkit://GROUP`` and ``async+clusterkit://GROUP``. Each limit is one key, and each hit
+is one atomic update of it, so all three strategies are exact across workers.
+"""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, TypeAlias, TypeVar
+from urllib.parse import parse_qsl, urlsplit
+
+from limits import storage
+from limits.aio import storage as async_storage
+from limits.errors import StorageError
+
+from clusterkit.contrib.access import Access
+from clusterkit.contrib.pieces import delete_all, delete_keys, store_key
+from clusterkit.contrib.windows import Exceeded, MovingWindow, SlidingWindow, acquire_moving, acquire_sliding
+from clusterkit.errors import ClusterError, ConfigError
+from clusterkit.runtime import wall_time
+from clusterkit.store.names import check_store
+from clusterkit.store.store import Store
+
+T = TypeVar("T")
+Work: TypeAlias = Callable[[Store], Awaitable[T]]
+
+
+class _Limits:
+    """The store that a URI names. Options come from its query and from keywords, which take precedence."""
+
+    def __init__(self, uri: str, options: dict[str, Any]) -> None:
+        parts = urlsplit(uri)
+        if not parts.netloc or parts.path.strip("/") or ":" in parts.netloc or "@" in parts.netloc:
+            raise ConfigError("the URI of a clusterkit storage names only a group, as in 'clusterkit://shop'")
+        query: dict[str, Any] = dict(parse_qsl(parts.query, keep_blank_values=True))
+        if "seeds" in query:
+            query["seeds"] = query["seeds"].split(",")
+        options = query | options
+        self._store: str = options.pop("store", "limits")
+        check_store(self._store, 1)
+        self.access = Access(parts.netloc, options.pop("role", None), lambda: True, **options)
+
+    def run(self, work: Work[T], *, is_hit: bool = False) -> T:
+        if is_hit:
+            self.access.serving.begin()
+        return self.access.run(lambda cluster: work(cluster.store(self._store)))
+
+    async def arun(self, work: Work[T], *, is_hit: bool = False) -> T:
+        if is_hit:
+            self.access.serving.begin()
+        return await self.access.arun(lambda cluster: work(cluster.store(self._store)))
+
+
+class Storage(storage.Storage, storage.MovingWindowSupport, storage.SlidingWindowCounterSupport):
+    """``clusterkit://shop``. The options are ``store`` ("limits"), ``role``, and the settings of a `Node`."""
+
+    STORAGE_SCHEME = ["clusterkit"]  # noqa: RUF012 - as the base class declares it
+
+    def __init__(self, uri: str, wrap_exceptions: bool = False, **options: Any) -> None:
+        super().__init__(uri, wrap_exceptions=wrap_exceptions)
+        self._limits = _Limits(uri, options)
+
+    @property
+    def base_exceptions(self) -> type[Exception]:
+        """The errors that ``wrap_exceptions`` wraps."""
+        return ClusterError
+
+    def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        """Add to a fixed window, and return its count."""
+        return self._limits.run(partial(_incr, key, expiry, amount), is_hit=True)
+
+    def get(self, key: str) -> int:
+        """Return the count of a fixed window."""
+        return self._limits.run(partial(_count, key))
+
+    def get_expiry(self, key: str) -> float:
+        """Return the Unix time at which a fixed window ends."""
+        return self._limits.run(partial(_expiry, key))
+
+    def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        """Add to a moving window if the amount fits."""
+        return self._limits.run(partial(_acquire_moving, key, limit, expiry, amount), is_hit=True)
+
+    def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:  # noqa: ARG002
+        """Return the time of the oldest hit in a moving window, and its count."""
+        return self._limits.run(partial(_moving, key, expiry))
+
+    def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        """Add to a sliding window counter if the amount fits."""
+        return self._limits.run(partial(_acquire_sliding, key, limit, expiry, amount), is_hit=True)
+
+    def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        """Return the count and the remaining seconds of the previous and of the current period."""
+        return self._limits.run(partial(_sliding, key, expiry))
+
+    def clear_sliding_window(self, key: str, expiry: int) -> None:  # noqa: ARG002
+        """Reset one limit."""
+        self.clear(key)
+
+    def clear(self, key: str) -> None:
+        """Reset one limit."""
+        self._limits.run(partial(_clear, key))
+
+    def reset(self) -> int:
+        """Reset all limits, and return how many there were."""
+        return self._limits.run(delete_all)
+
+    def check(self) -> bool:
+        """Return whether the store answers."""
+        try:
+            self.get("")
+        except (ClusterError, StorageError):
+            return False
+        return True
+
+
+class AsyncStorage(async_storage.Storage, async_storage.MovingWindowSupport, async_storage.SlidingWindowCounterSupport):
+    """``async+clusterkit://shop``, with the options and the data of `Storage`. It may be used from any event loop."""
+
+    STORAGE_SCHEME = ["async+clusterkit"]  # noqa: RUF012 - as the base class declares it
+
+    def __init__(self, uri: str, wrap_exceptions: bool = False, **options: Any) -> None:
+        super().__init__(uri, wrap_exceptions=wrap_exceptions)
+        self._limits = _Limits(uri, options)
+
+    @property
+    def base_exceptions(self) -> type[Exception]:
+        """The errors that ``wrap_exceptions`` wraps."""
+        return ClusterError
+
+    async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        """Add to a fixed window, and return its count."""
+        return await self._limits.arun(partial(_incr, key, expiry, amount), is_hit=True)
+
+    async def get(self, key: str) -> int:
+        """Return the count of a fixed window."""
+        return await self._limits.arun(partial(_count, key))
+
+    async def get_expiry(self, key: str) -> float:
+        """Return the Unix time at which a fixed window ends."""
+        return await self._limits.arun(partial(_expiry, key))
+
+    async def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        """Add to a moving window if the amount fits."""
+        return await self._limits.arun(partial(_acquire_moving, key, limit, expiry, amount), is_hit=True)
+
+    async def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:  # noqa: ARG002
+        """Return the time of the oldest hit in a moving window, and its count."""
+        return await self._limits.arun(partial(_moving, key, expiry))
+
+    async def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        """Add to a sliding window counter if the amount fits."""
+        return await self._limits.arun(partial(_acquire_sliding, key, limit, expiry, amount), is_hit=True)
+
+    async def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        """Return the count and the remaining seconds of the previous and of the current period."""
+        return await self._limits.arun(partial(_sliding, key, expiry))
+
+    async def clear_sliding_window(self, key: str, expiry: int) -> None:  # noqa: ARG002
+        """Reset one limit."""
+        await self.clear(key)
+
+    async def clear(self, key: str) -> None:
+        """Reset one limit."""
+        await self._limits.arun(partial(_clear, key))
+
+    async def reset(self) -> int:
+        """Reset all limits, and return how many there were."""
+        return await self._limits.arun(delete_all)
+
+    async def check(self) -> bool:
+        """Return whether the store answers."""
+        try:
+            await self.get("")
+        except (ClusterError, StorageError):
+            return False
+        return True
+
+
+# -- on the background loop. Each strategy has its own keys, so that a deploy may change the strategy.
+
+_FIXED, _MOVING, _SLIDING = "fixed/", "moving/", "sliding/"
+
+
+async def _incr(key: str, expiry: int, amount: int, store: Store) -> int:
+    return await store.increment(store_key(_FIXED + key), amount, ttl=expiry)
+
+
+async def _count(key: str, store: Store) -> int:
+    return int(await store.get(store_key(_FIXED + key), 0))
+
+
+async def _expiry(key: str, store: Store) -> float:
+    item = await store.item(store_key(_FIXED + key))
+    return wall_time() + (item.ttl or 0.0)
+
+
+async def _acquire(store: Store, key: str, hit: Callable[[Any], Any], ttl: float) -> bool:
+    try:
+        await store.update(store_key(key), hit, ttl=ttl)
+    except Exceeded:
+        return False
+    return True
+
+
+async def _acquire_moving(key: str, limit: int, expiry: int, amount: int, store: Store) -> bool:
+    return await _acquire(
+        store, _MOVING + key, lambda state: acquire_moving(state, wall_time(), limit, expiry, amount), expiry
+    )
+
+
+async def _moving(key: str, expiry: int, store: Store) -> tuple[float, int]:
+    state, now = await store.get(store_key(_MOVING + key)), wall_time()
+    return MovingWindow.at(state, now, expiry).usage(now)
+
+
+async def _acquire_sliding(key: str, limit: int, expiry: int, amount: int, store: Store) -> bool:
+    return await _acquire(
+        store, _SLIDING + key, lambda state: acquire_sliding(state, wall_time(), limit, expiry, amount), 2 * expiry
+    )
+
+
+async def _sliding(key: str, expiry: int, store: Store) -> tuple[int, float, int, float]:
+    state, now = await store.get(store_key(_SLIDING + key)), wall_time()
+    return SlidingWindow.at(state, now, expiry).usage(now, expiry)
+
+
+async def _clear(key: str, store: Store) -> None:
+    await delete_keys(store, (store_key(strategy + key) for strategy in (_FIXED, _MOVING, _SLIDING)))

@@ -1,0 +1,170 @@
+"""Client managers for python-socketio and Flask-SocketIO: ``client_manager=AsyncManager("shop")``, or `Manager`.
+
+The library's own publish-subscribe managers implement rooms, callbacks and binary data. These classes carry their messages,
+as JSON, over one topic.
+"""
+
+import asyncio
+import logging
+import os
+import queue
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, Unpack
+
+from socketio import PubSubManager
+from socketio.async_pubsub_manager import AsyncPubSubManager
+
+from clusterkit.contrib.access import Access, Cluster, Role
+from clusterkit.contrib.broadcast import MAX_MESSAGE, Listener, publish
+from clusterkit.errors import ClusterError, ConfigError, MessageTooLarge, UsageError
+from clusterkit.forks import give_up_in_children
+from clusterkit.sync import loop
+from clusterkit.sync.shared import Settings
+from clusterkit.topics.names import check_topic, is_pattern
+
+logger = logging.getLogger("clusterkit.contrib")
+
+_MAX_WAITING = 10_000  # messages that the server has not handled yet
+
+
+class _Channel:
+    """The topic of one manager."""
+
+    def __init__(self, group: str, channel: str, role: Role | None, write_only: bool, settings: Settings) -> None:
+        if is_pattern(check_topic(channel)):
+            raise ConfigError(f"invalid channel {channel!r:.80}: it must not contain '*'")
+        self._topic = f"socketio/{channel}"
+        self._listener: Listener | None = None
+        self._is_full = False
+        self.waiting: queue.SimpleQueue[bytes] = queue.SimpleQueue()
+        self.wake: Callable[[], object] = lambda: None
+        self._access = Access(group, role, lambda: not write_only, **settings)
+
+    def listen(self) -> None:
+        """Subscribe, and block until that is done: the client that is connecting must not miss the next event."""
+
+        async def subscribe() -> None:
+            listener = self._listener = Listener(self._access, self._topic, self._offer)
+            with suppress(ClusterError):  # the listener logs it, and keeps trying
+                await self._access.apply(listener.ready)
+
+        self._access.serving.begin()
+        loop.run(subscribe(), may_block_loop=True)
+
+    def _offer(self, data: bytes) -> None:
+        """Queue a message for the server, or drop it if the server does not keep up."""
+        was_full, self._is_full = self._is_full, self.waiting.qsize() >= _MAX_WAITING
+        if not self._is_full:
+            self.waiting.put(data)
+            with suppress(RuntimeError):  # the server's loop is closed
+                self.wake()
+        elif not was_full:
+            logger.warning("dropping messages of %s: this server has %d unhandled ones", self._topic, _MAX_WAITING)
+
+    async def send(self, text: str | bytes) -> None:
+        """Publish a message to all other managers. On the background loop only."""
+        data = text.encode(errors="surrogatepass") if isinstance(text, str) else text
+        if len(data) > MAX_MESSAGE:
+            raise MessageTooLarge(f"the event has {len(data):,} bytes as JSON; the maximum is {MAX_MESSAGE:,}")
+
+        async def send(cluster: Cluster) -> None:
+            await publish(cluster, self._topic, data, self._listener)
+
+        try:
+            await self._access.apply(send)
+        except ClusterError as error:
+            if self._listener is None:
+                raise
+            logger.error("an event has reached only the clients of this server: %s", error)
+
+
+class _ForkSafe:
+    """Gives a manager a new identity in a forked child.
+
+    A manager ignores messages with its own ``host_id``, which the workers of ``gunicorn --preload`` would otherwise share.
+    """
+
+    def give_up(self) -> None:
+        """Stop using the identity of the parent process."""
+        self.host_id = os.urandom(16).hex()  # noqa: TID251 - there is no event loop here
+
+
+class Manager(_ForkSafe, PubSubManager):
+    """The client manager of a ``socketio.Server`` or of Flask-SocketIO, with ``async_mode="threading"``.
+
+    ``channel``, ``write_only``, ``logger`` and ``json`` are as in ``socketio.RedisManager``. The other keywords are ``role``
+    and the settings of a `Node`.
+    """
+
+    name = "clusterkit"
+
+    def __init__(
+        self,
+        group: str,
+        channel: str = "socketio",
+        write_only: bool = False,
+        logger: logging.Logger | None = None,
+        json: Any = None,
+        *,
+        role: Role | None = None,
+        **settings: Unpack[Settings],
+    ) -> None:
+        super().__init__(channel=channel, write_only=write_only, logger=logger, json=json)
+        self._channel = _Channel(group, channel, role, write_only, settings)
+        give_up_in_children(self)
+
+    def initialize(self) -> None:
+        """Begin to receive. The server calls this when its first client connects."""
+        if not self.write_only:
+            if (mode := self.server.async_mode) != "threading":
+                raise UsageError(f"clusterkit does not work with {mode}: give the server async_mode='threading'")
+            self._channel.listen()
+        super().initialize()
+
+    def _publish(self, data: dict[str, Any]) -> None:
+        loop.run(self._channel.send(self.json.dumps(data)), may_block_loop=True)
+
+    def _listen(self) -> Iterator[bytes]:
+        while True:
+            yield self._channel.waiting.get()
+
+
+class AsyncManager(_ForkSafe, AsyncPubSubManager):
+    """The client manager of a ``socketio.AsyncServer``, with the arguments of `Manager`."""
+
+    name = "clusterkit"
+
+    def __init__(
+        self,
+        group: str,
+        channel: str = "socketio",
+        write_only: bool = False,
+        logger: logging.Logger | None = None,
+        json: Any = None,
+        *,
+        role: Role | None = None,
+        **settings: Unpack[Settings],
+    ) -> None:
+        super().__init__(channel=channel, write_only=write_only, logger=logger, json=json)
+        self._channel = _Channel(group, channel, role, write_only, settings)
+        give_up_in_children(self)
+
+    def initialize(self) -> None:
+        """Begin to receive. The server calls this when its first client connects."""
+        if not self.write_only:
+            self._channel.listen()
+        super().initialize()
+
+    async def _publish(self, data: dict[str, Any]) -> None:
+        await loop.arun(self._channel.send(self.json.dumps(data)))
+
+    async def _listen(self) -> AsyncIterator[bytes]:
+        arrived = asyncio.Event()
+        self._channel.wake = partial(asyncio.get_running_loop().call_soon_threadsafe, arrived.set)
+        while True:
+            arrived.clear()
+            while not self._channel.waiting.empty():
+                yield self._channel.waiting.get()
+            await arrived.wait()

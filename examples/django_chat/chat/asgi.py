@@ -1,0 +1,18 @@
+import os
+
+from channels.routing import ProtocolTypeRouter, URLRouter
+from channels.security.websocket import OriginValidator
+from channels.sessions import SessionMiddlewareStack
+from django.conf import settings
+from django.core.asgi import get_asgi_application
+from django.urls import re_path
+
+from .consumers import ChatConsumer
+
+os.environ.setdefault("DJANGO_SETTINGS_MODULE", "chat.settings")
+
+pages = get_asgi_application()
+sockets = URLRouter([re_path(r"^rooms/(?P<room>[a-z0-9-]{1,40})$", ChatConsumer.as_asgi())])
+application = ProtocolTypeRouter(
+    {"http": pages, "websocket": OriginValidator(SessionMiddlewareStack(sockets), settings.ALLOWED_HOSTS)}
+)

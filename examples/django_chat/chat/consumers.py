@@ -1,0 +1,28 @@
+import os
+from typing import Any
+
+from channels.generic.websocket import AsyncJsonWebsocketConsumer
+
+MAX_TEXT = 2_000
+
+
+class ChatConsumer(AsyncJsonWebsocketConsumer):
+    """One browser in one room."""
+
+    async def connect(self) -> None:
+        self.room = f"room.{self.scope['url_route']['kwargs']['room']}"
+        self.name = await self.scope["session"].aget("name", "anonymous")
+        await self.channel_layer.group_add(self.room, self.channel_name)
+        await self.accept()
+        await self.send_json({"worker": os.getpid()})
+
+    async def disconnect(self, _code: int) -> None:
+        await self.channel_layer.group_discard(self.room, self.channel_name)
+
+    async def receive_json(self, content: Any, **_: Any) -> None:
+        if isinstance(content, str) and content:
+            message = {"type": "chat.message", "name": self.name, "text": content[:MAX_TEXT]}
+            await self.channel_layer.group_send(self.room, message)
+
+    async def chat_message(self, message: dict[str, str]) -> None:
+        await self.send_json({"name": message["name"], "text": message["text"]})
