@@ -130,6 +130,14 @@ NODE = (
         "processes that belong together do not share `/tmp`",
         ("CLUSTERKIT_LOCAL_DIR",),
     ),
+    Setting(
+        "",
+        (),
+        "`auto`",
+        "whether the [back ends for other libraries](redis.md#commands-tasks-and-scripts) act as a `member` or a `client`",
+        "a task process must never join the ring",
+        ("CLUSTERKIT_ROLE",),
+    ),
 )
 
 WHEN = {

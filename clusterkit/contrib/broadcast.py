@@ -11,7 +11,7 @@ from typing import Any
 from clusterkit.contrib.access import Access, Cluster
 from clusterkit.contrib.pieces import PIECE, split
 from clusterkit.core.event_queue import Lagged
-from clusterkit.errors import ClusterError
+from clusterkit.errors import ClusterError, UsageError
 from clusterkit.node import Node
 from clusterkit.runtime import entropy, now
 from clusterkit.sync import loop
@@ -91,6 +91,10 @@ class Listener:
             try:
                 await self._access.apply(self._listen)
                 has_failed = False
+            except UsageError as error:  # the node is closed, as at the exit of the process
+                self._current = None
+                self._settle(error)
+                return
             except ClusterError as error:
                 if not has_failed:
                     logger.warning("cannot listen to %s, and will keep trying: %s", self._topic, error)

@@ -80,7 +80,7 @@ class Cache(BaseCache):
         return store_key(str(self.make_and_validate_key(key, version=version)))
 
     def get_backend_timeout(self, timeout: Any = DEFAULT_TIMEOUT) -> float | None:
-        """Return seconds to live: None for ever, and 0 for a value that expires immediately."""
+        """Return seconds to live: None for no expiry, and 0 for a value that expires immediately."""
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
         return None if seconds is None else max(0.0, float(seconds))
 

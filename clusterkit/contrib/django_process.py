@@ -1,10 +1,10 @@
-"""What the cache and the channel layer know about the Django process that they run in."""
+"""The Django process that the cache and the channel layer run in: its settings, and whether it serves."""
 
 import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from django.conf import settings as django_settings
+from django import conf
 from django.core.signals import request_finished, request_started
 
 from clusterkit.contrib.access import Access, Role, Serving
@@ -31,12 +31,12 @@ def django_access(group: str, role: Role | None, settings: Mapping[str, Any]) ->
 
 
 def _options_in_project(group: str) -> Iterator[Mapping[str, Any]]:
-    if not django_settings.configured:
+    if not conf.settings.configured:
         return
-    for cache in django_settings.CACHES.values():
+    for cache in conf.settings.CACHES.values():
         if cache.get("BACKEND") == "clusterkit.contrib.django.Cache" and cache.get("LOCATION") == group:
             yield cache.get("OPTIONS", {})
-    for layer in getattr(django_settings, "CHANNEL_LAYERS", {}).values():
+    for layer in getattr(conf.settings, "CHANNEL_LAYERS", {}).values():
         options = layer.get("CONFIG", {})
         if layer.get("BACKEND") == "clusterkit.contrib.channels.ChannelLayer" and options.get("group") == group:
             yield options
