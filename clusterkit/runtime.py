@@ -223,12 +223,15 @@ class Threads:
             self._threads.add(thread)
         try:
             thread.start()
-        except RuntimeError:  # the system allows no more threads
+        except RuntimeError as error:  # the system allows no more threads
             with self._condition:
                 self._threads.remove(thread)
-                if not self._threads:  # otherwise a running thread takes the work
-                    self._waiting.remove(work)
-                    raise
+                if self._threads or work not in self._waiting:  # a running thread takes the work
+                    return
+                self._waiting.remove(work)
+            if "interpreter shutdown" not in str(error):
+                raise
+            _do(*work)  # Python 3.12 starts no thread in `atexit` functions, where nodes of `clusterkit.sync` close
 
     def _serve(self) -> None:
         while (work := self._next()) is not None:

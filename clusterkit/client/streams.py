@@ -22,7 +22,6 @@ from clusterkit.topics.subscription import Subscription, TopicMessage
 
 _MAX_BATCH = 48 << 10  # bytes of a reply with several items; it fits into the smallest `Config.message_limit`
 _MAX_QUEUED = 16 << 20  # bytes in all subscriptions of one client
-_MAX_WATCHES = 100  # of one client; each has a backlog of its own
 _MESSAGE = 200  # bytes of a message besides its topic and value
 
 
@@ -170,11 +169,10 @@ class Streams:
     async def open(self, number: int, items: Items, subscription: Subscription | None = None) -> None:
         """Begin a stream, and raise what its source raises at the start. A watch has no ``subscription``."""
         self.close(number)
-        watches = sum(stream.subscription is None for stream in self._streams.values())
-        if len(self._streams) >= MAX_STREAMS or (subscription is None and watches >= _MAX_WATCHES):
+        if len(self._streams) >= MAX_STREAMS:
             raise UsageError(
-                f"a client may have {MAX_STREAMS:,} subscriptions and watches, and {_MAX_WATCHES} of them may be watches:"
-                " use a pattern or a shorter prefix, or open a Node"
+                f"a client may have {MAX_STREAMS:,} subscriptions and watches: use a pattern or a shorter prefix,"
+                " or open a Node"
             )
         stream = self._streams[number] = _Stream(items, subscription, self._tasks)
         try:

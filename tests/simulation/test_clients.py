@@ -421,7 +421,7 @@ async def test_an_invalid_request_fails_alone(operation, arguments, error):
 
 
 async def test_the_watches_of_a_client_are_limited(monkeypatch):
-    monkeypatch.setattr(streams, "_MAX_WATCHES", 1)
+    monkeypatch.setattr(streams, "MAX_STREAMS", 1)
     async with shop_with_client("a") as (_, shop):
         async with shop.store("s").watch():
             with pytest.raises(UsageError):
