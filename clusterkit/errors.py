@@ -60,6 +60,9 @@ Errors have a second base class where programs expect one: `CallTimeout` is a `T
     │  └─ OfferTimeout (TimeoutError)     `wait_for` did not find every resource in time
     ├─ PortalDown (ConnectionError)       no Portal answered in time; has .executed
     ├─ SubscriberTooSlow                  the queue of a topic subscriber overflowed, and it was disconnected
+    ├─ JobFailed                          a background job failed and has no retries left; has .error .traceback
+    ├─ JobCancelled                       a background job was cancelled
+    ├─ UnknownJob (LookupError)           no job has this id: it never existed, has expired or was purged
     ├─ UnknownKey (LookupError)           the data source of a cache has no such key
     ├─ LoadFailed                         the loader of a cache failed; nothing was cached
     ├─ EmptyRing (LookupError)            the hash ring has no nodes, or no live node
@@ -476,6 +479,26 @@ class PortalDown(ClusterError, ConnectionError):
 
 class SubscriberTooSlow(ClusterError):
     """The queue of a subscriber with the "disconnect" overflow policy was full, so its subscription was closed."""
+
+
+class JobFailed(ClusterError):
+    """A background job failed and has no retries left. ``error`` and ``traceback`` describe its last attempt."""
+
+    error: str = ""  # defaults for an error of another node, which is rebuilt without __init__
+    traceback: str = ""
+
+    def __init__(self, message: str, *, error: str = "", traceback: str = "") -> None:
+        super().__init__(message)
+        self.error = error
+        self.traceback = traceback
+
+
+class JobCancelled(ClusterError):
+    """A background job was cancelled, so it has no result."""
+
+
+class UnknownJob(ClusterError, LookupError):
+    """No job has this id: it was never enqueued, its result has expired, or it was purged."""
 
 
 class UnknownKey(ClusterError, LookupError):

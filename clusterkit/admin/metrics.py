@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol
 
 from clusterkit.actors.host import Host
 from clusterkit.actors.inspection import ClassInfo
+from clusterkit.admin.jobs import measure_jobs
 from clusterkit.admin.metrics_table import BUCKETS, METRICS
 from clusterkit.gossip.members import State
 from clusterkit.kernel.telemetry import LOOP_LAG
@@ -142,6 +143,7 @@ class Metrics:
         yield "clusterkit_locks_waiting", locks.waiting
         yield "clusterkit_locks_entered_total", locks.counters["entered"]
         yield "clusterkit_locks_lost_total", locks.counters["lost"]
+        yield from measure_jobs(self._node)
 
     def _read_links(self) -> Iterator[Iterable[Any]]:
         for link in self._node.kernel.links:

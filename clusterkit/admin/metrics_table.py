@@ -6,6 +6,8 @@ Label values come from a fixed list or from the names of classes, handlers and m
 
 from typing import Final, Literal, NamedTuple
 
+from clusterkit.jobs.capability import DURATIONS
+
 BUCKETS: Final = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """The upper bounds of the histogram, in seconds."""
 
@@ -17,6 +19,7 @@ class Metric(NamedTuple):
     kind: Literal["gauge", "counter", "histogram"]
     help: str
     labels: tuple[str, ...] = ()
+    buckets: tuple[float, ...] = BUCKETS
 
 
 METRICS: Final = (
@@ -77,6 +80,12 @@ METRICS: Final = (
     Metric("clusterkit_locks_waiting", "gauge", "Callers on this node that are waiting for a lock."),
     Metric("clusterkit_locks_entered_total", "counter", "Locks that this node acquired."),
     Metric("clusterkit_locks_lost_total", "counter", "Locks that this node lost while holding them."),
+    # background jobs
+    Metric("clusterkit_jobs", "gauge", "Stored jobs in each state. One member reports them.", ("name", "state")),
+    Metric("clusterkit_jobs_oldest_waiting_seconds", "gauge", "Time that the oldest due job has waited.", ("name",)),
+    Metric("clusterkit_jobs_workers", "gauge", "Members that run jobs of this name.", ("name",)),
+    Metric("clusterkit_job_attempts_total", "counter", "Attempts that ended on this node.", ("name", "outcome")),
+    Metric("clusterkit_job_duration_seconds", "histogram", "Duration of attempts on this node.", ("name",), DURATIONS),
     # stores; these are absent on a node that takes no part in any store
     Metric(
         "clusterkit_store_keys",

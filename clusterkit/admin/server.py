@@ -34,6 +34,7 @@ from clusterkit.admin.arguments import (
 )
 from clusterkit.admin.event_log import ClientId, Page
 from clusterkit.admin.events import READ_FOR, EventReporter
+from clusterkit.admin.jobs import answer_jobs
 from clusterkit.admin.keyed import describe_class
 from clusterkit.admin.locks import describe_locks
 from clusterkit.admin.metrics import Metrics, Sample
@@ -385,6 +386,11 @@ class CommandServer(GenServer):
             None if name is None else checked_text(name, what) for name, what in ((free, "free"), (admit, "admit"))
         )
         self._answer_with(describe_locks(self.node.locks, self._kernel.config.message_limit, *names))
+
+    @call(timeout=30.0)
+    async def jobs(self, command: str, options: dict[str, Any] = {}) -> Answer:  # noqa: B006 - never changed
+        """Count, list, show, retry, cancel or purge jobs, or list the schedules: see `clusterkit.admin.jobs`."""
+        self._answer_with(answer_jobs(self.node, command, options))
 
     # -- caches
 

@@ -55,6 +55,7 @@ TABLE: Mapping[str, Line] = {
     "cache": Line(ACTORS, "commands.cache:cache", "Serve, query and invalidate distributed caches."),
     "store": Line(ACTORS, "commands.store:store", "Read, write, watch and back up the stores."),
     "locks": Line(ACTORS, "commands.locks:locks", "List the locks, or release one by force."),
+    "jobs": Line(ACTORS, "commands.jobs:jobs", "List, retry and cancel background jobs."),
     "keygen": Line(SET_UP, "commands.local:keygen", "Generate a cookie, the shared secret of a cluster."),
     "config": Line(SET_UP, "commands.local:config", "Show each setting and where its value comes from."),
     "context": Line(SET_UP, "commands.local:context", "Save a cluster's connection settings under a name."),

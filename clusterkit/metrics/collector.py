@@ -11,7 +11,7 @@ from itertools import accumulate
 from typing import Any
 
 from clusterkit.admin.metrics import Sample
-from clusterkit.admin.metrics_table import BUCKETS, METRICS, Metric
+from clusterkit.admin.metrics_table import METRICS, Metric
 from clusterkit.admin.server import metrics_of
 from clusterkit.errors import UsageError
 from clusterkit.node import Node
@@ -33,7 +33,6 @@ READ_TIMEOUT = 2.0
 """The seconds that a node has to answer."""
 
 _FAMILIES = {"gauge": GaugeMetricFamily, "counter": CounterMetricFamily, "histogram": HistogramMetricFamily}
-_BOUNDS = (*map(str, BUCKETS), "+Inf")
 
 
 class NodeCollector:
@@ -114,7 +113,8 @@ def _to_family(metric: Metric, readings: Mapping[str, Reading]) -> Any:
         for *labels, value in reading.get(metric.name, ()):
             if metric.kind == "histogram":
                 *buckets, total = value
-                family.add_metric([node, *labels], list(zip(_BOUNDS, accumulate(buckets), strict=True)), total)
+                bounds = (*map(str, metric.buckets), "+Inf")
+                family.add_metric([node, *labels], list(zip(bounds, accumulate(buckets), strict=True)), total)
             else:
                 family.add_metric([node, *labels], value)
     return family

@@ -72,17 +72,17 @@ class Signature:
 Codecs = tuple[Codec, Codec, Codec]
 
 
-def _arrange(function: Any, codecs: Mapping[str, Codec]) -> Codecs:
-    """Return the codecs of positional arguments, keyword arguments and result of a method. Its ``self`` is left out."""
+def _arrange(function: Any, codecs: Mapping[str, Codec], first: int = 1) -> Codecs:
+    """Return the codecs of positional arguments, keyword arguments and result, from parameter ``first`` on."""
     code = inspect.unwrap(function).__code__
     names, end = code.co_varnames, code.co_argcount + code.co_kwonlyargcount
     has_rest, has_options = bool(code.co_flags & inspect.CO_VARARGS), bool(code.co_flags & inspect.CO_VARKEYWORDS)
     rest = codecs.get(names[end], PLAIN) if has_rest else PLAIN
     options = codecs.get(names[end + has_rest], PLAIN) if has_options else PLAIN
-    named = {name: codecs.get(name, PLAIN) for name in names[1:end]}
+    named = {name: codecs.get(name, PLAIN) for name in names[first:end]}
     if isinstance(options, OptionsCodec):
         named |= options.places
-    arguments = ArgumentsCodec([named[name] for name in names[1 : code.co_argcount]], rest)
+    arguments = ArgumentsCodec([named[name] for name in names[first : code.co_argcount]], rest)
     return arguments, TypedDictCodec(named, options), codecs.get("return", PLAIN)
 
 
@@ -104,6 +104,11 @@ def signature_of(function: Any) -> Signature:
         return _arrange(function, _codecs(function, {}, codec_of))
 
     return Signature(make)
+
+
+def function_signature(function: Any) -> Signature:
+    """Return the signature of a plain function, which has no ``self``."""
+    return Signature(lambda: _arrange(function, _codecs(function, {}, codec_of), first=0))
 
 
 def method_signature(cls: type, attribute: str) -> Signature:

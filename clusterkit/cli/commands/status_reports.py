@@ -10,9 +10,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal
 
 from clusterkit.cli.ask.tables import counted, span
+from clusterkit.cli.commands.jobs import status_problems
 from clusterkit.cli.commands.ring import addressed
 from clusterkit.cli.commands.store_health import judge_copies
-from clusterkit.errors import NoSuchMethod
+from clusterkit.errors import ClusterError, NoSuchMethod
 from clusterkit.runtime import now, until
 
 if TYPE_CHECKING:
@@ -42,8 +43,20 @@ async def ask_status(session: "NodeSession", period: float) -> Fields:
         async with turns:
             return await _report(session, member["name"], period)
 
-    copies, *reports = await asyncio.gather(_copies(session), *map(report, members))
-    return judge(ring, session.name, [member | reply for member, reply in zip(members, reports, strict=True)], copies)
+    copies, jobs, *reports = await asyncio.gather(_copies(session), _jobs(session), *map(report, members))
+    answered = [member | reply for member, reply in zip(members, reports, strict=True)]
+    return judge(ring, session.name, answered, copies, jobs)
+
+
+async def _jobs(session: "NodeSession") -> Fields | None:
+    """Return the row about background jobs, or None if there are none. If the store is silent, its own row says so."""
+    try:
+        counts = (await until(now() + min(_ALL, session.left * _PART), session.call("jobs", "counts")))["jobs"]
+    except (ClusterError, TimeoutError):  # also an older release
+        return None
+    problems = [_problem(*problem) | {"harmless": True} for problem in status_problems(counts)]
+    text = ", ".join(f"{sum(row[state] for row in counts)} {state}" for state in ("running", "waiting", "failed"))
+    return _row("jobs", "warn" if problems else "ok", text, problems) if counts else None
 
 
 async def _copies(session: "NodeSession") -> Fields | None:
@@ -120,10 +133,13 @@ def _checked(report: Any) -> Fields:
 # -- evaluating the reports
 
 
-def judge(ring: str, name: str, members: Sequence[Fields], copies: Fields | None = None) -> Fields:
+def judge(
+    ring: str, name: str, members: Sequence[Fields], copies: Fields | None = None, jobs: Fields | None = None
+) -> Fields:
     """Merge the reports of all members, row by row; ``copies`` is the state of the ring's stores."""
     reported = [member for member in members if "rows" in member]
     stores = [] if copies is None else [_of_stores(copies)]
+    stores += [] if jobs is None else [jobs]
     rows = [_of_members(ring, name, members), *_of_reports(reported, len(members)), *stores, _of_versions(members)]
     listed = [
         {

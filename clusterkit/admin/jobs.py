@@ -1,0 +1,139 @@
+"""The requests about background jobs, for ``clusterkit jobs`` and other clients, and their metrics.
+
+=============  ==========================================  ==========================================================
+command        options                                     answer
+=============  ==========================================  ==========================================================
+``counts``                                                 ``jobs``: for each name, the fields of `JobCounts`
+``list``       ``name``, ``state``, ``after``, ``limit``   ``jobs``: fields of `JobInfo` without large ones; ``more``
+``show``       ``id``                                      ``job``: all fields of `JobInfo`
+``retry``      ``id``, or ``name`` and ``state``           ``changed``: the number of jobs
+``cancel``     the same                                    the same
+``purge``      the same                                    the same
+``schedules``                                              ``schedules``: the fields of each `ScheduleInfo`
+=============  ==========================================  ==========================================================
+
+Times are Unix times, and each answer has the node's own as ``at``. A cluster without jobs answers without loading them.
+"""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import asdict
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Protocol
+
+from clusterkit.actors.host import Host
+from clusterkit.admin.arguments import checked_count, checked_text, show
+from clusterkit.errors import ConfigError, UnknownJob, UnsupportedPayload
+from clusterkit.jobs.capability import STORE, LazyJobs
+from clusterkit.runtime import wall_time
+from clusterkit.store.stores import Stores
+from clusterkit.wire.payload import encode
+
+if TYPE_CHECKING:
+    from clusterkit.jobs.member import Jobs
+
+_EMPTY: dict[str, dict[str, Any]] = {
+    "counts": {"jobs": []},
+    "list": {"jobs": [], "more": False},
+    "show": {},
+    "retry": {"changed": 0},
+    "cancel": {"changed": 0},
+    "purge": {"changed": 0},
+    "schedules": {"schedules": []},
+}
+_LARGE = ("args", "kwargs", "result", "traceback")
+_MAX_ROWS = 1_000
+_COUNTED = ("scheduled", "waiting", "running", "done", "failed", "cancelled")
+
+
+class JobsNode(Host, Protocol):
+    """A node whose stores are open."""
+
+    @property
+    def store(self) -> Stores:
+        """The stores of the node."""
+
+
+async def answer_jobs(node: JobsNode, command: str, options: dict[str, Any]) -> dict[str, Any]:
+    """Answer one request. Raises `ConfigError`, `UnknownJob` and `NoQuorum`."""
+    if checked_text(command, "command") not in _EMPTY:
+        raise ConfigError(f"command is {show(command)}: it must be one of {', '.join(_EMPTY)}")
+    if not isinstance(options, dict) or not set(options) <= {"id", "name", "state", "after", "limit"}:
+        raise ConfigError(f"options is {show(options)}: it must be a map of id, name, state, after and limit")
+    if command == "show" or "id" in options:
+        checked_text(options.get("id"), "id")  # type: ignore[arg-type]
+    lazy = LazyJobs.of(node)
+    if lazy.used is None and not await _has_records(node.store):
+        if "id" in options:
+            raise UnknownJob(f"there is no job {show(options['id'])}: this cluster has no jobs")
+        return {"at": wall_time(), **_EMPTY[command]}
+    answer = await _answer(lazy.get(), command, options, node.kernel.config.message_limit // 2)
+    return {"at": wall_time(), **answer}
+
+
+async def _has_records(stores: Stores) -> bool:
+    return stores.is_used and await anext(stores(STORE).items(), None) is not None
+
+
+async def _answer(jobs: "Jobs", command: str, options: dict[str, Any], room: int) -> dict[str, Any]:
+    name, state = options.get("name"), options.get("state")
+    if command == "counts":
+        return {"jobs": list(map(_fields, await jobs.counts()))}
+    if command == "schedules":
+        return {"schedules": list(map(_fields, await jobs.schedules()))}
+    if command == "list":
+        return await _list(jobs, options, room)
+    if command == "show":
+        job = _fields(await jobs.handle(options["id"]).info())
+        return {"job": job | {field: _limited(job[field], room // 2) for field in _LARGE}}
+    if "id" in options:
+        handle = jobs.handle(options["id"])
+        return {
+            "changed": int(await {"retry": handle.retry, "cancel": handle.cancel, "purge": handle.purge}[command]())
+        }
+    if command == "retry":
+        if state not in (None, "failed"):
+            raise ConfigError(f"state is {show(state)}: only failed jobs are retried together; give an id for others")
+        return {"changed": await jobs.retry_all(name)}
+    return {"changed": await (jobs.cancel_all if command == "cancel" else jobs.purge)(name, state=state)}
+
+
+async def _list(jobs: "Jobs", options: dict[str, Any], room: int) -> dict[str, Any]:
+    limit = checked_count(options.get("limit", 100), "limit", _MAX_ROWS)
+    after = options.get("after") and checked_text(options["after"], "after")
+    rows: list[dict[str, Any]] = []
+    async for info in jobs.list(options.get("name"), state=options.get("state"), after=after or ""):
+        row = {field: value for field, value in _fields(info).items() if field not in _LARGE}
+        room -= len(encode(row))
+        if len(rows) == limit or room < 0:
+            return {"jobs": rows, "more": True}
+        rows.append(row)
+    return {"jobs": rows, "more": False}
+
+
+def _fields(info: Any) -> dict[str, Any]:
+    return {
+        field: value.timestamp() if isinstance(value, datetime) and field.endswith("_at") else value
+        for field, value in asdict(info).items()
+    }
+
+
+def _limited(value: Any, room: int) -> Any:
+    try:
+        size = len(encode(value))
+    except UnsupportedPayload:
+        return "(cannot be shown)"
+    return value if size <= room else f"({size:,} bytes)"
+
+
+def measure_jobs(node: Host) -> Iterator[Iterable[Any]]:
+    """Yield the name of each metric of jobs, its label values and its value."""
+    if (jobs := LazyJobs.of(node).used) is None:
+        return
+    queues, attempts = jobs.measure()
+    for queue in queues:
+        yield from (("clusterkit_jobs", queue.name, state, getattr(queue, state)) for state in _COUNTED)
+        yield "clusterkit_jobs_oldest_waiting_seconds", queue.name, queue.oldest_age
+        yield "clusterkit_jobs_workers", queue.name, len(queue.workers)
+    for name, stats in attempts.items():
+        yield from (("clusterkit_job_attempts_total", name, *counted) for counted in stats.outcomes.items())
+        yield "clusterkit_job_duration_seconds", name, [*stats.buckets, stats.seconds]

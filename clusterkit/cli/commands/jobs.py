@@ -1,0 +1,245 @@
+"""``clusterkit jobs``: count, list, show, retry, cancel and purge background jobs, and list cron schedules."""
+
+import shlex
+import sys
+import threading
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from clusterkit.cli.ask.failure import ExitCode, Failure
+from clusterkit.cli.suggestions import SuggestingGroup
+from clusterkit.cli.ask.output import print_answer, short_json, wants_json
+from clusterkit.cli.ask.session import answer, target_of
+from clusterkit.cli.ask.settings import Settings
+from clusterkit.cli.ask.tables import counted, span, table
+from clusterkit.core.text import one_line, without_controls
+from clusterkit.errors import UnknownJob
+
+if TYPE_CHECKING:
+    from clusterkit.cli.ask.request import NodeSession
+
+Fields = Mapping[str, Any]
+_STATES = ("scheduled", "waiting", "running", "done", "failed", "cancelled")
+_REFRESH = 0.5  # seconds between two frames of --follow
+_BAR = 20  # characters
+_MAX_BARS = 30
+_MAX_NOTE = 60  # characters
+_OLD = 300.0  # seconds after which `clusterkit status` reports a waiting job
+
+_name = click.option("--name", metavar="JOB", help="Only jobs with this name.")
+_state = click.option("--state", type=click.Choice(_STATES), help="Only jobs in this state.")
+_all = click.option("--all", "everything", is_flag=True, help="All jobs to which the command applies.")
+
+
+async def _ask(session: "NodeSession", command: str, **options: Any) -> dict[str, Any]:
+    try:
+        found: dict[str, Any] = await session.call("jobs", command, {k: v for k, v in options.items() if v is not None})
+    except UnknownJob as error:
+        raise Failure(ExitCode.REFUSED, "not-found", str(error), "`clusterkit jobs list` lists the jobs") from None
+    return found
+
+
+@click.group(cls=SuggestingGroup, invoke_without_command=True)
+@click.option("--follow", is_flag=True, help="Draw progress bars until no job is waiting or running.")
+@click.pass_context
+def jobs(context: click.Context, follow: bool) -> None:
+    """Count the background jobs of each name by state. The subcommands list, show and change jobs."""
+    if context.invoked_subcommand is not None:
+        if follow:
+            raise click.UsageError("--follow takes no subcommand")
+    elif follow:
+        _follow(context.obj)
+    else:
+        answer(context.obj, lambda session: _ask(session, "counts"), show_counts)
+
+
+def _follow(settings: Settings) -> None:
+    """Draw frames until nothing is waiting or running. Each frame finds a node again, so members may come and go."""
+    from clusterkit.cli.ask.request import ask
+
+    async def request(session: "NodeSession") -> dict[str, Any]:
+        running = await _ask(session, "list", state="running", limit=_MAX_BARS)
+        return {**await _ask(session, "counts"), "running": running["jobs"]}
+
+    settings.speaks_json = wants_json(settings.output)
+    former = ""
+    while True:
+        data = ask(target_of(settings), request)
+        if (frame := show_bars(data)) != former:
+            if former and sys.stdout.isatty() and not settings.speaks_json:
+                click.echo(f"\x1b[{len(former.splitlines())}F\x1b[J", nl=False)  # erase the former frame
+            print_answer(data, show_bars, settings.output)
+            former = frame
+        if not any(row["waiting"] or row["running"] for row in data["jobs"]):
+            return
+        threading.Event().wait(_REFRESH)
+
+
+@jobs.command("list")
+@_name
+@_state
+@click.option("--limit", type=click.IntRange(1, 1_000), default=100, show_default=True, help="The number of jobs.")
+@click.option("--after", metavar="ID", help="Continue after this job.")
+@click.pass_obj
+def list_(settings: Settings, name: str | None, state: str | None, limit: int, after: str | None) -> None:
+    """List jobs in the order of their ids."""
+    answer(settings, lambda session: _ask(session, "list", name=name, state=state, limit=limit, after=after), show_list)
+
+
+@jobs.command()
+@click.argument("job_id", metavar="ID")
+@click.pass_obj
+def show(settings: Settings, job_id: str) -> None:
+    """Show a job with its arguments, and its result or traceback."""
+    answer(settings, lambda session: _ask(session, "show", id=job_id), show_job)
+
+
+def _changing(command: str, done: str, needs: str, text: str) -> None:
+    """Add a subcommand that changes one job, or all that match its options."""
+
+    @jobs.command(command, help=text)
+    @click.argument("job_id", metavar="[ID]", required=False)
+    @_name
+    @_state
+    @_all
+    @click.pass_obj
+    def change(settings: Settings, job_id: str | None, name: str | None, state: str | None, everything: bool) -> None:
+        if (job_id is not None) == (name is not None or state is not None or everything):
+            raise click.UsageError("give the ID of one job, or select jobs with --name, --state or --all")
+
+        async def request(session: "NodeSession") -> dict[str, Any]:
+            found = await _ask(session, command, id=job_id, name=name, state=state)
+            if job_id is not None and not found["changed"]:
+                now = (await _ask(session, "show", id=job_id))["job"]["state"]
+                raise Failure(ExitCode.REFUSED, "conflict", f"job {job_id!r} is {now}", f"only {needs} can be {done}")
+            return found
+
+        answer(settings, request, lambda data: f"{done} {counted(data['changed'], 'job')}")
+
+
+_changing(
+    "retry", "retried", "failed and cancelled jobs", "Enqueue a failed or cancelled job again, or all failed jobs."
+)
+_changing("cancel", "cancelled", "jobs that have not ended", "Cancel jobs that have not ended.")
+_changing("purge", "purged", "jobs that have ended", "Delete jobs that are done, failed or cancelled.")
+
+
+@jobs.command()
+@click.pass_obj
+def schedules(settings: Settings) -> None:
+    """List the cron schedules and their next runs."""
+    answer(settings, lambda session: _ask(session, "schedules"), show_schedules)
+
+
+# -- showing
+
+
+def show_counts(data: Fields) -> str:
+    """Format a line for each job name."""
+    rows = [
+        (
+            row["name"],
+            *(row[state] for state in _STATES),
+            span(row["oldest_age"]) if row["oldest_id"] else "-",
+            ", ".join(row["workers"]) or ("none: waiting for a worker" if row["waiting"] else "none"),
+        )
+        for row in data["jobs"]
+    ]
+    return table(("JOB", *map(str.upper, _STATES), "OLDEST", "WORKERS"), rows) if rows else "there are no jobs"
+
+
+def show_bars(data: Fields) -> str:
+    """Format a bar for each job name, and below it one for each of its running jobs."""
+    rows = []
+    for row in data["jobs"]:
+        ended = row["done"] + row["failed"] + row["cancelled"]
+        total = ended + row["waiting"] + row["running"]
+        note = "waiting for a worker" if row["waiting"] and not row["workers"] else f"{row['failed']} failed"
+        rows.append((row["name"], _bar(ended, total), f"{ended}/{total}", note))
+        for job in data["running"]:
+            if job["name"] == row["name"]:
+                progress = job["progress"] or {"done": 0, "total": None}
+                rows.append((f"- {job['id']}", _bar(progress["done"], progress["total"]), job["worker"], _note(job)))
+    return table(("JOB", "PROGRESS", "", ""), rows) if rows else "there are no jobs"
+
+
+def _bar(done: float, total: float | None) -> str:
+    filled = int(_BAR * min(1.0, done / total)) if total else 0
+    return f"[{'#' * filled}{'.' * (_BAR - filled)}]"
+
+
+def _note(job: Fields) -> str:
+    text = job["error"] or ""
+    if job["state"] == "running" and (progress := job["progress"]):
+        total = f"/{progress['total']:g}" if progress["total"] else ""
+        text = f"{progress['done']:g}{total} {progress['message']}"
+    return one_line(text)[:_MAX_NOTE]
+
+
+def show_list(data: Fields) -> str:
+    """Format a line for each job."""
+    rows = [
+        (
+            job["id"],
+            job["name"],
+            job["state"],
+            job["attempts"],
+            span(max(0.0, data["at"] - job["enqueued_at"])),
+            job["worker"] or "-",
+            _note(job),
+        )
+        for job in data["jobs"]
+    ]
+    if not rows:
+        return "there are no such jobs"
+    more = f"\nand more: continue with --after {shlex.quote(one_line(rows[-1][0]))}" if data["more"] else ""
+    return table(("ID", "JOB", "STATE", "ATTEMPTS", "AGE", "WORKER", "NOTE"), rows) + more
+
+
+def show_job(data: Fields) -> str:
+    """Format the fields of a job that are set, and its traceback."""
+    job, lines = dict(data["job"]), []
+    traceback = job.pop("traceback") or ""
+    for field, value in job.items():
+        if value not in (None, [], {}):
+            text = _time(value) if field.endswith("_at") else value if isinstance(value, str) else short_json(value)
+            lines.append(f"{field:<12} {one_line(text)}")
+    return "\n".join([*lines, *map(without_controls, traceback and ["", *traceback.splitlines()])])
+
+
+def show_schedules(data: Fields) -> str:
+    """Format a line for each schedule."""
+    rows = [
+        (
+            *(row[field] for field in ("name", "job", "expression", "timezone")),
+            _time(row["next_at"]),
+            ", ".join(row["members"]) or "none: it does not run",
+        )
+        for row in data["schedules"]
+    ]
+    return (
+        table(("SCHEDULE", "JOB", "CRON", "ZONE", "NEXT RUN", "DECLARED BY"), rows)
+        if rows
+        else "there are no schedules"
+    )
+
+
+def _time(moment: float | None) -> str:
+    return "-" if moment is None else f"{datetime.fromtimestamp(moment, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def status_problems(counts: Sequence[Fields]) -> list[tuple[str, str, str]]:
+    """Return the job name, the problem and the next command for each queue that is stuck, for ``clusterkit status``."""
+    problems = []
+    for row in counts:
+        if row["waiting"] and (not row["workers"] or row["oldest_age"] >= _OLD):
+            what = f"{counted(row['waiting'], 'job')} waiting{'' if row['workers'] else ' for a worker'}"
+            remedy = "add workers" if row["workers"] else "no member calls work() for it"
+            command = f"clusterkit jobs list --state waiting --name {shlex.quote(row['name'])}"
+            problems.append(
+                (row["name"], f"{what}, the oldest for {span(row['oldest_age'])}", f"{remedy}; see `{command}`")
+            )
+    return problems

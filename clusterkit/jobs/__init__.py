@@ -1,0 +1,34 @@
+"""Background jobs and cron. Read `clusterkit.jobs.transitions`, `clusterkit.jobs.queue` and `clusterkit.jobs.dispatcher` first.
+
+Everything is kept in one store, ``clusterkit.jobs``, and every decision is a conditional write to it. One job takes three
+writes:
+
+1. `queue.JobQueue.enqueue` creates the job's record. Nothing else is needed to announce it.
+2. A `dispatcher.Dispatcher` watches the store and keeps a `backlog.Backlog` of the unfinished jobs. It offers the oldest
+   one to a `worker.Pool` that has asked for work.
+3. There, an `attempt.Attempt` claims the record, runs the function, and writes the outcome over its own claim.
+
+A dispatcher only gives advice. If two of them offer the same job, one claim fails, so gossip may choose them freely.
+
+The producer side is `queue.JobQueue` with `handle.JobHandle`. It needs only ``get``, ``item``, ``put``, ``delete``,
+``items`` and ``watch`` of that store, so a client that is not a member builds it as ``JobQueue(client.store(STORE))``, and
+calls ``aclose`` at its end. `member.Jobs`, which is ``node.jobs``, adds workers and schedules.
+"""
+
+from typing import TYPE_CHECKING
+
+from clusterkit.exports import lazy_exports
+
+if TYPE_CHECKING:
+    from clusterkit.jobs.context import RunningJob as RunningJob
+    from clusterkit.jobs.context import current_job as current_job
+    from clusterkit.jobs.definition import job as job
+    from clusterkit.jobs.handle import JobHandle as JobHandle
+    from clusterkit.jobs.info import JobCounts as JobCounts
+    from clusterkit.jobs.info import JobInfo as JobInfo
+    from clusterkit.jobs.info import JobProgress as JobProgress
+    from clusterkit.jobs.info import ScheduleInfo as ScheduleInfo
+    from clusterkit.jobs.member import Jobs as Jobs
+    from clusterkit.jobs.queue import JobQueue as JobQueue
+else:
+    __getattr__, __dir__ = lazy_exports(__name__)

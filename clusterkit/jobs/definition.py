@@ -1,0 +1,263 @@
+"""The ``@job`` decorator, and the packing and checking of a job's arguments and result."""
+
+import inspect
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import cached_property
+from math import isfinite
+from typing import Any, NamedTuple, TypeVar, overload
+from zlib import crc32
+
+from clusterkit.actors.parameters import signature_of
+from clusterkit.errors import ConfigError
+from clusterkit.jobs.transitions import Policy
+from clusterkit.wire.annotations import hints_of
+from clusterkit.wire.field_checks import Check, Mismatch, compile_check
+from clusterkit.wire.payload import decode, encode
+from clusterkit.wire.signatures import UNTYPED, function_signature
+
+F = TypeVar("F", bound=Callable[..., Any])
+Errors = type[BaseException] | tuple[type[BaseException], ...]
+
+ENQUEUE_OPTIONS = ("id", "delay", "at", "priority")
+MAX_NAME = 100  # bytes
+_MAX_NUMBER = 2**31
+_MARK = "__clusterkit_job__"
+
+
+class JobOptions(NamedTuple):
+    """The arguments of ``@job``. A ``limit`` of 0 means none."""
+
+    name: str
+    policy: Policy = Policy()
+    timeout: float | None = None
+    retry_on: Errors = BaseException
+    limit: int = 0
+    priority: int = 0
+
+
+@overload
+def job(function: F, /) -> F: ...
+@overload
+def job(
+    *,
+    name: str | None = ...,
+    retries: int = ...,
+    backoff: float = ...,
+    max_backoff: float = ...,
+    retry_on: Errors = ...,
+    timeout: float | None = ...,
+    priority: int = ...,
+    cluster_concurrency: int | None = ...,
+    keep_result: float = ...,
+) -> Callable[[F], F]: ...
+def job(  # noqa: PLR0913 - keyword options
+    function: Any = None,
+    /,
+    *,
+    name: str | None = None,
+    retries: int = 3,
+    backoff: float = 1.0,
+    max_backoff: float = 600.0,
+    retry_on: Errors = BaseException,
+    timeout: float | None = None,
+    priority: int = 0,
+    cluster_concurrency: int | None = None,
+    keep_result: float = 3_600.0,
+) -> Any:
+    """Mark a function as a job: ``@job`` or ``@job(retries=5, timeout=60)``. It can still be called directly.
+
+    An ``async def`` runs on the worker's event loop, and a plain ``def`` in a thread.
+
+    - ``name``: how members and stored jobs refer to it; by default the name of the function, without its module.
+    - ``retries``: how many more attempts follow a failed one.
+    - ``backoff``, ``max_backoff``: the seconds before the first retry. They double each time, up to the maximum.
+    - ``retry_on``: the exceptions that are retried. Any other one fails the job immediately.
+    - ``timeout``: the seconds after which an attempt is cancelled and counts as failed.
+    - ``priority``: the default for ``enqueue``. Jobs with a higher number start first.
+    - ``cluster_concurrency``: how many of these jobs may run at the same time in the whole cluster.
+    - ``keep_result``: the seconds for which a job that is done or cancelled stays in the store.
+
+    Raises `ConfigError` for invalid options.
+    """
+    errors = retry_on if isinstance(retry_on, tuple) else (retry_on,)
+    if not all(isinstance(error, type) and issubclass(error, BaseException) for error in errors):
+        raise ConfigError(f"retry_on is {retry_on!r:.80}: it must be an exception class or a tuple of them")
+    policy = Policy(
+        check_int(retries, "retries", 0),
+        check_seconds(backoff, "backoff", allows_zero=True),
+        check_seconds(max_backoff, "max_backoff", allows_zero=True),
+        check_seconds(keep_result, "keep_result"),
+    )
+    options = JobOptions(
+        "" if name is None else check_name(name, "job name"),
+        policy,
+        None if timeout is None else check_seconds(timeout, "timeout"),
+        retry_on,
+        0 if cluster_concurrency is None else check_int(cluster_concurrency, "cluster_concurrency", 1),
+        check_int(priority, "priority"),
+    )
+
+    def mark(function: F) -> F:
+        _check_function(function)
+        named = options._replace(name=options.name or check_name(function.__name__, "job name"))
+        setattr(function, _MARK, JobType(named, function))
+        return function
+
+    return mark if function is None else mark(function)
+
+
+def _check_function(function: Any) -> None:
+    if not inspect.isfunction(inspect.unwrap(function)) or inspect.ismethod(function):
+        raise ConfigError(f"@job is for a function, not for {function!r:.80}; options are keywords: @job(name=...)")
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise ConfigError(f"{function.__name__} is a generator: a job returns one result")
+    for parameter in signature_of(function).parameters.values():
+        if parameter.kind is parameter.KEYWORD_ONLY and parameter.name in ENQUEUE_OPTIONS:
+            raise ConfigError(
+                f"{parameter.name}= is an option of enqueue: rename that keyword-only parameter of {function.__name__}"
+            )
+
+
+def check_name(name: str, what: str, limit: int = MAX_NAME) -> str:
+    """Return a name or an id. Raises `ConfigError` unless it is printable text of a limited size."""
+    if not isinstance(name, str) or not name.isprintable() or not 0 < len(name.encode()) <= limit:
+        raise ConfigError(f"invalid {what} {name!r:.80}: it must be printable text of 1 to {limit} bytes")
+    return str.__str__(name)
+
+
+def check_int(value: int, what: str, least: int = -_MAX_NUMBER) -> int:
+    """Return a whole number. Raises `ConfigError`."""
+    if isinstance(value, bool) or not isinstance(value, int) or not least <= value <= _MAX_NUMBER:
+        raise ConfigError(f"{what} is {value!r:.80}: it must be a whole number from {least:,} to {_MAX_NUMBER:,}")
+    return int(value)
+
+
+def check_seconds(value: float, what: str, *, allows_zero: bool = False) -> float:
+    """Return a duration. Raises `ConfigError`."""
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    if not is_number or not 0 <= value <= _MAX_NUMBER or not isfinite(value) or not (value or allows_zero):
+        least = "0 or more" if allows_zero else "greater than 0"
+        raise ConfigError(f"{what} is {value!r:.80}: it must be a number of seconds, {least} and below 68 years")
+    return float(value)
+
+
+class JobType:
+    """A job's options and its function. Without a function only the name is known, and nothing is checked."""
+
+    def __init__(self, options: JobOptions, function: Callable[..., Any] | None = None) -> None:
+        self.name = options.name
+        self.options = options
+        self.function = function
+        self._codecs = UNTYPED if function is None else function_signature(function)
+
+    @cached_property
+    def _signature(self) -> inspect.Signature:
+        assert self.function is not None
+        return signature_of(self.function)
+
+    @cached_property
+    def _hints(self) -> dict[str, Any]:
+        return hints_of(self.function, {})
+
+    @cached_property
+    def _checks(self) -> dict[str, Check]:
+        """The checks of the parameters whose annotations can be checked."""
+        checks = {}
+        for name, parameter in self._signature.parameters.items():
+            hint: Any = self._hints.get(name, Any)
+            if parameter.kind is parameter.VAR_POSITIONAL:
+                hint = list[hint]
+            elif parameter.kind is parameter.VAR_KEYWORD:
+                hint = dict[str, hint]
+            with suppress(TypeError, ValueError):
+                checks[name] = compile_check(hint, _has_instances)
+        return checks
+
+    @cached_property
+    def fingerprint(self) -> str:
+        """A short text that differs between versions of the function that accept different arguments."""
+        parts = [
+            (name, int(parameter.kind), parameter.default is parameter.empty, _describe(self._hints.get(name)))
+            for name, parameter in self._signature.parameters.items()
+        ]
+        return f"{crc32(repr(parts).encode()):08x}"
+
+    def check(self, args: Any, kwargs: Mapping[str, Any]) -> None:
+        """Raise `TypeError` unless the function accepts these arguments."""
+        if self.function is None:
+            return
+        try:
+            bound = self._signature.bind(*args, **kwargs).arguments
+        except TypeError as error:
+            raise TypeError(f"the arguments do not fit {self.name}{self._signature}: {error}") from None
+        for name, value in bound.items():
+            try:
+                if name in self._checks and value is not self._signature.parameters[name].default:
+                    self._checks[name](value)
+            except Mismatch as error:
+                raise TypeError(f"argument {name}{error.path} of {self.name}: {error.reason}") from None
+
+    def check_option(self, option: str, positional: int) -> None:
+        """Raise `TypeError` if an option of ``enqueue`` could also be meant for a parameter of the function."""
+        parameters = {} if self.function is None else self._signature.parameters
+        if (
+            option in list(parameters)[positional:]
+            and parameters[option].kind is inspect.Parameter.POSITIONAL_OR_KEYWORD
+        ):
+            raise TypeError(
+                f"{option}= is an option of enqueue and also a parameter of {self.name}: pass the parameter by position"
+            )
+
+    def pack_arguments(self, args: Any, kwargs: Mapping[str, Any]) -> tuple[bytes, bytes]:
+        """Check and pack arguments. Raises `TypeError`, of which `UnsupportedPayload` is a subclass."""
+        self.check(args, kwargs)
+        named = encode(kwargs, "kwargs", self._codecs.named) if kwargs else b""
+        return encode(args, "args", self._codecs.arguments), named
+
+    def unpack_arguments(self, args: bytes, kwargs: bytes) -> tuple[Any, dict[str, Any]]:
+        """Unpack and check arguments. Raises `TypeError` and `PayloadError`."""
+        positional = decode(args, "args", self._codecs.arguments)
+        named = decode(kwargs, "kwargs", self._codecs.named) if kwargs else {}
+        self.check(positional, named)
+        return positional, named
+
+    def pack_result(self, result: Any) -> bytes:
+        """Pack a result. Raises `UnsupportedPayload`."""
+        return encode(result, "result", self._codecs.result)
+
+    def unpack_result(self, packed: bytes) -> Any:
+        """Unpack a result. Raises `PayloadError`."""
+        return decode(packed, "result", self._codecs.result)
+
+
+def _has_instances(kind: type) -> bool:
+    """Return whether `isinstance` works with a class; it does not with most protocols and with typed dicts."""
+    try:
+        isinstance(None, kind)
+    except TypeError:
+        return False
+    return True
+
+
+def _describe(hint: Any) -> str:
+    """Describe an annotation with the fields of its class, whose change also changes what fits."""
+    return f"{hint} {list(getattr(hint, '__dataclass_fields__', None) or getattr(hint, 'model_fields', ()))}"
+
+
+def job_type(function: Any) -> JobType:
+    """Return the type of a function that is marked with `job`, or of a job's name. Raises `ConfigError`."""
+    if isinstance(function, str):
+        return JobType(JobOptions(check_name(function, "job name")))
+    marked = getattr(function, _MARK, None)
+    if not isinstance(marked, JobType):
+        if inspect.iscoroutine(function):
+            function.close()
+            raise ConfigError(f"give the function and its arguments separately, as in ({function.__name__}, ...)")
+        raise ConfigError(f"{function!r:.80} is not a job: decorate the function with @job")
+    if inspect.ismethod(function):
+        raise ConfigError(f"{function.__name__} is a method: a job is a function, since the object cannot be stored")
+    if marked.function is not function:  # a decorator above @job has copied the mark, and must run too
+        marked = JobType(marked.options, function)
+        setattr(function, _MARK, marked)
+    return marked

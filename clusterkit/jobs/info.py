@@ -1,0 +1,173 @@
+"""Jobs and schedules as programs and operators see them."""
+
+from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
+from math import inf
+from typing import Any
+
+from clusterkit.core.dataclass import dataclass
+from clusterkit.errors import ConfigError
+from clusterkit.jobs.backlog import SCHEDULED, Backlog
+from clusterkit.jobs.cron import following
+from clusterkit.jobs.records import (
+    CANCELLED,
+    DONE,
+    FAILED,
+    FINAL,
+    RUNNING,
+    WAITING,
+    JobRecord,
+    ScheduleRecord,
+    WorkerRecord,
+    member_of,
+)
+from clusterkit.wire.payload import PayloadError, decode_plain
+
+STATES = (SCHEDULED, WAITING, RUNNING, DONE, FAILED, CANCELLED)
+
+
+@dataclass(frozen=True, slots=True)
+class JobProgress:
+    """What a job has last reported. ``total`` is None if it is unknown."""
+
+    done: float
+    total: float | None = None
+    message: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class JobInfo:
+    """The state of one job. Its arguments and result are plain values here; `JobHandle.result` restores types."""
+
+    id: str
+    name: str
+    state: str
+    """"scheduled" (waiting, and not due yet), "waiting", "running", "done", "failed" or "cancelled"."""
+    args: list[Any]
+    kwargs: dict[str, Any]
+    priority: int
+    attempts: int
+    worker: str | None
+    """The member that runs, or ran, the last attempt."""
+    schedule: str | None
+    enqueued_at: datetime
+    due_at: datetime | None
+    started_at: datetime | None
+    finished_at: datetime | None
+    progress: JobProgress | None
+    result: Any
+    error: str | None
+    """The exception of the last failed attempt, as ``"ValueError: ..."``."""
+    traceback: str | None
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether the job is done, failed or cancelled."""
+        return self.state in FINAL
+
+
+@dataclass(frozen=True, slots=True)
+class JobCounts:
+    """The number of jobs of one name in each state."""
+
+    name: str
+    scheduled: int
+    waiting: int
+    running: int
+    done: int
+    failed: int
+    cancelled: int
+    workers: list[str]
+    """The members that run jobs of this name. Without any, the waiting jobs are waiting for a worker."""
+    oldest_id: str | None
+    oldest_age: float
+    """The seconds for which the oldest waiting job has been ready to start; 0 without one."""
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduleInfo:
+    """One cron schedule."""
+
+    name: str
+    job: str
+    expression: str
+    timezone: str
+    members: list[str]
+    """The running members that declare it. Without any it enqueues nothing, and ``next_at`` is None."""
+    next_at: datetime | None
+    """The next occurrence. It is in the past while the previous run delays it."""
+    last_id: str | None
+    """The job of the last occurrence."""
+
+
+def state_of(record: JobRecord, wall: float) -> str:
+    """Return the state of a job as users see it."""
+    return SCHEDULED if record.state == WAITING and record.due > wall else record.state
+
+
+def describe_job(job_id: str, record: JobRecord, wall: float) -> JobInfo:
+    """Describe a job."""
+    has_progress = record.progress or record.total or record.message
+    return JobInfo(
+        job_id,
+        record.name,
+        state_of(record, wall),
+        _plain(record.args) or [],
+        _plain(record.kwargs) or {},
+        record.priority,
+        record.attempts,
+        member_of(record.worker) or None,
+        record.schedule or None,
+        datetime.fromtimestamp(record.enqueued, UTC),
+        _moment(record.due),
+        _moment(record.started),
+        _moment(record.finished),
+        JobProgress(record.progress, record.total or None, record.message) if has_progress else None,
+        _plain(record.result),
+        record.error or None,
+        record.traceback or None,
+    )
+
+
+def count_jobs(backlog: Backlog, workers: Mapping[str, WorkerRecord], wall: float) -> list[JobCounts]:
+    """Count the jobs of each name that has jobs or workers."""
+    counts, rows = backlog.counts(), []
+    for name in sorted({*counts, *(name for worker in workers.values() for name in worker.jobs)}):
+        ready_at, oldest_id = backlog.oldest(name) or (wall, None)
+        rows.append(
+            JobCounts(
+                name,
+                **{state: counts.get(name, {}).get(state, 0) for state in STATES},
+                workers=_members(worker for worker, record in workers.items() if name in record.jobs),
+                oldest_id=oldest_id,
+                oldest_age=max(0.0, wall - ready_at),
+            )
+        )
+    return rows
+
+
+def describe_schedule(name: str, record: ScheduleRecord, workers: Mapping[str, WorkerRecord]) -> ScheduleInfo:
+    """Describe a schedule."""
+    members = _members(worker for worker, lease in workers.items() if name in lease.schedules)
+    try:
+        next_at = following(record.expression, record.timezone, record.cursor) if members else inf
+    except ConfigError:  # this program lacks cronsim or the time zone
+        next_at = inf
+    return ScheduleInfo(
+        name, record.job, record.expression, record.timezone, members, _moment(next_at), record.last_id or None
+    )
+
+
+def _members(workers: Iterable[str]) -> list[str]:
+    return sorted(set(map(member_of, workers)))
+
+
+def _moment(time: float) -> datetime | None:
+    return datetime.fromtimestamp(time, UTC) if 0 < time < inf else None
+
+
+def _plain(packed: bytes) -> Any:
+    try:
+        return decode_plain(packed) if packed else None
+    except PayloadError:
+        return None

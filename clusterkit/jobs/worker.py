@@ -1,0 +1,193 @@
+"""The worker of a member: pools of slots that ask a dispatcher for jobs, and the attempts that run in them."""
+
+import asyncio
+import logging
+from contextlib import suppress
+from itertools import count
+
+from clusterkit.actors.host import Host
+from clusterkit.errors import ClusterError, ConfigError
+from clusterkit.jobs.attempt import LAPSED, STOPPED, Attempt, JobStats, Workplace
+from clusterkit.jobs.backlog import Demand, Offer, is_suspect
+from clusterkit.jobs.definition import JobType
+from clusterkit.jobs.dispatcher import Dispatchers
+from clusterkit.jobs.lease import Lease
+from clusterkit.jobs.table import JobTable
+from clusterkit.runtime import Tasks, Threads, now, rng, until
+
+logger = logging.getLogger("clusterkit.jobs")
+
+_MAX_THREADS = 10_000  # the pools are the real limit
+_IDLE_THREAD = 10.0  # seconds
+_FINISH, _REQUEUE = 0.6, 0.85  # shares of the time for closing: until jobs are interrupted, and until all is written
+_CLOSING_TICK = 0.05  # seconds between checks whether the time for closing was cut short
+
+
+class Pool:
+    """Slots that the jobs of one call of ``work`` share. A pool ``is_implicit`` if only ``cron`` has asked for it."""
+
+    def __init__(self, concurrency: int, *, is_implicit: bool) -> None:
+        self.concurrency = concurrency
+        self.is_implicit = is_implicit
+        self.kinds: dict[str, JobType] = {}
+        self.used = 0
+        self.has_room = asyncio.Event()
+        self.task: asyncio.Task[None] | None = None
+
+
+class Worker:
+    """Runs jobs on one member."""
+
+    def __init__(self, node: Host, table: JobTable, dispatchers: Dispatchers, max_payload: int, parent: Tasks) -> None:
+        me = node.kernel.id
+        self.lease = Lease(table.store, f"{me.name}/{me.incarnation}", node.kernel.config.lock_lease, self._lapsed)
+        self.stats: dict[str, JobStats] = {}
+        self._node = node
+        self._dispatchers = dispatchers
+        self._upkeep = Tasks(f"jobs/{me.name}", parent)
+        self._tasks = Tasks(f"job/{me.name}", parent)
+        threads = Threads(_MAX_THREADS, "clusterkit/job", idle=_IDLE_THREAD)
+        self._place = Workplace(node, table, self.lease, self._tasks, threads, rng(f"jobs:{me.name}"), max_payload)
+        self._pools: dict[str, Pool] = {}  # by job name
+        self._attempts: dict[str, Attempt] = {}  # by token
+        self._unrecorded: set[Attempt] = set()
+        self._all_recorded = asyncio.Event()
+        self._suspects = 0
+        self._numbers = count(1)
+        self._is_started = self._is_closing = False
+        dispatchers.on_change = self._ask_again
+
+    def add(self, kinds: list[JobType], concurrency: int, *, is_implicit: bool = False) -> None:
+        """Run jobs of some types in a new pool. Raises `ConfigError` if one of their names is taken."""
+        taken = {kind.name: kind for kind in kinds}
+        for kind in kinds:
+            pool = self._pools.get(kind.name)
+            if taken[kind.name] is not kind or (pool is not None and pool.kinds[kind.name] is not kind):
+                raise ConfigError(f"another function is named {kind.name!r} on this node: use @job(name=...)")
+            if pool is not None and (is_implicit or not pool.is_implicit):
+                if is_implicit or (pool.concurrency, pool.kinds) == (concurrency, taken):
+                    return
+                raise ConfigError(f"work() was called for {kind.name} before, with other jobs or another concurrency")
+        pool = Pool(concurrency, is_implicit=is_implicit)
+        pool.kinds = taken
+        for name, kind in taken.items():
+            if (former := self._pools.get(name)) is not None and former.task is not None:
+                former.task.cancel()
+            self._pools[name] = pool
+            self.stats.setdefault(name, JobStats())
+            self.lease.record.jobs[name] = kind.fingerprint
+        self.lease.publish()
+        self._ask(pool)
+
+    def start(self) -> None:
+        """Take the lease, after which the pools ask for jobs."""
+        self._is_started = True
+        self._upkeep.spawn(self.lease.keep(), "lease")
+        self._upkeep.spawn(self._check_attempts(), "checks")
+
+    # -- asking for jobs
+
+    def _ask(self, pool: Pool) -> None:
+        if pool.task is not None:
+            pool.task.cancel()
+        if not self._is_closing:
+            pool.task = self._upkeep.spawn(self._fill(pool), "pool")
+
+    def _ask_again(self) -> None:
+        for pool in dict.fromkeys(self._pools.values()):
+            self._ask(pool)
+
+    async def _fill(self, pool: Pool) -> None:
+        jobs = {name: (kind.fingerprint, kind.options.limit) for name, kind in pool.kinds.items()}
+        while True:
+            await self.lease.valid.wait()
+            if pool.used >= pool.concurrency:
+                pool.has_room.clear()
+                await pool.has_room.wait()
+                continue
+            demand = Demand(self.lease.worker, jobs, takes_suspect=not self._suspects)
+            for offer in await self._dispatchers.take(demand, pool.concurrency - pool.used):
+                self._begin(pool, offer)
+
+    def _begin(self, pool: Pool, offer: Offer) -> None:
+        name, token = offer.record.name, f"{self.lease.worker}/{next(self._numbers)}"
+        attempt = self._attempts[token] = Attempt(self._place, pool.kinds[name], offer, token, self.stats[name])
+        suspect = is_suspect(offer.record)
+        pool.used += 1
+        self._suspects += suspect
+        self._unrecorded.add(attempt)
+        self._tasks.spawn(self._run(pool, attempt, suspect=suspect), "attempt")
+
+    async def _run(self, pool: Pool, attempt: Attempt, *, suspect: bool) -> None:
+        try:
+            await attempt.run(lambda: self._recorded(attempt))
+        finally:
+            attempt.interrupt(STOPPED)
+            self._recorded(attempt)
+            if not attempt.is_executing:
+                del self._attempts[attempt.token]
+            pool.used -= 1
+            pool.has_room.set()
+            self._suspects -= suspect
+            if suspect:
+                self._ask_again()
+
+    def _recorded(self, attempt: Attempt) -> None:
+        self._unrecorded.discard(attempt)
+        if not self._unrecorded:
+            self._all_recorded.set()
+
+    # -- attempts that have lost their job
+
+    def check(self, token: str) -> None:
+        """Let an attempt check whether it is still the current one."""
+        if (attempt := self._attempts.get(token)) is not None:
+            attempt.check()
+
+    async def _check_attempts(self) -> None:
+        """Check long attempts regularly, because the notice of a dispatcher may be lost."""
+        while True:
+            attempts = list(self._attempts)
+            await asyncio.sleep(self.lease.interval)
+            for token in attempts:
+                self.check(token)
+
+    def _lapsed(self) -> None:
+        for attempt in self._attempts.values():
+            if attempt.is_limited:
+                attempt.interrupt(LAPSED)
+
+    # -- closing
+
+    async def aclose(self) -> None:
+        """Take no more jobs. Let the running ones finish in part of the time for closing, and requeue the rest."""
+        self._is_closing, began = True, now()
+        self._ask_again()
+        self.lease.record.jobs.clear()
+        self.lease.record.schedules.clear()
+        try:
+            await self._wait_for_attempts(began, _FINISH)
+            for attempt in self._attempts.values():
+                attempt.interrupt(STOPPED)
+            await self._wait_for_attempts(began, _REQUEUE)
+            await self._upkeep.aclose()
+            if self._unrecorded:
+                logger.warning(
+                    "%d job(s) could not be requeued, and restart as if their worker had died", len(self._unrecorded)
+                )
+            if self._is_started and not any(a.is_limited and a.is_executing for a in self._attempts.values()):
+                with suppress(ClusterError, TimeoutError):  # the lease expires
+                    await until(min(now() + 1, self._deadline(began, 1.0)), self.lease.give_up())
+        finally:
+            await self._upkeep.aclose()
+            await self._tasks.aclose()
+            self._place.threads.close()
+
+    def _deadline(self, began: float, share: float) -> float:
+        return began + (self._node.closing_deadline - began) * share
+
+    async def _wait_for_attempts(self, began: float, share: float) -> None:
+        while self._unrecorded and now() < self._deadline(began, share):
+            self._all_recorded.clear()
+            with suppress(TimeoutError):
+                await until(min(now() + _CLOSING_TICK, self._deadline(began, share)), self._all_recorded.wait())

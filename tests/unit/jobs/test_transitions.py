@@ -1,0 +1,27 @@
+from clusterkit.jobs import transitions as t
+from clusterkit.jobs.records import JobRecord
+
+
+def claim(record=None, retries=1):
+    return t.claim(record or JobRecord("f"), "a/1/1", t.Policy(retries, 2.0, 60.0, 9.0), 1.0)
+
+
+def test_failures_are_retried_up_to_the_limit():
+    first = t.fail(claim(), "E", "trace", 10.0, 0.0)
+    assert (first.state, first.due) == ("waiting", 12.0)
+    last = t.fail(claim(first), "E", "trace", 20.0, 0.0)
+    assert (last.state, last.traceback, t.ttl_of(last), t.cancel(last, 0.0)) == ("failed", "trace", None, None)
+    assert (t.retry(last, 30.0).attempts, t.retry(first, 30.0)) == (0, None)
+
+
+def test_the_first_loss_and_the_first_refusal_never_fail_a_job():
+    for end in (lambda job: t.lose(job, 5.0, 0.0), lambda job: t.refuse(job, "v1", "E", 5.0, 0.0)):
+        first = end(claim(retries=0))
+        assert (first.state, first.due) == ("waiting", 0.0)
+        assert end(claim(first, retries=0)).state == "failed"
+
+
+def test_only_a_running_job_is_held():
+    done = t.succeed(claim(), b"x", 2.0)
+    assert (t.is_held_by(claim(), "a/1/1"), t.is_held_by(done, "a/1/1"), t.ttl_of(done)) == (True, False, 9.0)
+    assert (t.release(claim()).attempts, t.cancel(claim(), 3.0).state) == (0, "cancelled")
