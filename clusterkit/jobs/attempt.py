@@ -16,7 +16,6 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from random import Random
 from typing import Any, Final, NamedTuple
 
 from clusterkit.core.foreign_errors import name_of, text_of, trace_of
@@ -71,7 +70,7 @@ class Workplace(NamedTuple):
     lease: Lease
     tasks: Tasks
     threads: Threads
-    chance: Random
+    chance: Callable[[], float]
     max_payload: int
 
 
@@ -123,7 +122,9 @@ class Attempt:
         """Run the attempt until its slot is free. ``on_recorded`` is called when nothing is left to write about the job."""
         limit, lease = None, self._place.lease
         if self.is_limited:
-            limit = ClusterLimit(self._place.table.store, self._kind.name, self._kind.options.limit)
+            limit = ClusterLimit(
+                self._place.table.store, self._kind.name, self._kind.options.limit, lease.turns[self._kind.name]
+            )
         lapses = lease.lapses
         ending = None
         with suppress(NoQuorum, StoreError):  # before the claim: the job is offered again
@@ -268,7 +269,7 @@ class Attempt:
             self._loop.call_soon_threadsafe(self._news.set)
 
     def _ending_after(self, interruption: str) -> Ending:
-        chance = self._place.chance.random()
+        chance = self._place.chance()
         if interruption == TIMED_OUT:
             error = f"TimeoutError: the attempt took longer than {self._kind.options.timeout:g} s"
             return partial(transitions.fail, error=error, traceback="", now=wall_time(), chance=chance)
@@ -283,13 +284,13 @@ class Attempt:
             args, kwargs = kind.unpack_arguments(self._record.args, self._record.kwargs)
         except Exception as error:  # noqa: BLE001 - the classes of arguments may raise anything
             text = _summary(error)
-            return lambda record: transitions.refuse(record, kind.fingerprint, text, wall_time(), chance.random())
+            return lambda record: transitions.refuse(record, kind.fingerprint, text, wall_time(), chance())
         try:
             result = await self._call_function(args, kwargs)
         except BaseException as error:  # noqa: BLE001 - even SystemExit fails only this job
             failure: dict[str, Any] = {"error": _summary(error), "traceback": _traceback(error), "now": wall_time()}
             if isinstance(error, kind.options.retry_on):
-                return partial(transitions.fail, **failure, chance=chance.random())
+                return partial(transitions.fail, **failure, chance=chance())
             return partial(transitions.give_up, **failure)
         return self._ending_with(result)
 

@@ -158,7 +158,8 @@ class Dispatcher:
             if record.worker not in mirror.leases or mirror.is_dead(record.worker):
                 self._needs_review.set()
         elif former is not None and former.state == RUNNING:
-            if record is None or record.state == CANCELLED or record.losses > former.losses:
+            is_superseded = record is None or record.state == CANCELLED or record.losses > former.losses
+            if is_superseded:
                 self._tasks.spawn(self._notify(former), "notice")
 
     async def _notify(self, superseded: JobRecord) -> None:

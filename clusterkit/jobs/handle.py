@@ -1,7 +1,7 @@
 """`JobHandle`: one job, for whoever has its id."""
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 from typing import Generic, TypeVar
 
@@ -21,12 +21,12 @@ R_co = TypeVar("R_co", covariant=True)
 class JobHandle(Generic[R_co]):
     """A reference to a job. Its methods raise `UnknownJob` if the job never existed, has expired or was purged."""
 
-    __slots__ = ("_kind", "_table", "_watches", "id")
+    __slots__ = ("_kinds", "_table", "_watches", "id")
 
-    def __init__(self, job_id: str, kind: JobType | None, table: JobTable, watches: JobWatches) -> None:
+    def __init__(self, job_id: str, kinds: Mapping[str, JobType], table: JobTable, watches: JobWatches) -> None:
         self.id = job_id
         """The id, from which ``jobs.handle(id)`` makes a handle on any member or client."""
-        self._kind = kind
+        self._kinds = kinds
         self._table = table
         self._watches = watches
 
@@ -52,7 +52,7 @@ class JobHandle(Generic[R_co]):
             text = f"job {self.id!r} ({record.name}) failed in attempt {record.attempts}: {record.error}"
             raise JobFailed(text, error=record.error, traceback=record.traceback)
         try:
-            result: R_co = (self._kind or job_type(record.name)).unpack_result(record.result)
+            result: R_co = (self._kinds.get(record.name) or job_type(record.name)).unpack_result(record.result)
         except PayloadError as error:
             text = f"this program cannot read the result of job {self.id!r}: {error.path}: {error.reason}"
             raise ValueUnreadable(text, key=job_key(self.id)) from error

@@ -12,11 +12,11 @@ Rules for limits:
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
 
-from clusterkit.errors import ClusterError
+from clusterkit.errors import ClusterError, Conflict
 from clusterkit.jobs.records import FORMAT, LIMIT, WORKER, WorkerRecord, dump_worker, load_holders, worker_of
 from clusterkit.runtime import now, until
 from clusterkit.store.store import Store
@@ -38,6 +38,8 @@ class Lease:
         self.interval = duration * _RENEW
         self.valid = asyncio.Event()
         self.lapses = 0
+        self.turns: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        """By job name: the attempts of one worker change a limit in turn, instead of conflicting."""
         self._store = store
         self._duration = duration
         self._on_lapse = on_lapse
@@ -101,7 +103,8 @@ class Lease:
 class ClusterLimit:
     """The slots of one job name. Its methods raise the errors of the store, and may be repeated."""
 
-    def __init__(self, store: Store, name: str, limit: int) -> None:
+    def __init__(self, store: Store, name: str, limit: int, turn: asyncio.Lock) -> None:
+        self._turn = turn
         self._store = store
         self._key = LIMIT + name
         self._limit = limit
@@ -120,15 +123,24 @@ class ClusterLimit:
         return token in holders
 
     async def _add(self, token: str, expired: set[str]) -> list[str]:
-        def add(value: Any) -> list[Any]:
-            holders = [holder for holder in load_holders(self._key, value) if holder not in expired]
-            is_added = token not in holders and len(holders) < self._limit
-            return [FORMAT, *holders, *([token] if is_added else [])]
+        def add(holders: list[str]) -> list[str] | None:
+            kept = [holder for holder in holders if holder not in expired]
+            return [*kept, token] if token not in kept and len(kept) < self._limit else None
 
-        return load_holders(self._key, await self._store.update(self._key, add))
+        return await self._change(add)
 
     async def release(self, token: str) -> None:
         """Give a slot back. It always writes, so that an `acquire` whose outcome is unknown cannot take effect later."""
-        await self._store.update(
-            self._key, lambda value: [FORMAT, *(holder for holder in load_holders(self._key, value) if holder != token)]
-        )
+        await self._change(lambda holders: [holder for holder in holders if holder != token])
+
+    async def _change(self, decide: Callable[[list[str]], list[str] | None]) -> list[str]:
+        """Replace the holders by what ``decide`` returns, unless that is None. Return the holders afterwards."""
+        async with self._turn:
+            while True:
+                item = await self._store.item(self._key)
+                holders = load_holders(self._key, item.value)
+                if (changed := decide(holders)) is None:
+                    return holders
+                with suppress(Conflict):
+                    await self._store.put(self._key, [FORMAT, *changed], version=item.version)
+                    return changed

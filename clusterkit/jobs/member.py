@@ -12,7 +12,7 @@ from clusterkit.errors import ConfigError, NoQuorum, UsageError
 from clusterkit.jobs.attempt import JobStats
 from clusterkit.jobs.capability import STORE
 from clusterkit.jobs.cron import following
-from clusterkit.jobs.definition import JobType, check_int, check_name, job_type
+from clusterkit.jobs.definition import JobType, check_int, check_name
 from clusterkit.jobs.dispatcher import SERVER, Dispatcher, Dispatchers, JobServer
 from clusterkit.jobs.info import JobCounts
 from clusterkit.jobs.mirror import seems_dead

@@ -118,11 +118,9 @@ class JobQueue:
             stored = stored_in(job_id, conflict.current) if conflict.current else await self._table.read(job_id)
             if stored is not None and stored.record.name != kind.name:
                 raise Conflict(f"the id {job_id!r} belongs to a job named {stored.record.name!r}") from None
-        return JobHandle(job_id, kind, self._table, self._watches)
+        return JobHandle(job_id, {kind.name: kind} if kind.function else self._known, self._table, self._watches)
 
     def _type_of(self, job: JobName) -> JobType:
-        if isinstance(job, str) and job in self._known:
-            return self._known[job]
         kind = job_type(job)
         if kind.function is not None:
             self._known[kind.name] = kind
@@ -146,8 +144,9 @@ class JobQueue:
     def handle(self, job_id: str, /) -> JobHandle[Any]: ...
     def handle(self, job_id: str, job: Any = None, /) -> JobHandle[Any]:
         """Refer to a job by its id. With its function, the result has the annotated type instead of a plain one."""
-        kind = None if job is None else job_type(job)
-        return JobHandle(check_name(job_id, "job id", MAX_ID), kind, self._table, self._watches)
+        if job is not None:
+            self._type_of(job)
+        return JobHandle(check_name(job_id, "job id", MAX_ID), self._known, self._table, self._watches)
 
     # -- many jobs
 

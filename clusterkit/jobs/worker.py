@@ -47,7 +47,9 @@ class Worker:
         self._upkeep = Tasks(f"jobs/{me.name}", parent)
         self._tasks = Tasks(f"job/{me.name}", parent)
         threads = Threads(_MAX_THREADS, "clusterkit/job", idle=_IDLE_THREAD)
-        self._place = Workplace(node, table, self.lease, self._tasks, threads, rng(f"jobs:{me.name}"), max_payload)
+        self._place = Workplace(
+            node, table, self.lease, self._tasks, threads, rng(f"jobs:{me.name}").random, max_payload
+        )
         self._pools: dict[str, Pool] = {}  # by job name
         self._attempts: dict[str, Attempt] = {}  # by token
         self._unrecorded: set[Attempt] = set()

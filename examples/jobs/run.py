@@ -10,11 +10,12 @@ import os
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from tempfile import TemporaryDirectory
 
 from rich.progress import BarColumn, MofNCompleteColumn, Progress
 
-from clusterkit import CallTimeout, Node, NodeDown, NoQuorum, NotSaved
-from examples.jobs.job import Job
+from clusterkit import JobHandle, Node
+from examples.jobs.worker import process
 
 GROUP = f"jobs{os.getpid()}"
 NAMES = ["backup", "invoices", "thumbnails", "index", "newsletter", "report"]
@@ -22,43 +23,42 @@ STEPS = 40
 
 
 @asynccontextmanager
-async def worker() -> AsyncIterator[tuple[str, asyncio.subprocess.Process]]:
-    command = sys.executable, "-m", "examples.jobs.job", GROUP
-    process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+async def worker(database: str) -> AsyncIterator[tuple[str, asyncio.subprocess.Process]]:
+    command = sys.executable, "-m", "examples.jobs.worker", GROUP, database
+    child = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
     try:
-        assert process.stdout is not None
-        yield (await process.stdout.readline()).decode().strip(), process
+        assert child.stdout is not None
+        yield (await child.stdout.readline()).decode().strip(), child
     finally:
         with suppress(ProcessLookupError):
-            process.kill()
-        await process.wait()
+            child.terminate()
+        await child.wait()
 
 
-async def show(name: str, job: Job, bars: Progress) -> None:
-    bar = bars.add_task(name, total=STEPS, workers="")
-    while not bars.tasks[bar].finished:
-        with suppress(NodeDown, CallTimeout, NoQuorum, NotSaved):  # its worker has just died: ask again
-            await job.submit(STEPS)
-            progress = await job.progress()
-            bars.update(bar, completed=progress.done, workers=", then ".join(progress.workers))
-        await asyncio.sleep(0.05)
+async def show(handle: JobHandle[None], bars: Progress) -> None:
+    bar = bars.add_task(handle.id, total=STEPS, workers="")
+    workers: dict[str, None] = {}
+    async for info in handle.watch():
+        if info.worker and info.progress:
+            workers[info.worker] = None
+            bars.update(bar, completed=info.progress.done, workers=", then ".join(workers))
 
 
 async def main() -> None:
     async with AsyncExitStack() as stack:
-        node = await stack.enter_async_context(Node(GROUP))
-        stack.push_async_callback(node.aclose, leave=False)  # no worker is left to hand anything to
-        workers = dict([await stack.enter_async_context(worker()) for _ in range(3)])
-        jobs = node.actors(Job, hold=False)
+        database = f"sqlite:///{stack.enter_context(TemporaryDirectory())}/jobs.db"
+        node = await stack.enter_async_context(Node(GROUP, database=database))
+        workers = dict([await stack.enter_async_context(worker(database)) for _ in range(3)])
+        handles = [await node.jobs.enqueue(process, STEPS, id=name) for name in NAMES]
         with Progress("{task.description}", BarColumn(20), MofNCompleteColumn(), "{task.fields[workers]}") as bars:
             async with asyncio.TaskGroup() as group:
-                for name in NAMES:
-                    group.create_task(show(name, jobs[name], bars))
-                while not bars.tasks or bars.tasks[0].completed < STEPS // 4:  # noqa: ASYNC110 - a bar has no event
-                    await asyncio.sleep(0.05)
-                if (victim := jobs.owner(NAMES[0])) is not None:
-                    workers[victim.name].kill()
-                    bars.print(f"kill -9 {victim.name}", highlight=False)
+                for handle in handles:
+                    group.create_task(show(handle, bars))
+                async for info in handles[0].watch():
+                    if info.worker and info.progress and info.progress.done >= STEPS // 4:
+                        workers[info.worker].kill()
+                        bars.print(f"kill -9 {info.worker}", highlight=False)
+                        break
 
 
 if __name__ == "__main__":

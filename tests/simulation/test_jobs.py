@@ -31,6 +31,7 @@ async def in_state(handle, state):
     async for info in handle.watch():
         if info.state == state:
             return info
+    raise AssertionError(state)
 
 
 @job(retries=1, timeout=100)
@@ -171,7 +172,7 @@ async def test_a_schedule_is_changed_and_removed_by_deploys():
             assert runs == expected
 
 
-async def survive_faults():
+async def survive_faults():  # noqa: C901 - one scenario
     """Stop, kill, pause and cut off members while jobs and a schedule run."""
     chance = random.Random(asyncio.get_running_loop().seed)
     active, ticks, excess = {}, Counter(), []
