@@ -64,6 +64,8 @@ if TYPE_CHECKING:
     from clusterkit.errors import GivenUp as GivenUp
     from clusterkit.errors import HostInUse as HostInUse
     from clusterkit.errors import InvalidChecksum as InvalidChecksum
+    from clusterkit.errors import JobCancelled as JobCancelled
+    from clusterkit.errors import JobFailed as JobFailed
     from clusterkit.errors import JoinError as JoinError
     from clusterkit.errors import JoinTimeout as JoinTimeout
     from clusterkit.errors import LinkFull as LinkFull
@@ -99,6 +101,7 @@ if TYPE_CHECKING:
     from clusterkit.errors import SubscriberTooSlow as SubscriberTooSlow
     from clusterkit.errors import TooManyActors as TooManyActors
     from clusterkit.errors import TooManyWatches as TooManyWatches
+    from clusterkit.errors import UnknownJob as UnknownJob
     from clusterkit.errors import UnknownKey as UnknownKey
     from clusterkit.errors import UnknownNode as UnknownNode
     from clusterkit.errors import UnsupportedPayload as UnsupportedPayload
@@ -126,6 +129,10 @@ if TYPE_CHECKING:
     from clusterkit.hashring.ketama import ketama_ring as ketama_ring
     from clusterkit.hashring.ring import HashRing as HashRing
     from clusterkit.hashring.tokens import TokenScheme as TokenScheme
+    from clusterkit.jobs.context import current_job as current_job
+    from clusterkit.jobs.definition import job as job
+    from clusterkit.jobs.handle import JobHandle as JobHandle
+    from clusterkit.jobs.info import JobInfo as JobInfo
     from clusterkit.kernel.events import ActorStopped as ActorStopped
     from clusterkit.kernel.events import DeadLetter as DeadLetter
     from clusterkit.kernel.events import LinkDown as LinkDown

@@ -25,6 +25,7 @@ from clusterkit.errors import ConfigError, ServerDown, UsageError
 from clusterkit.gossip.discovery import Seeds, read_environment
 from clusterkit.gossip.group import FORGET_AFTER, Group
 from clusterkit.gossip.ring import GossipRing
+from clusterkit.jobs.capability import LazyJobs
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.events import E
 from clusterkit.kernel.inbound import COMMAND_SERVER
@@ -48,6 +49,7 @@ from clusterkit.wire.proof import Party, prepare_cookies
 
 if TYPE_CHECKING:
     from clusterkit.actors import supervisor
+    from clusterkit.jobs.member import Jobs
 
     class GenServer(gen_server.GenServer):
         """The base class of actors, as type checkers see it: ``self.node`` is a `Node`."""
@@ -171,6 +173,13 @@ class Node:
 
     actors = Provided(ActorClasses)
     """Actors by key: ``node.actors(Cart)`` is an `Actors`, with one actor for each key."""
+
+    _jobs = Provided(LazyJobs)
+
+    @property
+    def jobs(self) -> "Jobs":
+        """Background jobs and cron: ``await node.jobs.enqueue(thumbnail, "cat.png")``."""
+        return self._jobs.get()
 
     _commands = Provided(Commands)
     _gateway = Provided(Gateway)

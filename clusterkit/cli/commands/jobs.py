@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from clusterkit.cli.ask.failure import ExitCode, Failure
-from clusterkit.cli.suggestions import SuggestingGroup
 from clusterkit.cli.ask.output import print_answer, short_json, wants_json
 from clusterkit.cli.ask.session import answer, target_of
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, span, table
+from clusterkit.cli.suggestions import SuggestingGroup
 from clusterkit.core.text import one_line, without_controls
 from clusterkit.errors import UnknownJob
 
