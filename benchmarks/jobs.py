@@ -30,7 +30,7 @@ async def empty() -> float:
     return time.time()
 
 
-async def arq_empty(_: Any) -> float:
+async def arq_empty(ctx: Any, *args: Any, **kwargs: Any) -> float:  # noqa: ARG001 - the signature that arq expects
     return time.time()
 
 

@@ -23,7 +23,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 from clusterkit.actors.host import Host
 from clusterkit.admin.arguments import checked_count, checked_text, show
 from clusterkit.errors import ConfigError, UnknownJob, UnsupportedPayload
-from clusterkit.jobs.capability import STORE, LazyJobs
+from clusterkit.jobs.capability import LazyJobs
+from clusterkit.jobs.constants import STORE
 from clusterkit.runtime import wall_time
 from clusterkit.store.stores import Stores
 from clusterkit.wire.payload import encode
@@ -60,7 +61,7 @@ async def answer_jobs(node: JobsNode, command: str, options: dict[str, Any]) -> 
     if not isinstance(options, dict) or not set(options) <= {"id", "name", "state", "after", "limit"}:
         raise ConfigError(f"options is {show(options)}: it must be a map of id, name, state, after and limit")
     if command == "show" or "id" in options:
-        checked_text(options.get("id"), "id")  # type: ignore[arg-type]
+        checked_text(options.get("id"), "id")
     lazy = LazyJobs.of(node)
     if lazy.used is None and not await _has_records(node.store):
         if "id" in options:

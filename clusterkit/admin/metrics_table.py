@@ -6,7 +6,7 @@ Label values come from a fixed list or from the names of classes, handlers and m
 
 from typing import Final, Literal, NamedTuple
 
-from clusterkit.jobs.capability import DURATIONS
+from clusterkit.jobs.constants import DURATIONS
 
 BUCKETS: Final = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """The upper bounds of the histogram, in seconds."""

@@ -23,7 +23,7 @@ from clusterkit.core.text import one_line, without_controls
 from clusterkit.errors import ClusterError, Conflict, NoQuorum, StoreError
 from clusterkit.jobs import transitions
 from clusterkit.jobs.backlog import Offer
-from clusterkit.jobs.capability import DURATIONS
+from clusterkit.jobs.constants import DURATIONS
 from clusterkit.jobs.context import CURRENT, RunningJob, storable
 from clusterkit.jobs.definition import JobType
 from clusterkit.jobs.info import JobProgress

@@ -9,11 +9,6 @@ from clusterkit.runtime import Tasks
 if TYPE_CHECKING:
     from clusterkit.jobs.member import Jobs
 
-STORE = "clusterkit.jobs"
-"""The name of the store."""
-DURATIONS = (0.01, 0.05, 0.25, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3_600.0)
-"""The upper bounds of the histogram of the durations of attempts, in seconds."""
-
 
 class LazyJobs:
     """Creates the `Jobs` of a node on first use. ``used`` is None until then."""

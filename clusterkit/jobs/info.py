@@ -1,11 +1,11 @@
 """Jobs and schedules as programs and operators see them."""
 
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from math import inf
 from typing import Any
 
-from clusterkit.core.dataclass import dataclass
 from clusterkit.errors import ConfigError
 from clusterkit.jobs.backlog import SCHEDULED, Backlog
 from clusterkit.jobs.cron import following

@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 from clusterkit.actors.host import Host
 from clusterkit.errors import ConfigError, NoQuorum, UsageError
 from clusterkit.jobs.attempt import JobStats
-from clusterkit.jobs.capability import STORE
+from clusterkit.jobs.constants import STORE
 from clusterkit.jobs.cron import following
 from clusterkit.jobs.definition import JobType, check_int, check_name
 from clusterkit.jobs.dispatcher import SERVER, Dispatcher, Dispatchers, JobServer

@@ -80,7 +80,7 @@ class JobQueue:
     ) -> JobHandle[R]: ...
     @overload
     async def enqueue(self, job: str, /, *args: Any, **kwargs: Any) -> JobHandle[Any]: ...
-    async def enqueue(self, job: Any, /, *args: Any, **kwargs: Any) -> JobHandle[Any]:
+    async def enqueue(self, job: Any, /, *args: Any, **kwargs: Any) -> JobHandle[Any]:  # type: ignore[misc]
         """Store a job and return its handle. ``job`` is a function marked with ``@job``, or the name of one.
 
         All arguments go to the function, except these options:

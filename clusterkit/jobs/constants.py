@@ -1,0 +1,6 @@
+"""What a node needs to know about jobs without loading them."""
+
+STORE = "clusterkit.jobs"
+"""The name of the store."""
+DURATIONS = (0.01, 0.05, 0.25, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3_600.0)
+"""The upper bounds of the histogram of the durations of attempts, in seconds."""
