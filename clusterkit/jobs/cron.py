@@ -28,7 +28,7 @@ def _iterate(expression: str, start: datetime) -> Any:
     try:
         from cronsim import CronSim, CronSimError  # noqa: PLC0415 - an optional dependency
     except ImportError:
-        raise ConfigError("cron schedules need the package cronsim: pip install 'clusterkit[cron]'") from None
+        raise ConfigError("cron schedules need the package cronsim: pip install cronsim") from None
     try:
         return CronSim(expression, start)
     except (CronSimError, ValueError) as error:

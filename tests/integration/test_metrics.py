@@ -50,6 +50,17 @@ class Till(GenServer):
         ends.wait(SOON)
 
 
+@clusterkit.job
+async def count_cash() -> None:
+    pass
+
+
+async def run_a_job(node) -> None:
+    """Give the metrics of stores and jobs their samples."""
+    node.jobs.work(count_cash)
+    await (await node.jobs.enqueue(count_cash)).result(SOON)
+
+
 async def scrape(url: str) -> str:
     def read() -> str:
         with urlopen(url, timeout=SOON) as answer:
@@ -78,7 +89,7 @@ async def test_a_scrape_has_every_metric_with_its_labels(start_node: NodeFactory
     a = await start_node("a")
     b = await start_node("b", seeds=(a,))
     a.topic("news")  # from now on it has an outbox for topics
-    await a.store("carts").get("ada")
+    await run_a_job(a)
     url = clusterkit.metrics.serve(a, port=0).url
     ref = await a.start(Till(), name="till")
     assert await b.ref(Till, "till", on="a").call(Till.pay, 5) == 20
@@ -129,7 +140,7 @@ async def test_the_dashboard_and_the_alerts_ask_for_what_there_is(start_node: No
     a = await start_node("a")
     await start_node("b", seeds=(a,))
     a.topic("news")  # from now on it has an outbox for topics
-    await a.store("carts").get("ada")
+    await run_a_job(a)
     url = clusterkit.metrics.serve(a, port=0).url
     await (await a.start(Till())).call(Till.pay, 1)
     labels = {

@@ -59,5 +59,5 @@ def test_errors_name_their_cause(monkeypatch):
     monkeypatch.setattr("cronsim.CronSim", lambda *_: ())
     assert cron.following("1 1 1 1 *", "UTC", 0.0) == inf
     monkeypatch.setitem(sys.modules, "cronsim", None)
-    with pytest.raises(ConfigError, match=r"\[cron\]"):
+    with pytest.raises(ConfigError, match="cronsim"):
         cron.following("2 1 1 1 *", "UTC", 0.0)

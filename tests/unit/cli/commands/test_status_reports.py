@@ -152,7 +152,7 @@ class Asked:
         return self._end - now()
 
     async def call(self, command: str, *_: Any) -> Any:
-        if command == "store":
+        if command in ("store", "jobs"):
             raise NoSuchMethod("a node of an older release")
         return {"ring": "r"} if command == "ping" else [{**each, "silent": None} for each in self._members]
 
