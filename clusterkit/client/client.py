@@ -17,6 +17,8 @@ from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.gossip.discovery import Seeds
+from clusterkit.jobs.constants import STORE
+from clusterkit.jobs.queue import JobQueue
 from clusterkit.keyed.actors import Actors
 from clusterkit.locks.jobs import Job
 from clusterkit.locks.lock import Lock
@@ -39,6 +41,7 @@ class _Parts(NamedTuple):
     topics: ClientTopics
     locks: ClientLocks
     actors: ClientActors
+    jobs: JobQueue
 
 
 class ClusterClient:
@@ -83,8 +86,9 @@ class ClusterClient:
             self._has_begun = False
             raise
         stores = StoreFactory(kernel, RemoteBackend(connector), {}, has_database=connector.hello.has_database)
+        jobs = JobQueue(stores(STORE), max_value=stores.max_value)
         self._opened = _Parts(
-            kernel, stores, ClientTopics(connector), ClientLocks(connector), ClientActors(kernel, stores)
+            kernel, stores, ClientTopics(connector), ClientLocks(connector), ClientActors(kernel, stores), jobs
         )
         return self
 
@@ -109,7 +113,7 @@ class ClusterClient:
 
     async def _close(self, parts: _Parts, *, drain: bool) -> None:
         async with AsyncExitStack() as steps:
-            for step in (parts.kernel.connector.aclose, parts.stores.aclose, parts.locks.aclose):
+            for step in (parts.kernel.connector.aclose, parts.stores.aclose, parts.jobs.aclose, parts.locks.aclose):
                 steps.push_async_callback(step)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self.config.drain_timeout if drain else 0):
@@ -147,6 +151,11 @@ class ClusterClient:
     def actors(self, cls: type[A], *, name: str | None = None) -> Actors[A]:
         """Return the actors of a class by key. They run on the members that have called ``node.actors(cls)``."""
         return self._parts.actors(cls, name=name)
+
+    @property
+    def jobs(self) -> JobQueue:
+        """The queue of background jobs, as ``node.jobs`` without ``work`` and ``cron``. Members run the jobs."""
+        return self._parts.jobs
 
     def ref(self, cls: type[A], name: str, *, on: NodeId | str | None = None) -> Ref[A]:
         """Refer to the actor with a name ``on`` a member; by default on whichever member this client is connected to."""

@@ -18,6 +18,7 @@ from clusterkit.store.protocol.merging import Merge
 from clusterkit.store.protocol.placement import USUAL_COPIES
 from clusterkit.sync import loop
 from clusterkit.sync.actors import Actors, Ref, check_class
+from clusterkit.sync.jobs import JobQueue, Jobs
 from clusterkit.sync.locks import Job, Lock
 from clusterkit.sync.shared import Lazy, Settings, SharedNode
 from clusterkit.sync.source import Source
@@ -145,8 +146,16 @@ class Node(_Features):
         def register(member: Any) -> Any:
             return member.actors(cls, name=name, **options)
 
-        self._shared.on_open((id(cls), name), register)
+        async def set_up(member: node.Node) -> None:
+            register(member)
+
+        self._shared.on_open((id(cls), name, bool(options)), set_up)
         return Actors(self._source, register, cls)
+
+    @property
+    def jobs(self) -> Jobs:
+        """Background jobs and cron."""
+        return Jobs(self._shared)
 
     def start(self, actor: A, *, name: str | None = None) -> Ref[A]:
         """Start an actor in this process, and return a reference to it. This opens the node, so call it after any fork."""
@@ -210,6 +219,11 @@ class Client(_Features):
     def members(self) -> list[NodeId]:
         """Return the members that are alive, as the connected member sees them."""
         return self.run(client.ClusterClient.members)
+
+    @property
+    def jobs(self) -> JobQueue:
+        """The queue of background jobs, which members run."""
+        return JobQueue(self._source)
 
     def actors(self, cls: type[A], *, name: str | None = None) -> Actors[A]:
         """Return the actors of a class by key, which members run. ``name`` is the one that they gave it, if any."""

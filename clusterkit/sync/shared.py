@@ -104,13 +104,16 @@ class _Group:
         self.users: WeakSet[SharedNode] = WeakSet()
         self.node = Lazy(self._open_node)
         self.client = Lazy(self._connect)
-        self.setups: dict[Hashable, Callable[[Node], object]] = {}
+        self.setups: dict[Hashable, Callable[[Node], Awaitable[object]]] = {}
 
     async def _open_node(self) -> Node:
         node = await Node(self.name, **self.settings).open()
         node.ring.presence.put(STALL_KEY, MAX_STALL)
         for setup in list(self.setups.values()):
-            set_up(node, setup)
+            try:
+                await setup(node)
+            except Exception:  # it must not keep others from using the node
+                logger.exception("could not set up the node %s", node.id.name)
         return node
 
     async def _connect(self) -> ClusterClient:
@@ -141,14 +144,6 @@ class _Group:
             Node(self.name, **(self.settings | settings))  # reports invalid settings now, and opens nothing
         self.settings |= settings
         self.users.add(user)
-
-
-def set_up(node: Node, setup: Callable[[Node], object]) -> None:
-    """Call a function of `SharedNode.on_open`. Its failure must not keep others from using the node."""
-    try:
-        setup(node)
-    except Exception:
-        logger.exception("could not set up the node %s", node.id.name)
 
 
 class _Groups:
@@ -221,17 +216,21 @@ class SharedNode:
                 return await self.client()
         return await self.node()
 
-    def on_open(self, key: Hashable, setup: Callable[[Node], object]) -> None:
-        """Call ``setup`` with the node on the background loop in each process that opens it, and now if it is open.
+    def on_open(self, key: Hashable, setup: Callable[[Node], Awaitable[object]]) -> None:
+        """Await ``setup(node)`` on the background loop in each process that opens it, and now if it is open.
 
-        Only the first function for a ``key`` counts.
+        It replaces an earlier function with the same ``key``. An error is raised if it happens now, and else logged.
         """
-        if self._group.setups.setdefault(key, setup) is setup and self.is_member:
+        was_member = self.is_member
+        if was_member:
+            self.run(setup)
+        self._group.setups[key] = setup
+        if not was_member and self.is_member:  # another thread has begun to open it meanwhile
+            self.run(setup)
 
-            async def set_up_now(node: Node) -> None:
-                set_up(node, setup)
-
-            self.run(set_up_now)
+    def forget(self, key: Hashable) -> None:
+        """Undo `on_open` for processes that open the node later."""
+        self._group.setups.pop(key, None)
 
     def _check_open(self) -> None:
         if self._is_closed:

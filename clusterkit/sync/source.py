@@ -50,22 +50,22 @@ class Wrapper(Generic[T]):
 
         return loop.run(apply())
 
-    def _iterate(self, listing: Callable[[T], AsyncIterator[R]]) -> Iterator[R]:
-        """Iterate over a listing. An error is raised after the items that came before it."""
+    def _iterate(self, listing: Callable[[T], AsyncIterator[R]], size: int = _BATCH) -> Iterator[R]:
+        """Iterate over a listing, ``size`` items ahead. An error is raised after the items that came before it."""
         items = self._get(listing)
         while True:
-            batch, error = loop.run(_next_batch(items))
+            batch, error = loop.run(_next_batch(items, size))
             yield from batch
             if error is not None:
                 raise error
-            if len(batch) < _BATCH:
+            if len(batch) < size:
                 return
 
 
-async def _next_batch(items: AsyncIterator[R]) -> tuple[list[R], Exception | None]:
+async def _next_batch(items: AsyncIterator[R], size: int) -> tuple[list[R], Exception | None]:
     batch: list[R] = []
     try:
-        while len(batch) < _BATCH and (item := await anext(items, _END)) is not _END:
+        while len(batch) < size and (item := await anext(items, _END)) is not _END:
             batch.append(item)
     except Exception as error:  # noqa: BLE001 - `_iterate` raises it
         return batch, error

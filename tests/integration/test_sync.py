@@ -7,7 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from clusterkit import ConfigError, KeyPut, LockLost, LockTimeout, NodeDown, Synced, UsageError, sync
+from clusterkit import ConfigError, JobCancelled, KeyPut, LockLost, LockTimeout, NodeDown, Synced, UsageError, sync
+from clusterkit.jobs import job
 from clusterkit.sync import loop
 from clusterkit.sync.shared import SharedNode
 from tests.integration.web_servers import own_group
@@ -96,6 +97,36 @@ def test_locks(shop):
         shop.once("import", lambda: 1 / 0)
     assert [shop.once("import", lambda: threads.append(threading.get_ident())) for _ in range(2)] == [True, False]
     assert threads == [threading.get_ident()]
+
+
+@job
+def double(number: int) -> int:
+    return 2 * number
+
+
+def test_jobs(shop, node):
+    node.jobs.work(double)
+    done = shop.jobs.enqueue(double, 21)
+    assert [info.state for info in done.watch()][-1] == done.info().state
+    assert done.result(60) == shop.jobs.handle(done.id).result(60) == 42
+    later = shop.jobs.enqueue(double, 1, delay=3_600)
+    assert later.cancel()
+    with pytest.raises(JobCancelled):
+        later.result(60)
+    assert {info.id for info in shop.jobs.list(double)} == {done.id, later.id}
+    assert shop.jobs.purge() == 2
+
+
+def test_work_and_cron_may_be_declared_before_the_node_opens():
+    node = sync.Node("shop", config=QUICK)
+    node.jobs.cron(double, "0 3 * * *", args=[1], name="nightly")
+    with pytest.raises(ConfigError):
+        node.jobs.cron(double, "at three")
+    assert "not open" in repr(node)
+    with node:
+        assert [schedule.name for schedule in node.jobs.schedules()] == ["nightly"]
+        assert node.jobs.enqueue(double, 2).result(60) == 4
+        assert node.jobs.remove_schedule("nightly")
 
 
 def test_a_lost_lock_does_not_interrupt_its_block_but_fails_checks_and_writes(node):
