@@ -47,7 +47,7 @@ class _Parts(NamedTuple):
 class ClusterClient:
     """A client of a cluster, as `connect` returns it. Open it with ``async with``, or with ``await`` and `aclose`.
 
-    Its stores, topics, locks and actors are the same classes as those of a `Node`. It talks to one member at a time, and
+    Its stores, topics, locks and actors have the same classes as on a `Node`. It talks to one member at a time, and
     moves to another when that one stops or does not answer.
     """
 

@@ -29,7 +29,7 @@ def new_identity(ring: str = "") -> tuple[NodeId, Party]:
 
 
 class Reply(NamedTuple):
-    """What a member has answered: the result of an operation, or its error."""
+    """The reply of a member: the result of an operation, or its error."""
 
     value: Any
     error: Exception | None = None

@@ -6,7 +6,7 @@ Rules:
 - A request that is refused (the member is closing, or the client has too much under way) has not been executed.
 - The error of an operation travels as a value, so that its ``executed`` arrives unchanged, and the client can tell it
   from an error of its own connection.
-- The requests and replies that are held for one client are bounded, also if it stops reading.
+- The requests and replies that are held for one client are bounded, even if it stops reading.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ _DRAIN_SHARE = 0.25  # of the time that the node has to close
 
 
 class _Client:
-    """What a member holds for one connected client."""
+    """The state of one connected client."""
 
     def __init__(self, link: Link, operations: Operations) -> None:
         self.link = link
@@ -109,7 +109,9 @@ class Gateway:
         assert request.deadline is not None
         link = client.link
         if client.reply_bytes >= _MAX_HELD:
-            text = f"{client.reply_bytes:,} bytes of replies wait for this client: make fewer large requests at once"
+            text = (
+                f"{client.reply_bytes:,} bytes of replies wait for this client: make fewer large requests concurrently"
+            )
             reply = Notice(_failure(link, request, LinkFull(text, node=self._kernel.id, executed="maybe")), Lane.REPLY)
         client.reply_bytes += len(reply.body)
         try:

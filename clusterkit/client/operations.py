@@ -92,7 +92,7 @@ def _scope(copies: int, prefix: str) -> Scope:
 
 
 class Operations:
-    """The operations of one client. A ``timeout`` is in seconds, and ends before that of the request."""
+    """The operations of one client. A ``timeout`` is in seconds, and ends before the request expires."""
 
     def __init__(self, node: ServingNode, tasks: Tasks) -> None:
         self.streams = Streams(tasks)
@@ -227,7 +227,7 @@ class Operations:
 
     @_operation("locks.read")
     async def _read_register(self, _timeout: float, key: str) -> list[Any]:
-        """Return a register, and whether it is that of a session whose process has certainly ended."""
+        """Return a register, and whether it belongs to a session whose process has certainly ended."""
         registers = await self._registers()
         seen, session = await registers.read(key), key.removeprefix(register_of(""))
         return [*seen, seen.value is not None and session != key and registers.has_ended(session)]

@@ -1,4 +1,4 @@
-"""What a client and a gateway agree on. docs/wire.md, "The gateway", lists the operations."""
+"""The definitions that a client and a gateway share. docs/wire.md, "The gateway", lists the operations."""
 
 from typing import Final, NamedTuple
 
@@ -35,7 +35,7 @@ might continue much later, when the storage has forgotten the id."""
 
 
 class Hello(NamedTuple):
-    """What a member tells a new client."""
+    """The reply of a member to a new client."""
 
     ring: str
     members: list[str]

@@ -18,7 +18,7 @@ The back ends in `clusterkit.contrib` use this internal interface::
     # on the background loop only:
     node = await shared.node()               # joins the ring
     client = await shared.client()           # never joins it; raises NodeDown if no member is running
-    either = await shared.node_or_client()   # the node if `shared.is_member` or nothing is running, else the client
+    either = await shared.node_or_client()   # the node if `shared.is_member` or nothing is running, otherwise the client
 
 All `SharedNode` objects of one group in a process use the same `Node`. It opens on first use, and closes when the process
 exits. A forked child opens its own, so keep whatever belongs to a node (subscriptions, tasks, stores) together with that

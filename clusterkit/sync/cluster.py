@@ -44,7 +44,7 @@ class ActorSettings(TypedDict, total=False):
 
 
 class _Features:
-    """What a node and a client both have. None of these methods opens anything, except `once`."""
+    """The methods that a node and a client share. None of these methods opens anything, except `once`."""
 
     def __init__(self, source: Source) -> None:
         self._source = source
@@ -97,7 +97,7 @@ class _Features:
 class Node(_Features):
     """A member of a group, for synchronous code. It takes the settings of `clusterkit.Node`.
 
-    Create it at module level. It opens on first use in each process, also after a fork, and closes when the process exits.
+    Create it at module level. It opens on first use in each process, even after a fork, and closes when the process exits.
     It may be used from any thread that does not run an event loop. All `Node` objects and back ends of one group in a
     process share one member, so they must not be given different settings.
     """
@@ -185,7 +185,7 @@ class _ClientOfProcess:
 class Client(_Features):
     """A client of a cluster for synchronous code, as `connect` returns it.
 
-    It connects when its ``with`` block begins, or else on first use in each process, also after a fork. It may be used from
+    It connects when its ``with`` block begins, or else on first use in each process, even after a fork. It may be used from
     any thread that does not run an event loop.
     """
 

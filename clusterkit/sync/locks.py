@@ -37,7 +37,7 @@ class Lock(Block[lock.Lock]):
 
     @property
     def token(self) -> int:
-        """The fencing token: a number above those of all earlier holders."""
+        """The fencing token: a number above the tokens of all earlier holders."""
         return self._current.token
 
     def check(self) -> None:

@@ -59,7 +59,7 @@ class _Background:
 
 
 class _Process:
-    """What a forked child must not share with its parent."""
+    """The state that a forked child must not share with its parent."""
 
     def __init__(self) -> None:
         self.background: _Background | None = None

@@ -210,7 +210,7 @@ class SharedNode:
         return self._group.node.is_used
 
     async def node_or_client(self) -> Node | ClusterClient:
-        """Return the node if this process is a member, else the client. If no member is running, become the first one."""
+        """Return the node if this process is a member, otherwise the client. If no member is running, become the first one."""
         if not self.is_member:
             with suppress(NodeDown):
                 return await self.client()

@@ -1,4 +1,4 @@
-"""What all blocking wrappers share: a way to the node or client of this process, and blocking ``with`` blocks."""
+"""The base of all blocking wrappers: a way to the node or client of this process, and blocking ``with`` blocks."""
 
 import asyncio
 import os
@@ -21,7 +21,7 @@ Cluster: TypeAlias = Node | ClusterClient
 Source: TypeAlias = Callable[[], Awaitable[Cluster]]
 """Returns the node or client of this process on the background loop, and opens it if necessary."""
 
-_BATCH = 100  # items of a listing that cross between the threads at once
+_BATCH = 100  # items of a listing that cross between the threads together
 _END: Any = object()
 
 
