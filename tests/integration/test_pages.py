@@ -66,7 +66,7 @@ def test_the_python_of_a_page_runs(page: Path, tmp_path: Path, monkeypatch: pyte
 GUIDES = [
     *("start", "actors", "actors-by-key", "locks", "web", "deployment", "membership", "cache", "registry"),
     *("testing", "telemetry", "scheduler", "portal", "types", "hash-ring", "clocks"),
-    *("configuration", "storage", "backup", "sync", "topics", "store"),
+    *("configuration", "storage", "backup", "sync", "topics", "store", "jobs"),
 ]
 
 
