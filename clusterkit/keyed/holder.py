@@ -9,7 +9,7 @@ import logging
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from heapq import nsmallest
+from heapq import nlargest, nsmallest
 from itertools import count, islice
 from typing import Any, Literal
 
@@ -30,7 +30,6 @@ from clusterkit.keyed.handover import KeyHandover
 from clusterkit.keyed.options import ActorOptions
 from clusterkit.keyed.owners import ActorOwners
 from clusterkit.keyed.state import Persistence
-from clusterkit.keyed.usage import Usage
 from clusterkit.runtime import Tasks, now
 
 logger = logging.getLogger("clusterkit.actors")
@@ -43,6 +42,61 @@ _BATCH = 200
 _ASKS_AGAIN = 0.25  # seconds within which a sender that still waits for a key asks again
 _YOUNG = 1.0  # seconds that a new actor is kept for its first message
 _SPARE = 0.05  # the fraction of a limit that is freed in one go, because finding the oldest actors scans them all
+_OVERHEAD = 5_120  # bytes of an idle actor without state
+_COPIES = 2  # a state is in memory twice: as objects, and as the bytes that they are compared with
+_SLOW = 1.0  # seconds after which a running handler is reported
+_RECENT = 16  # the newest actors, whose sizes represent all that have started since the last sample
+
+
+class Usage:
+    """Statistics for the running actors, by key."""
+
+    def __init__(self, running: dict[str, Activation]) -> None:
+        self._running = running
+        self._average = 0
+        self._samples: list[tuple[float, dict[int, int]]] = []  # the last two: messages handled, by serial number
+
+    def sample(self, now: float) -> None:
+        """Count the messages and the memory of all actors."""
+        actors = self._running.values()
+        self._samples = [*self._samples[-1:], (now, {actor.mailbox.serial: actor.handled for actor in actors})]
+        self._average = sum(map(_state_size, actors)) // max(1, len(actors))
+
+    def average_memory(self) -> int:
+        """Estimate the bytes of one actor. O(1)."""
+        recent = [_state_size(actor) for actor in islice(reversed(self._running.values()), _RECENT)]
+        return _OVERHEAD + _COPIES * max(self._average, sum(recent) // max(1, len(recent)))
+
+    def report(self, limit: int, now: float) -> dict[str, Any]:
+        """Return totals, and details of the busiest actors. Actors with a slow handler come first."""
+        actors = self._running.values()
+        busiest = nlargest(limit, actors, key=lambda actor: (self._rate(actor, now), actor.handled))
+        slow = [actor for actor in actors if actor.handling is not None and now - actor.since >= _SLOW]
+        slowest = nlargest(limit - limit // 4, slow, key=lambda actor: now - actor.since)
+        keys = [
+            {
+                "key": actor.key,
+                "rate": self._rate(actor, now),
+                "handled": actor.handled,
+                "waiting": len(actor.mailbox),
+                "bytes": _state_size(actor),
+                "alarms": len(actor.state.alarms),
+                "handler": actor.handling,
+                "busy_for": None if actor.handling is None else now - actor.since,
+            }
+            for actor in islice(dict.fromkeys([*slowest, *busiest]), limit)
+        ]
+        rate = sum(self._rate(actor, now) for actor in actors)
+        return {"actors": len(actors), "rate": rate, "bytes": sum(map(_state_size, actors)), "keys": keys}
+
+    def _rate(self, actor: Activation, now: float) -> float:
+        """Return the messages per second since the sample before the last."""
+        since, handled = self._samples[0] if len(self._samples) == 2 else (actor.born, {})
+        return (actor.handled - handled.get(actor.mailbox.serial, 0)) / max(1.0, now - max(since, actor.born))
+
+
+def _state_size(actor: Activation) -> int:
+    return len(actor.state.saved.fields)
 
 
 def shown_key(name: str, key: str) -> str:

@@ -17,28 +17,29 @@ from typing import Any, TypeAlias
 from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
 from clusterkit.errors import ClusterError, NoQuorum, StoreError, UsageError
+from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.events import StoreConflict
-from clusterkit.runtime import Tasks, clock, entropy, in_thread, now, task_of
-from clusterkit.store.client.fences import read_fences
+from clusterkit.runtime import Tasks, clock, entropy, environment, in_thread, now, task_of, uninterrupted
 from clusterkit.store.client.pages import Page, Scope
 from clusterkit.store.client.pending import OnOutcome, PendingOperation, report_to
+from clusterkit.store.client.places import key_places
 from clusterkit.store.client.status import Holding, StoreStatus, is_under_replicated
 from clusterkit.store.client.watch import Source
 from clusterkit.store.limits import MAX_VALUE, unpack
 from clusterkit.store.protocol.catalog import losses_of
 from clusterkit.store.protocol.entries import StoreEntry
 from clusterkit.store.protocol.events import Conflicted
-from clusterkit.store.protocol.fencing import NamedToken, count_keys
+from clusterkit.store.protocol.fencing import MARK, NamedToken, count_keys
 from clusterkit.store.protocol.messages import Peek
 from clusterkit.store.protocol.operations import MOVED, SILENT, KeyOperation, Outcome, outcome_of
 from clusterkit.store.protocol.placement import CATALOG, copies_of
 from clusterkit.store.protocol.quorum import voters_of
 from clusterkit.store.protocol.records import unpack_entry
-from clusterkit.store.replication.directory import has_file, open_disk
 from clusterkit.store.replication.journal import Disk
 from clusterkit.store.replication.presence import META_KEY
 from clusterkit.store.replication.readers import Readers
 from clusterkit.store.replication.recovery import RecoveryPlan
+from clusterkit.store.replication.replica_file import FILE, ReplicaFile
 from clusterkit.store.replication.server import SERVER, StoreServer
 from clusterkit.store.replication.service import RingService
 from clusterkit.store.replication.views import VIEWS, Views
@@ -272,7 +273,7 @@ class RingBackend:
 
     async def fences(self, copies: int, after: str, timeout: float | None = None) -> list[NamedToken]:
         """Return the first fences after one."""
-        return await read_fences(self.page, self.do, copies, after, timeout)
+        return await _read_fences(self.page, self.do, copies, after, timeout)
 
     async def watch(self, scope: Scope) -> Source:
         """Begin to watch the keys of a scope."""
@@ -357,3 +358,63 @@ def _values_of(entry: StoreEntry) -> tuple[Any, ...]:
         return tuple(unpack(version.packed) for version in (entry, *entry.siblings))
     except UsageError:
         return ()
+
+
+async def _read_fences(
+    read_page: Callable[[Scope, str, float | None], Awaitable[Page]],
+    do: Callable[[KeyOperation, float | None], Awaitable[Outcome]],
+    copies: int,
+    after: str,
+    timeout: float | None,
+) -> list[NamedToken]:
+    """Implement `Backend.fences` from the marks of all partitions; see `clusterkit.store.protocol.fencing`."""
+    tokens: dict[str, int] = {}
+    last = MARK + after
+    while last and not tokens:
+        page = await read_page(Scope(copies, MARK), last, timeout)
+        found = [(update.key, update.packed) for update in page.updates]
+        if last := page.last:
+            # The page may end among the marks of one lock. The partition of the lock's name has seen all of its tokens.
+            store, _, lock = last.removeprefix(MARK).partition("\0")
+            outcome = await do(KeyOperation("get", key_places(store, copies)(lock)[1], last), timeout)
+            found.append((last, outcome[1]))
+        for mark, packed in found:
+            if packed is not None:
+                tokens[mark] = max(tokens.get(mark, 0), int(packed))
+    return [(mark.removeprefix(MARK), token) for mark, token in tokens.items()]
+
+
+def has_file(directory: StateDirectory) -> bool:
+    """Return whether there are replicas from an earlier run."""
+    path = directory.path
+    return path is not None and any((path / name).exists() for name in (FILE, f"{FILE}-wal"))
+
+
+@uninterrupted  # a thread opens and locks the file, and a thread cannot be cancelled
+async def open_disk(directory: StateDirectory, name: str) -> Disk | None:
+    """Open the file of a state directory, or create it; return None unless the node holds a directory.
+
+    Raises `StoreError` and `StateError`.
+    ``name`` is the node's name. It, or in a group the directory's name, becomes part of the replica id of a file that has
+    none yet.
+    """
+    if (path := directory.path) is None or not directory.keeps:
+        return None
+    if directory.shared is not None:
+        name = directory.shared.note.name  # the other members know a file of release 0.1 under this name
+    file = await in_thread(partial(ReplicaFile.open, path, name, f"d{entropy(4).hex()}", environment().wall_time))
+    try:
+        if await directory.is_latest(f"{FILE} {file.id}", file.opened):
+            if directory.shared is not None:
+                await in_thread(partial(directory.shared.note_replica, file.replica))
+            return file
+        await in_thread(file.discount_opening)
+        raise StoreError(
+            f"{path / FILE} is an older copy of the file that this node last used, so it lacks promises and writes that"
+            f" other members rely on. Move it away, with {FILE}-wal if that exists, and start the node again."
+            " It then fetches its replicas from the other members",
+            reason="damaged",
+        )
+    except BaseException:
+        await in_thread(file.close)
+        raise

@@ -9,16 +9,21 @@ Format: https://html.spec.whatwg.org/multipage/server-sent-events.html
 """
 
 import asyncio
+import json
 import logging
 import re
+from base64 import b64encode
 from collections.abc import AsyncGenerator, Callable
+from datetime import datetime
 from inspect import iscoroutinefunction
+from math import isfinite
+from typing import Any
 
 from clusterkit.core.event_queue import Lagged
 from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import SubscriberTooSlow, UsageError
 from clusterkit.topics.subscription import Subscription, TopicMessage
-from clusterkit.web.json_values import to_json
+from clusterkit.wire import payload
 
 logger = logging.getLogger("clusterkit.web")
 
@@ -165,3 +170,32 @@ async def _events(
             is_returning = False
             if is_new:
                 yield _format_message(message, encode, str(seen))
+
+
+def to_json(value: Any) -> str:
+    r"""Format any value that a topic accepts. Bytes become Base64, and a number that is not finite becomes null.
+
+    A `clusterkit.message` object is formatted in the plain form that a receiver without its class would get.
+
+    >>> to_json({"mean": float("nan"), "data": b"\xff"})
+    '{"mean": null, "data": "/w=="}'
+    """
+    try:
+        return json.dumps(value, allow_nan=False)
+    except (TypeError, ValueError):
+        return json.dumps(_converted(payload.decode_plain(payload.encode(value, "value"))), allow_nan=False)
+
+
+def _converted(value: Any) -> Any:
+    match value:
+        case float():
+            return value if isfinite(value) else None
+        case bytes() | bytearray():
+            return b64encode(value).decode()
+        case datetime():
+            return value.isoformat()
+        case dict():
+            return {key: _converted(item) for key, item in value.items()}
+        case list() | tuple():
+            return [_converted(item) for item in value]
+    return value

@@ -79,7 +79,7 @@ _is_compiled = msgpack.Packer.__module__ == "msgpack._cmsgpack"
 pack: Callable[[object], bytes] = msgpack.Packer(autoreset=True).pack if _is_compiled else msgpack.packb
 """Packs a message: a tuple of scalars."""
 
-_CALL, _CAST, _INFO, _REPLY, _ERROR, _RING = 1, 2, 3, 4, 5, 0
+_CALL, _REPLY, _ERROR, _RING = 1, 4, 5, 0
 _REFUSED, _CANCEL, _MONITOR, _LINK, _DEMONITOR, _DOWN, _EXIT, _LINKED = range(6, 14)
 
 
@@ -98,16 +98,6 @@ def pack_call(
     if kwargs is None:
         return pack((_CALL, number, to, handler, int(ttl * 1000), args))
     return pack((_CALL, number, to, handler, int(ttl * 1000), args, kwargs))
-
-
-def pack_cast(to: str | int, handler: str, args: bytes, kwargs: bytes | None) -> bytes:
-    """Pack a CAST."""
-    return pack((_CAST, to, handler, args) if kwargs is None else (_CAST, to, handler, args, kwargs))
-
-
-def pack_info(to: str | int, payload: bytes) -> bytes:
-    """Pack an INFO."""
-    return pack((_INFO, to, payload))
 
 
 def pack_reply(number: int, payload: bytes) -> bytes:

@@ -23,12 +23,13 @@ from clusterkit.transport.base import Stream
 from clusterkit.transport.handshaking import initiate
 from clusterkit.transport.tcp import TcpNetwork
 from clusterkit.wire.handshake import Initiator
-from clusterkit.wire.messages import pack_cast, pack_ring
+from clusterkit.wire.messages import pack_ring
 from clusterkit.wire.payload import encode
 from clusterkit.wire.proof import Party, RecordKeys, Role, expand, prepare_cookies, sha256
 from clusterkit.wire.record import Kind, Part, RecordReader, RecordWriter, part
 from clusterkit.wire.session import Resume
 from tests.conftest import COOKIE, QUICK
+from tests.support.messages import pack_cast
 
 HELLO = b"CKT1\x01" + bytes(32)
 MOST = 1 << 20

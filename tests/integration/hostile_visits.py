@@ -3,13 +3,13 @@
 import asyncio
 from random import Random
 
-from clusterkit.wire.messages import pack_cast
 from clusterkit.wire.payload import encode
 from clusterkit.wire.record import Kind, RecordWriter, part
 from clusterkit.wire.session import Resume
 from tests.integration.hostile import Siege, Visit
 from tests.integration.hostile_tap import Listener
 from tests.integration.hostile_wire import LIMIT, OPENING, RESUME_SIZE, mutated, split
+from tests.support.messages import pack_cast
 
 RECORDINGS = 8
 CASTS = 3  # of each session that is recorded

@@ -10,12 +10,12 @@ from random import Random
 import pytest
 
 from clusterkit.errors import ProtocolError
-from clusterkit.wire.messages import pack_cast
 from clusterkit.wire.payload import encode
 from clusterkit.wire.proof import Party, prepare_cookies
 from tests.integration.hostile import AT_ONCE, besieged, swarm
 from tests.integration.hostile_visits import CASTS, a_true_one, spoil
 from tests.integration.hostile_wire import MUTATIONS, End, mutated, split
+from tests.support.messages import pack_cast
 
 BETWEEN_MACHINES, ON_SOCKETS = 90_000, 10_000
 SCALES = [

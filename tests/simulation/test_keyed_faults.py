@@ -13,7 +13,7 @@ import pytest
 from clusterkit import ClusterError, Config, Node
 from clusterkit.keyed.activation import Activation
 from clusterkit.keyed.handover import KeyHandover
-from clusterkit.keyed.route import Route
+from clusterkit.keyed.sender import Route
 from clusterkit.keyed.storage import SnapshotStore
 from clusterkit.runtime import rng
 from clusterkit.testing import Conditions, SimCluster, simulate

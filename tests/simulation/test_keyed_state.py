@@ -24,7 +24,7 @@ from clusterkit import (
     call,
 )
 from clusterkit.admin.keyed import describe_class
-from clusterkit.cli.commands.keyed import show_class
+from clusterkit.cli.commands.actors import show_class
 from clusterkit.runtime import entropy
 from clusterkit.testing import SimCluster
 from tests.support.carts import Cart, key_on, ring_of, running, writes

@@ -7,7 +7,7 @@ import pytest
 from clusterkit import GenServer, call, cast
 from clusterkit.admin.keyed import describe_class
 from clusterkit.admin.status_rows import MAX_KINDS, Crashes, DeadLetters
-from clusterkit.cli.commands.keyed import show_class
+from clusterkit.cli.commands.actors import show_class
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
 

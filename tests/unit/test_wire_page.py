@@ -39,6 +39,7 @@ from clusterkit.wire.payload import encode
 from clusterkit.wire.proof import Party, Role, Status, expand, prepare_cookies
 from clusterkit.wire.record import Kind, RecordWriter, part
 from clusterkit.wire.session import Outbox, Resume
+from tests.support.messages import pack_cast, pack_info
 from tests.unit.ring_vectors import (
     RING_NEWS,
     of_story,
@@ -367,8 +368,8 @@ def actor_messages() -> dict[str, bytes]:
         "CALL, kwargs": messages.pack_call(8, 12, "pay", 5.0, msgpack.packb([]), msgpack.packb({"amount": 5})),
         "CALL, chain": messages.pack_call(9, "till", "pay", 4.75, five, None, ("foo/2f6ac1d0/7:12/front",)),
         "CALL, room": messages.pack_call(10, pushback.ROOM, "", pushback._FOREVER, encode(["till", False]), None),
-        "CAST": messages.pack_cast("till", "note", encode(["paid"]), None),
-        "INFO": messages.pack_info("till", encode({"open": True})),
+        "CAST": pack_cast("till", "note", encode(["paid"]), None),
+        "INFO": pack_info("till", encode({"open": True})),
         "REPLY": messages.pack_reply(7, encode(95)),
         "ERROR, cycle": messages.pack_error(9, messages.Code.CYCLE, encode("waits"), maybe=False),
         "REFUSED": messages.pack_refused("till", messages.Code.MAILBOX_FULL, 3),

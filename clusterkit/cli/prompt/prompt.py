@@ -7,6 +7,7 @@ A lost connection does not close the session, and a failure prints one line and 
 node leaves the ring first and the terminal is restored.
 """
 
+import asyncio
 import os
 import signal
 import sys
@@ -22,7 +23,9 @@ from prompt_toolkit.history import FileHistory, History, InMemoryHistory
 
 from clusterkit.cli.ask.context import effective, user_path
 from clusterkit.cli.ask.cookie import find_cookies
+from clusterkit.cli.ask.event_lines import Notices
 from clusterkit.cli.ask.failure import ExitCode, Failure, usage
+from clusterkit.cli.ask.follow import CONNECTED, DISCONNECTED, Event, Wire, follow
 from clusterkit.cli.ask.output import print_failure
 from clusterkit.cli.ask.session import client_of, target_of
 from clusterkit.cli.ask.settings import Settings
@@ -30,13 +33,66 @@ from clusterkit.cli.ask.stdin import read_line
 from clusterkit.cli.prompt.board import Board, logged_on
 from clusterkit.cli.prompt.completion import Names, PromptCompleter
 from clusterkit.cli.prompt.host import RING, BackgroundLoop, HostedNode
-from clusterkit.cli.prompt.notices import NoticeWatch
 from clusterkit.cli.prompt.words import BUILT_IN, split
 from clusterkit.core.text import one_line
 
 _ASKED = 1.0  # seconds allowed for a completion query
 _ADDRESS = click.Argument(["address"], required=False, metavar="[NAME@HOST:PORT]")
 _RING = click.Option(["--ring"], default=RING, envvar="CLUSTERKIT_RING", metavar="ID", show_default=True)
+_AGAIN = 1.0  # seconds between two attempts to reach a node for the first time
+
+
+class NoticeWatch:
+    """Follows one node and passes notices to ``post``. The first connection is silent if the node is ``known``."""
+
+    def __init__(self, given: Mapping[str, Any], timeout: float, post: Callable[[str], None], known: str = "") -> None:
+        self._events = Wire(given, timeout)
+        self._requests = Wire(given, timeout)
+        self._post = post
+        self._notices = Notices()
+        self._is_lost = False
+        self._known = known
+        self._met = False
+
+    @property
+    def shown(self) -> str:
+        """The node, as the prompt shows it."""
+        peer = self._events.peer
+        name = peer.name if peer is not None else self._known
+        name = f"{name}@{self._events.where}" if name else self._events.where
+        return f"{name} (lost)" if self._is_lost else name
+
+    async def run(self) -> None:
+        """Follow the node, waiting for it if it is not running yet."""
+        said = ""
+        try:
+            while True:
+                try:
+                    await follow(self._events, self._on_event)
+                except Failure as failure:
+                    if failure.message != said:
+                        said = failure.message
+                        self._post(f"{failure.message}; trying again ({failure.hint})")
+                await asyncio.sleep(_AGAIN)
+        finally:
+            await self._events.aclose()
+            await self._requests.aclose()
+
+    def _on_event(self, event: Event) -> None:
+        if event["type"] in (CONNECTED, DISCONNECTED):
+            self._is_lost = event["type"] == DISCONNECTED
+        peer = self._events.peer
+        met, self._met = self._met, True
+        if not met and self._known and event["type"] == CONNECTED:
+            return
+        if text := self._notices.of(event, peer.name if peer is not None else ""):
+            self._post(text)
+
+    async def ask(self, command: str, *args: Any) -> Any:
+        """Query the node for completion; raises `Failure`."""
+        if command == "through" and self._events.peer is not None and args[0] == self._events.peer.name:
+            command, args = args[1], tuple(args[2])
+        return await self._requests.call(command, *args)
 
 
 @click.command()

@@ -27,7 +27,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -40,7 +40,6 @@ from clusterkit.errors import StateError
 from clusterkit.forks import keep_from_children
 from clusterkit.portal.scheduler import guard, keeper
 from clusterkit.portal.scheduler.guard import is_running, read_state, signal_group, started_at
-from clusterkit.portal.scheduler.logs import rotate_logs
 from clusterkit.portal.scheduler.records import fault_of_id
 from clusterkit.portal.scheduler.tasks import Task
 from clusterkit.runtime import machine_time
@@ -49,6 +48,7 @@ LOG_SIZE = 10 << 20  # bytes of a log, and the same again for its older part
 MAX_LOGS = 200  # log files that are kept for workers that are no longer running
 _PAUSE = 2.0  # seconds between two measurements
 logger = logging.getLogger("clusterkit.scheduler")
+_CHUNK = 1 << 20  # bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -385,3 +385,37 @@ def _share(seconds: float, passed: float) -> float:
 def _measure_machine() -> dict[str, Any]:
     memory = psutil.virtual_memory()
     return {"cpu": psutil.cpu_percent(), "memory": memory.total - memory.available, "memory_total": memory.total}
+
+
+def rotate_logs(folder: Path, running: Collection[str], *, size: int, kept: int) -> None:
+    """Rotate logs larger than ``size`` bytes. Keep only the ``kept`` newest files of workers that are not running.
+
+    A worker writes directly to its file, so that its output does not depend on a running agent. A log is therefore
+    rotated by copying its end and truncating it.
+    """
+    try:
+        paths = list(folder.iterdir())
+    except OSError:
+        return  # the folder was removed; the next start of a worker creates it again
+    others = []
+    for path in paths:
+        with suppress(OSError):
+            found = path.stat()
+            if path.name.endswith(".log") and found.st_size > size:
+                _rotate(path, size)
+            if path.name.removesuffix(".1").removesuffix(".log") not in running:
+                others.append((found.st_mtime, path))
+    for _, path in sorted(others)[:-kept]:
+        with suppress(OSError):
+            path.unlink()
+
+
+def _rotate(path: Path, size: int) -> None:
+    """Copy the last ``size`` bytes of a log to ``ID.log.1``, and empty it even if the disk has no room for the copy."""
+    try:
+        with path.open("rb") as log, path.with_name(f"{path.name}.1").open("wb") as copy:
+            log.seek(-size, os.SEEK_END)
+            while size and (part := log.read(min(size, _CHUNK))):  # the worker may write faster than we copy
+                size -= copy.write(part)
+    finally:
+        os.truncate(path, 0)

@@ -25,11 +25,12 @@ from clusterkit.wire.handshake import (
     Responder,
     Write,
 )
-from clusterkit.wire.messages import Code, check, pack_call, pack_cast, pack_error, pack_info, pack_reply
+from clusterkit.wire.messages import Code, check, pack_call, pack_error, pack_reply
 from clusterkit.wire.payload import PayloadError, decode, encode
 from clusterkit.wire.proof import Party, RecordKeys, opening, prepare_cookies
 from clusterkit.wire.record import Kind, RecordReader, RecordWriter, part
 from clusterkit.wire.session import Outbox, Resume, Session
+from tests.support.messages import pack_cast, pack_info
 
 KEYS = RecordKeys(b"i" * 32, b"r" * 32)
 [COOKIE_KEY] = prepare_cookies(bytes(32))

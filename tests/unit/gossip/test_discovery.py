@@ -19,8 +19,7 @@ from clusterkit.gossip.discovery import (
     parse_seed,
     read_environment,
 )
-from clusterkit.testing.environment import SimulatedEnvironment
-from clusterkit.testing.loop import SimulationLoop, running_simulation
+from clusterkit.testing.loop import SimulatedEnvironment, SimulationLoop, running_simulation
 
 DNS = "dns+tcp://members.example:7022"
 

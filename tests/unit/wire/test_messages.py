@@ -12,13 +12,11 @@ from clusterkit.wire.messages import (
     check,
     pack_call,
     pack_cancel,
-    pack_cast,
     pack_demonitor,
     pack_discard,
     pack_down,
     pack_error,
     pack_exit,
-    pack_info,
     pack_large,
     pack_link,
     pack_linked,
@@ -27,6 +25,7 @@ from clusterkit.wire.messages import (
     pack_reply,
     pack_ring,
 )
+from tests.support.messages import pack_cast, pack_info
 
 PACKED: list[tuple[bytes, list[Any]]] = [
     (pack_ring(b"p"), [0, b"p"]),

@@ -5,8 +5,7 @@ from typing import Any
 from clusterkit.store.client.news import NewsBuilder, Progress, StoreNews, covering, news_in, pack_news
 from clusterkit.store.client.pages import KeyUpdate, Position
 from clusterkit.store.protocol.entries import Change, Term
-from clusterkit.store.protocol.log import MAX_LOG
-from clusterkit.store.protocol.replica import Replica
+from clusterkit.store.protocol.replica import MAX_LOG, Replica
 from tests.unit.store.copies import REIGN, copy_of, put
 
 PART = 768

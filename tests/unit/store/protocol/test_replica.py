@@ -1,7 +1,6 @@
 from clusterkit.clocks.vector import VectorClock
 from clusterkit.store.protocol.entries import NO_TERM, Change, LogPosition, StoreEntry, Term, version_of
-from clusterkit.store.protocol.log import MAX_LOG
-from clusterkit.store.protocol.replica import Replica
+from clusterkit.store.protocol.replica import MAX_LOG, Replica
 
 FIRST = Term(1, "a/1", "x")
 SECOND = Term(2, "b/1", "x")
