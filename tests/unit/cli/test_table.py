@@ -74,7 +74,7 @@ def test_a_module_that_is_not_there_is_told_in_one_line(
 
 
 def test_a_library_that_is_not_installed_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(commands, "TABLE", {"x": Line("Ask", "demo_show:Show", "Needs rich.")})
+    monkeypatch.setattr(commands, "TABLE", {"x": Line("Ask", "demo.show:Show", "Needs rich.")})
     for name in [
         name for name in sys.modules if name.startswith(("clusterkit.cli.demo.show", "rich.")) or name == "rich"
     ]:
