@@ -34,12 +34,16 @@ async def arq_empty(ctx: Any, *args: Any, **kwargs: Any) -> float:  # noqa: ARG0
     return time.time()
 
 
+def celery_empty() -> float:
+    return time.time()
+
+
 def celery_app(socket: str) -> tuple[Any, Any]:
     from celery import Celery  # noqa: PLC0415 - only its own workers load it
 
     app = Celery(broker=f"redis+socket://{socket}", backend=f"redis+socket://{socket}")
     app.conf.task_acks_late = True
-    return app, app.task(name="empty")(lambda: time.time())  # noqa: PLW0108 - a task needs a Python function
+    return app, app.task(name="empty")(celery_empty)
 
 
 def arq_settings(socket: str) -> Any:

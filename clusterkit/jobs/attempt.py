@@ -63,7 +63,7 @@ class JobStats:
 
 
 class Workplace(NamedTuple):
-    """What the attempts of one member share."""
+    """The resources that the attempts of one member share."""
 
     node: Any
     table: JobTable

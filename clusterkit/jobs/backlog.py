@@ -39,7 +39,7 @@ class Offer(NamedTuple):
 
 
 class Demand(NamedTuple):
-    """What a worker can take. ``jobs`` has the fingerprint and the cluster-wide limit (0 for none) of each name."""
+    """The jobs that a worker can take. ``jobs`` has the fingerprint and the cluster-wide limit (0 for none) of each name."""
 
     worker: str
     jobs: Mapping[str, tuple[str, int]]

@@ -1,4 +1,4 @@
-"""What a node needs to know about jobs without loading them."""
+"""Constants of jobs that a node needs without loading the rest."""
 
 STORE = "clusterkit.jobs"
 """The name of the store."""

@@ -56,7 +56,7 @@ def current_job() -> RunningJob:
 
 
 def storable(text: str, limit: int) -> str:
-    """Shorten a text in its middle, and replace what UTF-8 cannot encode."""
+    """Shorten a string in its middle, and replace what UTF-8 cannot encode."""
     if len(text) > limit:
         text = f"{text[: limit // 4]}\n[...]\n{text[-(limit * 3 // 4 - 7) :]}"
     return text.encode(errors="replace").decode()

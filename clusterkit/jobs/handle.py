@@ -1,4 +1,4 @@
-"""`JobHandle`: one job, for whoever has its id."""
+"""`JobHandle`: a reference to one job by its id."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Mapping

@@ -28,7 +28,7 @@ STATES = (SCHEDULED, WAITING, RUNNING, DONE, FAILED, CANCELLED)
 
 @dataclass(frozen=True, slots=True)
 class JobProgress:
-    """What a job has last reported. ``total`` is None if it is unknown."""
+    """The last progress that a job has reported. ``total`` is None if it is unknown."""
 
     done: float
     total: float | None = None

@@ -114,7 +114,7 @@ class Jobs(JobQueue):
         self, kind: JobType, expression: str, timezone: str | ZoneInfo, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> Declaration:
         if not isinstance(expression, str):
-            raise ConfigError(f"invalid cron expression {expression!r:.80}: it must be a text such as '0 3 * * *'")
+            raise ConfigError(f"invalid cron expression {expression!r:.80}: it must be a string such as '0 3 * * *'")
         if not isinstance(args, list | tuple):
             raise ConfigError(f"args is {args!r:.80}: it must be a list or a tuple")
         expression, zone, wall = " ".join(expression.split()), str(timezone), wall_time()

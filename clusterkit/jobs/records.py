@@ -8,7 +8,7 @@
 ==================  ==========================================================================================
 
 Each value is a list that begins with `FORMAT`. A value of another format is never changed. Times are Unix times, and
-0.0 or an empty text stands for "none".
+0.0 or an empty string stands for "none".
 """
 
 from typing import Any, Final, NamedTuple, TypeVar
@@ -100,7 +100,7 @@ class ScheduleRecord(NamedTuple):
 
 
 class WorkerRecord(NamedTuple):
-    """What a member runs: the fingerprint of each job by name, and its schedules by name."""
+    """The lease of a member: the fingerprint of each job by name, and its schedules by name."""
 
     jobs: dict[str, str]
     schedules: dict[str, Declaration]
