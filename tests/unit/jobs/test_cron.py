@@ -61,3 +61,7 @@ def test_errors_name_their_cause(monkeypatch):
     monkeypatch.setitem(sys.modules, "cronsim", None)
     with pytest.raises(ConfigError, match="cronsim"):
         cron.following("2 1 1 1 *", "UTC", 0.0)
+
+
+def test_the_latest_of_uneven_occurrences():
+    assert cron.latest("0,1,2 0 * * *", "UTC", 0.0, 80_000.0) == 120.0
