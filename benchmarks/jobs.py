@@ -7,6 +7,7 @@ without a file; "disk" is SQLite against ``appendfsync always``. The rate runs f
 
 import argparse
 import asyncio
+import gc
 import os
 import statistics
 import subprocess
@@ -113,6 +114,9 @@ async def on_clusterkit(database: str, count: int) -> str:
         async with Node("bench", database=database) as node:
             while len(node.ring) <= WORKERS:
                 await asyncio.sleep(0.05)
+            if not database:  # a new ring creates its partitions on first use, and spreads them after five seconds
+                await (await enqueue_many(lambda: node.jobs.enqueue(empty), 1_500))[-1].result()
+                await asyncio.sleep(6)
             return await measure(lambda: node.jobs.enqueue(empty), lambda handle: handle.result(), count)
 
 
@@ -134,7 +138,9 @@ async def on_celery(socket: str, count: int) -> str:
         return float(sent.get(interval=0.01))
 
     with workers("celery", socket):
-        return await measure(enqueue, result, count)
+        figures = await measure(enqueue, result, count)
+    task.backend.result_consumer.stop()
+    return figures
 
 
 async def with_depth(database: str, depth: int) -> str:
@@ -154,7 +160,7 @@ def main() -> None:
     if options.serve:
         serve(*options.serve)
         return
-    for mode in (10_000, 100_000) if options.depth else ("memory", "disk"):
+    for mode in (10_000, 100_000) if options.depth else ("disk", "memory"):
         with tempfile.TemporaryDirectory() as folder:
             os.environ["CLUSTERKIT_LOCAL_DIR"] = str(Path(folder) / "local")
             database, socket = "" if mode == "memory" else f"sqlite:///{folder}/jobs.db", f"{folder}/redis"
@@ -168,6 +174,7 @@ def main() -> None:
             ):
                 for name, rival in (("arq", on_arq), ("Celery", on_celery)):
                     print(f"{mode:6} {name:10}", asyncio.run(rival(socket, options.jobs)), flush=True)
+                gc.collect()  # Celery's results talk to Redis when they are freed
 
 
 if __name__ == "__main__":
