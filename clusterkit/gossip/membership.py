@@ -60,7 +60,7 @@ from clusterkit.gossip.local_member import LeaveAcks, LocalMember
 from clusterkit.gossip.members import Member, MemberRemoved, State
 from clusterkit.gossip.reconcile import Reconciler
 from clusterkit.gossip.replication.entry import Actor, Claim, Rank
-from clusterkit.gossip.replication.frames import Change, ChangeOutcome, Full, Verdict
+from clusterkit.gossip.replication.frames import ChangeOutcome, Full, Verdict
 from clusterkit.gossip.replication.state import RingState
 from clusterkit.gossip.sync import AntiEntropy, Peer, Peers
 from clusterkit.gossip.upkeep import Upkeep
@@ -98,7 +98,7 @@ class Membership:
         self._news = Broadcast(me.name, me.incarnation, direct)
         self._sync = AntiEntropy(self.ring, self._peers, wall, send)
         self._detection = Detection(self.ring, self._sync, self._news, rng, timers or Timers(), send, self._refute)
-        self._reconciler = Reconciler(self.ring, self._view, self._peers, self._detection, self._effects)
+        self._reconciler = Reconciler(self.ring, self._view, self._peers, self._detection, self._effects, rng)
         self._upkeep = Upkeep(self.ring, self._view, removal_ttl, auto_remove_after)
         self._digest = self.ring.ring_digest
 
@@ -130,7 +130,12 @@ class Membership:
         if self._is_over or self.stopped is not None:
             return None
         machines = (self._detection.liveness.next_deadline, self._sync.next_deadline)
-        deadlines = (*machines, self._view.next_deadline, self._upkeep.next_deadline)
+        deadlines = (
+            *machines,
+            self._reconciler.introductions.next_deadline,
+            self._view.next_deadline,
+            self._upkeep.next_deadline,
+        )
         return min((at for at in deadlines if at is not None), default=None)
 
     # -- stepping
@@ -190,6 +195,8 @@ class Membership:
                 self._sync.note_change(self._now)
             for name in names:
                 self._reconciler.reconcile(name, self._now)
+        if self.stopped is None and not self._leave_acks.begun:
+            self._reconciler.introduce_next(self._now)
         for name, news in self._news.take(self._view.reachable(), self._peers):
             self._send(name, news)
 
@@ -249,8 +256,7 @@ class Membership:
             if name != self.me.name:
                 self._step_detector(liveness.Unwatch(name))
                 self._effects.add_last(EndLink(name, gone=False))
-        self._view.members.clear()
-        self._view.members[me.name] = me
+        self._view.keep_only(me)
         if verdict is Verdict.REMOVED:
             self._effects.add(Notify(MemberRemoved(me)))
         self._effects.add_last(Stopped(verdict, is_automatic))
@@ -289,6 +295,7 @@ class Membership:
         if self.stopped is None:
             self._send(name, self._hello(name))
         if name in self.members:
+            self._reconciler.introduced(name, self._now)
             self._step_detector(LinkOpened(name))
 
     def _hello(self, name: str) -> messages.Hello:
@@ -309,6 +316,8 @@ class Membership:
         entry = self.ring.entry(node.name)
         if entry is not None and (entry.host, entry.port) == (node.host, node.port):  # it has not moved in the meantime
             self._view.reasons[node.name] = event.why
+            if node.name in self.members:
+                self._reconciler.introduced(node.name, self._now)
             if (known := self.members.get(node.name)) is not None and known.is_out:
                 self._reconciler.reconcile(node.name, self._now)  # users see the new reason
             if event.refused:
@@ -395,27 +404,23 @@ class Membership:
     def _receive_hello(self, name: str, hello: messages.Hello) -> None:
         state = self.ring.full() if not hello.settled else None  # before its own change is in it
         self._sync.record(name, hello.digests)
-        parked = False
+        # Only a newcomer's news is passed on. A member that already knows this node tells all others by itself, and if
+        # each of them repeated it, a ring that starts together would send the cube of its size in messages.
+        is_newcomer = not hello.settled or hello.about is None
+        outcome = None
         if hello.change is not None and hello.change.name == hello.change.dot.actor.name == name:
-            parked = self._spread_change(name, hello.change)
-        if self.ring.merge_claim(name, hello.claim):
+            outcome = self._sync.deliver(hello.change, name, self._now)
+            if outcome is ChangeOutcome.NEW and is_newcomer:
+                self._news.add_change(hello.change)
+        was_accused = self.ring.claim(name).rank is not Rank.ALIVE
+        if self.ring.merge_claim(name, hello.claim) and (is_newcomer or was_accused):
             self._news.add_claim(name, hello.claim, name)
         if hello.about is not None:
             self.ring.merge_claim(self.me.name, hello.about)
         differ = hello.digests != self.digests
         self._send(name, messages.HelloAck(state if differ else None))
         if self.settled and hello.settled and differ:
-            if parked:
-                self._sync.pull(name)
-            else:
-                self._sync.pull_soon(name, self._now)
-
-    def _spread_change(self, name: str, change: Change) -> bool:
-        """Apply a member's change about itself and forward it to all. Return True if it is parked."""
-        delivery = self._sync.deliver(change, name, self._now)
-        if delivery is ChangeOutcome.NEW:
-            self._news.add_change(change)
-        return delivery is ChangeOutcome.PARKED
+            self._sync.pull_soon(name, self._now, urgent=outcome is ChangeOutcome.PARKED)
 
     def _receive_hello_ack(self, name: str, full: Full | None) -> None:
         if full is not None and not self.settled and (later := self._local.later_boot(full)) is not None:
@@ -476,6 +481,8 @@ class Membership:
     def _tick(self) -> None:
         self._step_detector(Tick())
         self._sync.pull_overdue(self._now)
+        for name in self._reconciler.introductions.overdue(self._now):
+            self._reconciler.introduced(name, self._now)
         for name in self._view.concede_overdue(self._now):
             self._reconciler.reconcile(name, self._now)
         for change in self._upkeep.run(self._now, settled=self.settled):

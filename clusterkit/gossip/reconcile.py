@@ -1,8 +1,10 @@
 """Bring links, the failure detector and users in line with the ring, one changed name at a time."""
 
+from clusterkit.core.rng import Rng
 from clusterkit.gossip import messages
 from clusterkit.gossip.detection import Detection
 from clusterkit.gossip.events import DialNow, Effects, EndLink, KeepLink, Notify, ReasonChanged, SetVerdict
+from clusterkit.gossip.introductions import Introductions
 from clusterkit.gossip.liveness import events as liveness
 from clusterkit.gossip.members import Member, State, changes
 from clusterkit.gossip.replication.entry import Rank
@@ -14,7 +16,11 @@ from clusterkit.gossip.view import MemberView
 class Reconciler:
     """Compares the view of a member before and after a change, and emits the resulting effects."""
 
-    def __init__(self, ring: RingState, view: MemberView, peers: Peers, detection: Detection, effects: Effects) -> None:
+    def __init__(
+        self, ring: RingState, view: MemberView, peers: Peers, detection: Detection, effects: Effects, rng: Rng
+    ) -> None:
+        self.introductions = Introductions(rng)
+        self._unwatched: set[str] = set()  # members that may not be accused, because no dial of them has finished yet
         self._ring = ring
         self._view = view
         self._peers = peers
@@ -33,6 +39,24 @@ class Reconciler:
         if before is not None and after is not None and before.state is after.state and before.why != after.why:
             self._effects.add(ReasonChanged(name))
 
+    def introduced(self, name: str, now: float) -> None:
+        """Start watching a new member, because it has connected, could not be reached, or is reported down."""
+        if self.introductions.is_waiting(name):
+            self._connect(name)
+        self.introductions.finish(name, now)
+        if name in self._unwatched:
+            self._unwatched.remove(name)
+            self._detection.step(liveness.Watch(name), now)
+
+    def introduce_next(self, now: float) -> None:
+        """Dial as many of the waiting members as there is room for."""
+        for name in self.introductions.start_next(now):
+            self._connect(name)
+
+    def _connect(self, name: str) -> None:
+        member = self._view.members[name]
+        self._effects.add(KeepLink(member.node), SetVerdict(name, member.verdict))
+
     def _let_refute(self, name: str, now: float) -> None:
         """Give a linked member time to refute if others declare it down and this node has not suspected it."""
         known = self._view.members.get(name)
@@ -49,6 +73,13 @@ class Reconciler:
                 self._drop(name, before, now)
             self._view.reasons.pop(name, None)
             return
+        if before is None and not (after.is_out or name in self._peers or self.introductions.add(name, now)):
+            self._unwatched.add(name)
+            return
+        if after.is_out:
+            self.introduced(name, now)
+        if self.introductions.is_waiting(name):
+            return
         if before is None or before.node != after.node:
             self._effects.add(KeepLink(after.node))
         if before is None:
@@ -64,6 +95,8 @@ class Reconciler:
 
     def _drop(self, name: str, before: Member, now: float) -> None:
         self._detection.step(liveness.Unwatch(name), now)
+        self.introductions.finish(name, now)
+        self._unwatched.discard(name)
         has_left = before.state is State.LEFT
         if not has_left:  # it must learn this before our goodbye, or it would conclude that this node has stopped
             self._effects.send(name, messages.Closed(self._ring.fence(name), self._ring.known(name)))

@@ -9,13 +9,16 @@ Changes in transit make digests differ for a few milliseconds, and a `Pull` woul
 everything twice. So `PullSchedule` waits until this node's state has been quiet for 50 ms, but at
 most a second. A change that depends on a missing one waits 200 ms for that one to arrive.
 
+A pull costs both sides time in proportion to the size of the ring, and while a large ring forms, nearly all digests
+differ. So each node has a budget of pulls. A pull that does not fit is skipped, and a later probe finds the difference.
+
 Updates that would grow this node's state beyond its bounds are dropped (`RingState.accepts`).
 
 A `Pull` carries the whole clock, 19 bytes for each member. Hashes of buckets or a Merkle tree would save
 some 10 KB at 1,000 members, a size that a full mesh does not reach, at the price of a second kind of delta.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sized
 from dataclasses import dataclass
 from math import inf
 
@@ -29,6 +32,8 @@ _NO_CLAIM = (0, 0, 0, False)
 _QUIET = 0.05  # seconds without a change here, after which a difference is real
 _MAX_WAIT = 1.0  # seconds after which it is taken as real anyway
 _AGAIN = 0.25  # seconds between two pulls from the same member
+_COST = 0.01  # average seconds between two pulls of this node, for each member of the ring
+_BURST = 3  # pulls that may follow the first without a pause
 _PARKED = 0.2  # seconds that a parked change waits for the one it depends on
 
 
@@ -59,7 +64,7 @@ class AntiEntropy:
         self._peers = peers
         self._wall = wall
         self._send = send
-        self._schedule = PullSchedule(peers)
+        self._schedule = PullSchedule(peers, ring)
 
     @property
     def digests(self) -> Digests:
@@ -130,9 +135,9 @@ class AntiEntropy:
         elif self._schedule.is_due(name, now):
             self.pull(name)
 
-    def pull_soon(self, name: str, now: float) -> None:
-        """Pull from a member, unless that was done in the last 250 ms."""
-        if self._schedule.take_turn(name, now):
+    def pull_soon(self, name: str, now: float, *, urgent: bool = False) -> None:
+        """Pull from a member if the budget allows it and, unless it is ``urgent``, that was not done in the last 250 ms."""
+        if self._schedule.spend(now) if urgent else self._schedule.take_turn(name, now):
             self.pull(name)
 
     def pull(self, name: str) -> None:
@@ -142,7 +147,7 @@ class AntiEntropy:
     def pull_overdue(self, now: float) -> None:
         """Pull the changes that parked ones have waited for long enough."""
         for name in self._schedule.overdue(now):
-            self.pull(name)
+            self.pull_soon(name, now, urgent=True)
 
     def answer(self, name: str, message: Pull, members: Iterable[str], now: float) -> None:
         """Send a member what it lacks, and pull what it has and we lack."""
@@ -178,7 +183,9 @@ class PullSchedule:
     (True, False, True)
     """
 
-    def __init__(self, peers: Peers) -> None:
+    def __init__(self, peers: Peers, members: Sized = ()) -> None:
+        self._members = members
+        self._paid_until = -inf  # when the pulls so far are paid for
         self._peers = peers
         self._changed_at = -_QUIET
         self._differs_since: float | None = None
@@ -208,9 +215,17 @@ class PullSchedule:
     def take_turn(self, name: str, now: float) -> bool:
         """Count a pull from a peer. Return False if the last one is too recent, or the link has closed."""
         peer = self._peers.get(name)
-        if peer is None or now - peer.pulled_at < _AGAIN:
+        if peer is None or now - peer.pulled_at < _AGAIN or not self.spend(now):
             return False
         peer.pulled_at = now
+        return True
+
+    def spend(self, now: float) -> bool:
+        """Count a pull against the budget for all peers; return False if it is used up."""
+        cost = _COST * len(self._members)
+        if self._paid_until > now + _BURST * cost:
+            return False
+        self._paid_until = max(self._paid_until, now) + cost
         return True
 
     def park(self, name: str, now: float) -> None:

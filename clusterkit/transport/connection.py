@@ -19,7 +19,7 @@ from typing import Any
 
 from clusterkit.errors import CrossedDials, InvalidChecksum, ProtocolError
 from clusterkit.runtime import Tasks, clock, now
-from clusterkit.transport.base import PouringStream, Stream
+from clusterkit.transport.base import Stream
 from clusterkit.wire.channel import Channel, Deliver, Effect, Goodbye, LinkCut, Ponged, Reason, Resumed
 from clusterkit.wire.session import Resume, Session
 
@@ -118,7 +118,7 @@ class Connection:
     async def _read(self) -> Ended:
         stream = self.stream
         try:
-            if isinstance(stream, PouringStream):
+            if hasattr(stream, "pour"):  # a `PouringStream`; isinstance would take 5 % of the time to connect
                 await stream.pour(self._receive)
             else:
                 while data := await stream.read(_READ_SIZE):
