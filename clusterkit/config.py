@@ -184,7 +184,7 @@ class Config:
     record_timeout: float = 30.0
     """Seconds in which a record must arrive completely."""
 
-    timers: Timers = field(default_factory=Timers)
+    timers: Timers = Timers()
     """The timers of the failure detector; use ``Timers.wan()`` for wide-area networks."""
 
     auto_remove_after: float | None = None

@@ -13,8 +13,20 @@ from clusterkit.core.text import without_controls
 
 LOGGERS = (
     "",
-    *("actors", "cache", "callbacks", "cli", "kernel", "locks", "metrics", "node", "portal", "ring", "scheduler"),
-    *("services", "store", "telemetry", "topics", "transport", "watchdog", "web"),
+    *("actors", "cache", "callbacks", "cli", "client", "contrib", "jobs", "kernel", "locks", "metrics", "node"),
+    *(
+        "portal",
+        "ring",
+        "scheduler",
+        "services",
+        "store",
+        "sync",
+        "telemetry",
+        "topics",
+        "transport",
+        "watchdog",
+        "web",
+    ),
 )
 """The loggers below ``clusterkit``. Each needs the filter itself: `logging` does not apply a parent's filters."""
 

@@ -252,6 +252,8 @@ MOVED = {
     "store.upkeep": "store.protocol.reconfiguration",
     "store.views": "store.replication.views",
     "testing.environment": "testing.loop",
+    "topics.timeouts": "kernel.deadlines",
+    "transport.crowd": "transport.inflow",
     "transport.upward": "transport.link_interfaces",
     "web.json_values": "web.sse",
     "wire.form": "wire.codec",

@@ -89,7 +89,7 @@ async def own() -> None:
         await node.ring.join("bench")
         await node.start(Counter(source), name="counter")
         for name in PEER_GROUPS:
-            CacheGroup(node, name, source.load, patience=PATIENCE)
+            CacheGroup(node, name, source.load, owner_timeout=PATIENCE)
         print(node.id.address, flush=True)
         await asyncio.get_running_loop().run_in_executor(None, sys.stdin.read)
 
@@ -141,7 +141,7 @@ class Ours:
 
 def asking(node: Node, name: str) -> CacheGroup:
     """A group that owns nothing and copies nothing: each get goes to the owner, and waits for it on a busy machine."""
-    return CacheGroup(node, name, None, owns=False, hot_fraction=0.0, patience=PATIENCE)
+    return CacheGroup(node, name, None, owns=False, hot_fraction=0.0, owner_timeout=PATIENCE)
 
 
 @asynccontextmanager

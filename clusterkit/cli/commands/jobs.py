@@ -30,7 +30,7 @@ _MAX_NOTE = 60  # characters
 _OLD = 300.0  # seconds after which `clusterkit status` reports a waiting job
 
 _name = click.option("--name", metavar="JOB", help="Only jobs with this name.")
-_state = click.option("--state", type=click.Choice(_STATES), help="Only jobs in this state.")
+_state = click.option("--state", type=click.Choice(_STATES, case_sensitive=False), help="Only jobs in this state.")
 _all = click.option("--all", "everything", is_flag=True, help="All jobs to which the command applies.")
 
 
