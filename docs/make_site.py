@@ -71,6 +71,9 @@ REFERENCE = {
     "topics": "Topics",
     "store": "Store",
     "locks": "Locks",
+    "jobs": "Jobs and cron",
+    "client": "Clients",
+    "sync": "Synchronous code",
     "portal": "Portal",
     "registry": "Registry",
     "cache": "Cache",
@@ -87,7 +90,7 @@ REFERENCE = {
     "errors": "Errors",
 }
 """The pages of the reference, by the folder or module that has the names."""
-SUBPACKAGES = ("web", "metrics", "portal", "testing")
+SUBPACKAGES = ("sync", "web", "metrics", "portal", "testing")
 
 
 def menu() -> str:
