@@ -21,6 +21,8 @@ from tests.conftest import eventually
 from tests.integration.test_cli import COMMAND, cli, environment
 from tests.support import forked
 
+pytestmark = pytest.mark.slow
+
 PATIENCE = 90.0  # seconds
 LEASE = "120"  # seconds: a busy machine must not look like a dead host
 TASKS = '[nap]\ncommand = "sleep 600"\n'

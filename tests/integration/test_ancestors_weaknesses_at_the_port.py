@@ -39,6 +39,8 @@ from tests.integration.attackers import (
     with_inbox,
 )
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 
 # -- W3: one frame

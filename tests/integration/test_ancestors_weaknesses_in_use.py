@@ -37,6 +37,8 @@ from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 from tests.integration.attackers import PATIENCE, Inbox, with_inbox
 from tests.integration.cores import fair_time
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 STEADY = replace(QUICK, down_after=60.0, timers=Timers.wan())  # a break that a busy machine prolongs takes nobody down
 

@@ -27,12 +27,13 @@ async def busy() -> AsyncIterator[None]:
     await asyncio.gather(*jobs)
 
 
-def own_threads() -> list[str]:
-    return [each.name for each in threading.enumerate() if each.name.startswith(("clusterkit/", "cache/"))]
+def own_threads() -> set[threading.Thread]:
+    return {thread for thread in threading.enumerate() if thread.name.startswith(("clusterkit/", "cache/"))}
 
 
 @pytest.mark.usefixtures("busy")
 async def test_a_whole_life_of_nodes_needs_no_default_thread(tmp_path: Path) -> None:
+    before = own_threads()  # the background loop of `clusterkit.sync` lasts as long as its process
     async with asyncio.timeout(DEADLINE):
         async with (
             Node("a@localhost:0", cookie=COOKIE, config=QUICK, state_dir=tmp_path / "a") as a,
@@ -44,4 +45,4 @@ async def test_a_whole_life_of_nodes_needs_no_default_thread(tmp_path: Path) -> 
             await b.aclose(leave=False)
         async with Node("b@127.0.0.1:0", cookie=COOKIE, config=QUICK, state_dir=tmp_path / "b") as b:
             assert b.id.incarnation
-        await eventually(lambda: not own_threads())
+        await eventually(lambda: own_threads() <= before)

@@ -19,6 +19,8 @@ from tests.integration.cores import waited_for_a_core
 from tests.integration.test_cli import COMMAND, PATIENCE, cli, environment, eventually, without_stalls
 from tests.support import forked
 
+pytestmark = pytest.mark.slow
+
 LOADS = "scores=tests.integration.http_front:load"
 BLOCKS = "blocked=tests.integration.http_front:block"
 HTTP = ("--http", "127.0.0.1:0")

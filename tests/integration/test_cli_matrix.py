@@ -25,6 +25,8 @@ from tests.integration.cli_runs import AT_ONCE, Ran, Run, run_all, run_in_turn
 from tests.integration.dead_port import DEAD_PORT
 from tests.integration.test_cli import COOKIE, Started, environment, eventually
 
+pytestmark = pytest.mark.slow
+
 CAP = 90.0  # seconds: what takes longer has hung
 SLACK = 30.0  # seconds over its -t that a command may end late on a machine with much else to do
 
@@ -185,7 +187,6 @@ def test_no_cookie_is_exit_5(terminal: bool) -> None:
     assert len(set(said.values())) == 1
 
 
-@pytest.mark.slow
 @BOTH
 def test_a_program_that_says_nothing_is_exit_4(terminal: bool) -> None:
     with socket.create_server(("127.0.0.1", 0), backlog=512) as server:  # connected by the kernel, and never accepted
@@ -293,7 +294,6 @@ def _hung(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Started]:
         node.end()
 
 
-@pytest.mark.slow
 @BOTH
 def test_a_node_that_hangs_is_exit_4_in_time(hung: Started, terminal: bool) -> None:
     stopped = Situation(hung.port, options=("-t", "1"))

@@ -11,6 +11,8 @@ import pytest
 from tests.conftest import COOKIE
 from tests.integration.dead_port import DEAD
 
+pytestmark = pytest.mark.slow
+
 APP = """
 import asyncio
 from clusterkit import GenServer, call
@@ -60,7 +62,6 @@ def test_a_second_signal_ends_it_while_it_waits_for_what_runs(tmp_path: Path, pr
         assert process.wait(60) == code
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", [["-m", "clusterkit"], ["-c", AS_FIRST]], ids=["process", "process 1"])
 def test_a_signal_during_a_join_ends_it_in_order(tmp_path: Path, program: list[str]) -> None:
     with start(tmp_path, program, "--seed", DEAD, "--join-timeout", "10m") as process:

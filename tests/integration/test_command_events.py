@@ -14,6 +14,8 @@ from clusterkit.testing import ProcessCluster, SimCluster, simulate
 from tests.conftest import NodeFactory, eventually
 from tests.support.clients import client_of
 
+pytestmark = pytest.mark.slow
+
 PATIENCE = 60.0
 
 

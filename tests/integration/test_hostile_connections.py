@@ -22,6 +22,8 @@ from tests.integration.hostile import PATIENT, Visit, besieged, swarm
 from tests.integration.hostile_visits import CASTS, KINDS, RECORDINGS, Replayer, disturb, record_some, replay
 from tests.integration.hostile_wire import OPENING
 
+pytestmark = pytest.mark.slow
+
 CONNECTIONS = 100_000
 REPLAYS = 1_000
 HALF_OPEN, SLOW = 2_000, 500

@@ -17,6 +17,8 @@ from clusterkit.testing.ports import hold_port
 from tests.conftest import COOKIE
 from tests.support.etcd import PATIENCE, run_members
 
+pytestmark = pytest.mark.slow
+
 PASSWORD = "s3cret/with@odd,signs"
 
 
@@ -38,7 +40,6 @@ async def token_with(**settings):
         return await token(node)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "stopped"])
 async def test_locks_go_on_when_the_leader_that_they_use_fails(tmp_path, fault):
     async with run_members(tmp_path, 3) as members:

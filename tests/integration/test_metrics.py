@@ -228,7 +228,7 @@ async def test_a_blocked_node_is_not_up(
         hangs.wait(SOON)
         try:
             until = time.monotonic() + SOON
-            while ": hang of " not in caplog.text:  # the watchdog may be late on a busy machine
+            while ".hang\n" not in caplog.text:  # the watchdog may be late on a busy machine
                 assert time.monotonic() < until
                 time.sleep(0.01)
             return generate_latest(registry).decode()

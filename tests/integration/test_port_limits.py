@@ -27,6 +27,8 @@ from tests.certificates import Authority
 from tests.conftest import NodeFactory, eventually
 from tests.integration.test_cli import environment
 
+pytestmark = pytest.mark.slow
+
 PATIENCE = 60.0  # seconds
 GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 PING = pack(proto.PingRequest(id=1))

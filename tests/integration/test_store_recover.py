@@ -7,6 +7,8 @@ from tests.integration.store_members import members_in
 from tests.integration.terminals import Terminals
 from tests.support.nodes import COOKIE
 
+pytestmark = pytest.mark.slow
+
 VALUES = {f"key {number}": number for number in range(10)}
 METRIC = "clusterkit_store_forced_partitions_total"
 

@@ -23,4 +23,5 @@ def test_every_variable_that_the_package_reads_is_in_it() -> None:
     named = set(re.findall(r"\bCLUSTERKIT_[A-Z_]*[A-Z]\b", code))
     for_the_shell = {"CLUSTERKIT_COMPLETE"}  # of click
     for_workers = {"CLUSTERKIT_AGENT", "CLUSTERKIT_TASK", "CLUSTERKIT_WORKER"}  # an agent sets them
-    assert named - for_the_shell - for_workers == set(re.findall(r"`(CLUSTERKIT_[A-Z_]+)`", table()))
+    of_config = {"CLUSTERKIT_VOTERS"}  # the page gives one rule for all fields of Config
+    assert named - for_the_shell - for_workers - of_config == set(re.findall(r"`(CLUSTERKIT_[A-Z_]+)`", table()))

@@ -3,6 +3,7 @@
 import doctest
 import importlib
 import pkgutil
+from pathlib import Path
 
 import pytest
 
@@ -15,4 +16,6 @@ MODULES = sorted(module.name for module in pkgutil.walk_packages(clusterkit.__pa
 def test_module(name: str) -> None:
     if name == "clusterkit.__main__":
         return
-    assert doctest.testmod(importlib.import_module(name)).failed == 0
+    module = importlib.import_module(name)
+    if ">>>" in Path(module.__file__).read_text():  # searching a module for examples takes longer than running them
+        assert doctest.testmod(module).failed == 0

@@ -58,7 +58,7 @@ async def test_one_database_may_have_several_urls_and_a_copy_is_another(make_sto
 async def test_sqlite_refuses_other_machines(make_storage, monkeypatch):
     url = make_storage("sqlite").url
     async with Node("a@127.0.0.1:0", cookie=COOKIE, database=url, config=QUICK) as a:
-        with pytest.raises(ConfigError, match="at most 39"):
+        with pytest.raises(ConfigError, match="39 characters"):
             await a.ring.join("r" * 40)
         await a.ring.join("r" * 39)
         monkeypatch.setattr(sqlite, "_boot_id", lambda: "another machine")

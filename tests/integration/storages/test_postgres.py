@@ -15,6 +15,8 @@ from tests.integration.storages.test_sqlite import check_sample
 from tests.support.nodes import QUICK, eventually
 from tests.support.postgres import PASSWORD, name_of
 
+pytestmark = pytest.mark.slow
+
 
 class Wire:
     """Stands between a node and the server, and breaks the connection of the next commit."""

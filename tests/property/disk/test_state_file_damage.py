@@ -132,7 +132,7 @@ class StateDirectory(RuleBasedStateMachine):
     @rule()
     def another_node_comes(self) -> None:
         self.state.close()
-        with pytest.raises(StateError, match="of node 'a', not of 'b'"):
+        with pytest.raises(StateError, match="node 'a', not to 'b'"):
             StateFile.open(self.directory, "b")
         self.state = StateFile.open(self.directory, "a")
 

@@ -98,7 +98,7 @@ def test_a_boot_beyond_63_bits_is_kept(tmp_path: Path) -> None:
     assert most >> 63
     with StateFile.open(tmp_path / "state", "a") as state:
         assert (state.boot, state.saved) == (most, Saved("demo", most, b"x"))
-        with pytest.raises(ConfigError, match="cannot be used any more"):
+        with pytest.raises(ConfigError, match="use another name"):
             state.begin(0, 1)
         assert state.boot == most
 
