@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cached_property
 from math import isfinite
+from os.path import normpath
 from typing import Any, NamedTuple, TypeVar, overload
 from zlib import crc32
 
@@ -150,6 +151,16 @@ class JobType:
         self.options = options
         self.function = function
         self._codecs = UNTYPED if function is None else function_signature(function)
+
+    def check_same_function(self, former: "JobType") -> None:
+        """Raise `ConfigError` if another function has this name. A second import or a notebook may define it again."""
+        assert self.function is not None
+        assert former.function is not None
+        old, new = inspect.unwrap(former.function), inspect.unwrap(self.function)
+        is_same_file = normpath(old.__code__.co_filename) == normpath(new.__code__.co_filename)
+        if old.__qualname__ != new.__qualname__ or not (is_same_file or old.__module__ == new.__module__):
+            both = " and ".join(f"{function.__module__}.{function.__qualname__}" for function in (old, new))
+            raise ConfigError(f"{both} are both named {self.name!r}: give one another name with @job(name=...)")
 
     @cached_property
     def _signature(self) -> inspect.Signature:

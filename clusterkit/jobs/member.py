@@ -90,7 +90,7 @@ class Jobs(JobQueue):
         Raises `ConfigError` for an invalid expression, zone or option, and `TypeError` for arguments that do not fit.
         """
         kind = self._function_type(job) if work else self._type_of(job)
-        declaration = self._declaration(kind, expression, timezone, args, kwargs or {})
+        declaration = self._declaration(kind, expression, timezone, args, {} if kwargs is None else kwargs)
         if missed not in ("once", "skip", "all"):
             raise ConfigError(f"missed is {missed!r:.80}: it must be 'once', 'skip' or 'all'")
         declaration = declaration._replace(missed=str(missed), overlap=bool(overlap))
@@ -117,6 +117,8 @@ class Jobs(JobQueue):
             raise ConfigError(f"invalid cron expression {expression!r:.80}: it must be a string such as '0 3 * * *'")
         if not isinstance(args, list | tuple):
             raise ConfigError(f"args is {args!r:.80}: it must be a list or a tuple")
+        if not isinstance(kwargs, Mapping):
+            raise ConfigError(f"kwargs is {kwargs!r:.80}: it must be a dict")
         expression, zone, wall = " ".join(expression.split()), str(timezone), wall_time()
         if following(expression, zone, wall) == inf:
             raise ConfigError(f"the cron expression {expression!r:.200} never occurs")

@@ -123,6 +123,8 @@ class JobQueue:
     def _type_of(self, job: JobName) -> JobType:
         kind = job_type(job)
         if kind.function is not None:
+            if (former := self._known.get(kind.name, kind)) is not kind:
+                kind.check_same_function(former)
             self._known[kind.name] = kind
         return kind
 

@@ -144,6 +144,25 @@ async def test_arguments_go_to_the_version_that_they_fit():
 
 
 @simulation
+async def test_a_second_function_with_the_same_name_is_refused():
+    def define():
+        @job
+        async def send():
+            return "email"
+
+        return send
+
+    @job
+    async def send():
+        return "text message"
+
+    async with SimCluster(1, app=working(define())) as sim:
+        with pytest.raises(ConfigError, match="'send'"):
+            await sim["a"].jobs.enqueue(send)
+        assert await (await sim["a"].jobs.enqueue(define())).result() == "email"  # as after a second import
+
+
+@simulation
 async def test_a_schedule_is_changed_and_removed_by_deploys():
     runs, expression = [], "*/10 * * * * *"
 
@@ -156,7 +175,11 @@ async def test_a_schedule_is_changed_and_removed_by_deploys():
             await node.jobs.cron(tick, expression)
 
     async with SimCluster(3, app=app) as sim:
-        for wrong in ({"expression": "61 * * * *"}, {"expression": "@daily", "timezone": "Mars/Base"}):
+        for wrong in (
+            {"expression": "61 * * * *"},
+            {"expression": "@daily", "timezone": "Mars/Base"},
+            {"expression": "@daily", "kwargs": "ab"},
+        ):
             with pytest.raises(ConfigError):
                 await sim["a"].jobs.cron(tick, **wrong)
         await asyncio.sleep(35 - now())
