@@ -16,7 +16,7 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, span, table
 from clusterkit.cli.suggestions import SuggestingGroup
 from clusterkit.core.text import one_line, without_controls
-from clusterkit.errors import UnknownJob
+from clusterkit.errors import NoSuchMethod, RemoteError, UnknownJob
 
 if TYPE_CHECKING:
     from clusterkit.cli.ask.request import NodeSession
@@ -37,8 +37,16 @@ _all = click.option("--all", "everything", is_flag=True, help="All jobs to which
 async def _ask(session: "NodeSession", command: str, **options: Any) -> dict[str, Any]:
     try:
         found: dict[str, Any] = await session.call("jobs", command, {k: v for k, v in options.items() if v is not None})
-    except UnknownJob as error:
-        raise Failure(ExitCode.REFUSED, "not-found", str(error), "`clusterkit jobs list` lists the jobs") from None
+    except (UnknownJob, NoSuchMethod, RemoteError) as error:  # a forwarded error may arrive as a RemoteError
+        kind, text = (
+            (error.type_name, error.text) if isinstance(error, RemoteError) else (type(error).__name__, str(error))
+        )
+        if kind == "UnknownJob":
+            raise Failure(ExitCode.REFUSED, "not-found", text, "`clusterkit jobs list` lists the jobs") from None
+        if kind == "NoSuchMethod" or (kind == "TypeError" and "no handler is named 'jobs'" in text):
+            message, hint = f"{session.name} runs an older release without jobs", "use -d NAME to ask a newer member"
+            raise Failure(ExitCode.WRONG, "wrong-protocol", message, hint) from error
+        raise
     return found
 
 
@@ -195,7 +203,7 @@ def show_list(data: Fields) -> str:
     ]
     if not rows:
         return "there are no such jobs"
-    more = f"\nand more: continue with --after {shlex.quote(one_line(rows[-1][0]))}" if data["more"] else ""
+    more = f"\nand more: continue with --after {shlex.quote(without_controls(rows[-1][0]))}" if data["more"] else ""
     return table(("ID", "JOB", "STATE", "ATTEMPTS", "AGE", "WORKER", "NOTE"), rows) + more
 
 
