@@ -254,7 +254,7 @@ class Membership:
         me = self.members.get(self.me.name, Member(self.me))
         for name in list(self.members):
             if name != self.me.name:
-                self._step_detector(liveness.Unwatch(name))
+                self._reconciler.unwatch(name, self._now)
                 self._effects.add_last(EndLink(name, gone=False))
         self._view.keep_only(me)
         if verdict is Verdict.REMOVED:
@@ -316,8 +316,7 @@ class Membership:
         entry = self.ring.entry(node.name)
         if entry is not None and (entry.host, entry.port) == (node.host, node.port):  # it has not moved in the meantime
             self._view.reasons[node.name] = event.why
-            if node.name in self.members:
-                self._reconciler.introduced(node.name, self._now)
+            self._reconciler.introduced(node.name, self._now)
             if (known := self.members.get(node.name)) is not None and known.is_out:
                 self._reconciler.reconcile(node.name, self._now)  # users see the new reason
             if event.refused:

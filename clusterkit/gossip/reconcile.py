@@ -53,6 +53,12 @@ class Reconciler:
         for name in self.introductions.start_next(now):
             self._connect(name)
 
+    def unwatch(self, name: str, now: float) -> None:
+        """Stop watching a member, and do not dial it if it is still waiting."""
+        self._detection.step(liveness.Unwatch(name), now)
+        self.introductions.finish(name, now)
+        self._unwatched.discard(name)
+
     def _connect(self, name: str) -> None:
         member = self._view.members[name]
         self._effects.add(KeepLink(member.node), SetVerdict(name, member.verdict))
@@ -94,9 +100,7 @@ class Reconciler:
             self._effects.add(*(DialNow(other) for other in self._view.down_for(0.0, now) if other not in self._peers))
 
     def _drop(self, name: str, before: Member, now: float) -> None:
-        self._detection.step(liveness.Unwatch(name), now)
-        self.introductions.finish(name, now)
-        self._unwatched.discard(name)
+        self.unwatch(name, now)
         has_left = before.state is State.LEFT
         if not has_left:  # it must learn this before our goodbye, or it would conclude that this node has stopped
             self._effects.send(name, messages.Closed(self._ring.fence(name), self._ring.known(name)))

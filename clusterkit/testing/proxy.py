@@ -113,17 +113,23 @@ class ChaosProxy:
         assert self._server is not None
         assert self._tasks is not None
         self._server.close()
+        for passage in self._open:  # a task that is cancelled before it starts closes nothing
+            passage.abort()
         await self._tasks.aclose()
         self._server = None
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         assert self._tasks is not None
+        if self._server is None or not self._server.is_serving():  # it was accepted just before the proxy closed
+            writer.transport.abort()
+            return
         self._connections += 1
-        self._tasks.spawn(self._serve(self._connections, reader, writer), f"connection {self._connections}")
-
-    async def _serve(self, number: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         passage = _Passage(self, writer)
         self._open[passage] = None
+        self._tasks.spawn(self._serve(self._connections, reader, passage), f"connection {self._connections}")
+
+    async def _serve(self, number: int, reader: asyncio.StreamReader, passage: "_Passage") -> None:
+        [writer] = passage.writers
         try:
             if not self._accepting:
                 passage.reset()

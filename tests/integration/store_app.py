@@ -7,9 +7,10 @@ import random
 from dataclasses import asdict
 from itertools import count
 
+from clusterkit.command.metrics import Metrics  # the former path, because release 0.1 runs this file too
+
 import clusterkit
 from clusterkit import ClusterError, Config, Conflict, GenServer, KeyDeleted, KeyPut, Node, Resynced, StaleToken, call
-from clusterkit.admin.metrics import Metrics
 from clusterkit.runtime import Tasks, now
 from clusterkit.testing.child import report
 

@@ -93,6 +93,9 @@ LASTING = {"start", "demo", "shell", "cache serve", "portal", "agent"}
 WITH_FILES = {"store export", "store import"}
 """Commands that write or read an archive: see test_backup_command.py."""
 
+OF_JOBS = {f"jobs {name}" for name in ("list", "show", "retry", "cancel", "purge", "schedules")}
+"""Commands that need stored jobs: see test_jobs_command.py."""
+
 BOTH = pytest.mark.parametrize("terminal", [False, True], ids=["pipe", "terminal"])
 
 
@@ -106,7 +109,7 @@ def commands() -> set[str]:
 
 
 def test_no_command_is_forgotten() -> None:
-    assert set(QUESTIONS) | set(LOCAL) | LASTING | WITH_FILES == commands()
+    assert set(QUESTIONS) | set(LOCAL) | LASTING | WITH_FILES | OF_JOBS == commands()
 
 
 @dataclass(frozen=True)

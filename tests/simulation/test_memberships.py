@@ -19,7 +19,7 @@ from clusterkit.gossip.members import Member, MemberEvent, MemberJoined, State
 from clusterkit.gossip.membership import Membership
 from clusterkit.gossip.reconcile import Reconciler
 from clusterkit.gossip.replication import state as ring_state
-from clusterkit.gossip.replication.frames import Change, Safeguards
+from clusterkit.gossip.replication.frames import Safeguards
 from clusterkit.gossip.replication.state import RingState
 from clusterkit.gossip.sync import AntiEntropy, PullSchedule
 from tests.simulation import membership_comings as comings
@@ -92,11 +92,14 @@ def test_one_seed_is_one_run() -> None:
 def news_of_joiners_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: who lets a node in tells nobody."""
 
-    def learn(self: Membership, name: str, change: Change) -> bool:
-        self.ring.deliver(change, self._wall())
-        return False
+    receive = Membership._receive_hello
 
-    monkeypatch.setattr(Membership, "_spread_change", learn)
+    def learn(self, name, hello):
+        with monkeypatch.context() as patch:
+            patch.setattr(self._news, "add_change", lambda _: None)
+            receive(self, name, hello)
+
+    monkeypatch.setattr(Membership, "_receive_hello", learn)
 
 
 def what_waits_is_not_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -24,3 +24,7 @@ def test_an_invalid_option_is_named(name: str) -> None:
     for value in INVALID[name]:
         with pytest.raises(ConfigError, match=f"^{name} is .* it must be"):
             ActorOptions(**{name: value})
+
+
+def test_memory_is_unlimited_by_default():
+    assert (ActorOptions().max_memory, ActorOptions(max_memory=1 << 20).max_memory) == (None, 1 << 20)

@@ -11,7 +11,7 @@ import msgpack
 import pytest
 
 from clusterkit.errors import UnsupportedPayload
-from clusterkit.wire.payload import MAX_DEPTH, MAX_WIDTH, PayloadError, decode, encode
+from clusterkit.wire.payload import MAX_DEPTH, MAX_WIDTH, Packed, PayloadError, decode, encode
 
 Point = namedtuple("Point", "x y")  # noqa: PYI024 - the plain one, as users have it
 
@@ -214,3 +214,7 @@ def test_bytes_are_no_keys() -> None:
 @pytest.mark.parametrize("value", [["x" * 99], {"k": "x" * 99}, "x" * 99, [[1], {"k": ["x" * 99]}], ["x" * 70_000]])
 def test_long_payloads_within_the_limits_are_decoded(value: Any) -> None:
     assert decode(packed(value)) == value
+
+
+def test_a_packed_payload_is_passed_on_as_it_is():
+    assert decode(encode(Packed(encode({"pears": 2})))) == {"pears": 2}

@@ -11,7 +11,7 @@ import pytest
 
 from clusterkit.errors import UnsupportedPayload
 from clusterkit.wire.payload import decode, encode
-from clusterkit.wire.signatures import LazyCodec, Signature, method_signature, signature_of
+from clusterkit.wire.signatures import LazyCodec, Signature, function_signature, method_signature, signature_of
 
 DAY, PI = date(2026, 1, 2), Decimal("3.1")
 K = TypeVar("K")
@@ -139,3 +139,10 @@ def test_type_variables_have_what_a_subclass_put_in_their_place() -> None:
     assert goes(method_signature(Last, "put").arguments, [DAY, [PI]])
     assert goes(method_signature(Last, "one").result, PI)
     assert not goes(method_signature(Last, "one").result, DAY)
+
+
+def test_the_first_parameter_of_a_plain_function_is_an_argument():
+    def function(day: date, price: Decimal) -> None: ...
+
+    codec = function_signature(function).arguments
+    assert decode(encode([DAY, PI], codec=codec), codec=codec) == [DAY, PI]
