@@ -1,4 +1,5 @@
 import os
+from typing import Any
 
 from channels.routing import ProtocolTypeRouter, URLRouter
 from channels.security.websocket import OriginValidator
@@ -12,7 +13,8 @@ from .consumers import ChatConsumer
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "chat.settings")
 
 pages = get_asgi_application()
-sockets = URLRouter([re_path(r"^rooms/(?P<room>[a-z0-9-]{1,40})$", ChatConsumer.as_asgi())])
+routes: list[Any] = [re_path(r"^rooms/(?P<room>[a-z0-9-]{1,40})$", ChatConsumer.as_asgi())]
+sockets = URLRouter(routes)
 application = ProtocolTypeRouter(
     {"http": pages, "websocket": OriginValidator(SessionMiddlewareStack(sockets), settings.ALLOWED_HOSTS)}
 )

@@ -10,13 +10,14 @@ class ChatConsumer(AsyncJsonWebsocketConsumer):
     """One browser in one room."""
 
     async def connect(self) -> None:
-        self.room = f"room.{self.scope['url_route']['kwargs']['room']}"
-        self.name = await self.scope["session"].aget("name", "anonymous")
+        scope: dict[str, Any] = dict(self.scope)  # the router adds "url_route", and the middleware adds "session"
+        self.room = f"room.{scope['url_route']['kwargs']['room']}"
+        self.name = await scope["session"].aget("name", "anonymous")
         await self.channel_layer.group_add(self.room, self.channel_name)
         await self.accept()
         await self.send_json({"worker": os.getpid()})
 
-    async def disconnect(self, _code: int) -> None:
+    async def disconnect(self, code: int) -> None:  # noqa: ARG002 - the base class names it
         await self.channel_layer.group_discard(self.room, self.channel_name)
 
     async def receive_json(self, content: Any, **_: Any) -> None:

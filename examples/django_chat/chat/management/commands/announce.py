@@ -3,7 +3,7 @@ from typing import Any
 
 from asgiref.sync import async_to_sync
 from channels.layers import get_channel_layer
-from django.core.management.base import BaseCommand
+from django.core.management.base import BaseCommand, CommandError
 
 
 class Command(BaseCommand):
@@ -14,5 +14,8 @@ class Command(BaseCommand):
         parser.add_argument("text")
 
     def handle(self, *, room: str, text: str, **_: Any) -> None:
+        layer = get_channel_layer()
+        if layer is None:
+            raise CommandError("the settings have no CHANNEL_LAYERS")
         message = {"type": "chat.message", "name": "announcement", "text": text}
-        async_to_sync(get_channel_layer().group_send)(f"room.{room}", message)
+        async_to_sync(layer.group_send)(f"room.{room}", message)
