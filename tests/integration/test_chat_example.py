@@ -15,13 +15,21 @@ from tests.integration.web_servers import PATIENCE, WORKERS, WebServer, listen, 
 
 ODD = "<script>document.title = 'hurt'</script> \"quoted\" & 'single'\n\\n {\"text\": 1}"
 ADA, BOB = 'Ada "<i>', "Bob</b>"
+SAID = "document.querySelectorAll('#messages > :not(.note)')"
 
 own_group = pytest.fixture(autouse=True)(own_group)
 
 
 async def shown(page: Page) -> list[str]:
-    """The messages on a page."""
+    """The lines on a page: messages, and notes that messages may be missing."""
     lines: list[str] = await page.run("[...messages.children].map(each => each.textContent)")
+    return lines
+
+
+async def said(page: Page, number: int) -> list[str]:
+    """Wait for a number of messages, and return them. Whoever connects while a worker is down also sees a note."""
+    await page.until(f"{SAID}.length == {number}")
+    lines: list[str] = await page.run(f"[...{SAID}].map(each => each.textContent)")
     return lines
 
 
@@ -95,7 +103,7 @@ async def talk_in_browsers(server: WebServer, folder: Path) -> None:
         for text in ("are you there?", "hello?"):
             await write(bob, text)
         await bob.until("messages.children.length == 3")
-        await ada.until("messages.children.length == 3")
+        assert await said(ada, 3) == await shown(bob)
         async with asyncio.timeout(PATIENCE):
             while (await pids(server, 4))[worker] == killed:  # until another process has its name
                 await asyncio.sleep(0.05)
@@ -103,14 +111,10 @@ async def talk_in_browsers(server: WebServer, folder: Path) -> None:
         await bob.until("messages.children.length == 4")
         texts = await shown(bob)
         assert texts[1:] == [f"{name} are you there?", f"{name} hello?", f"{ADA} back again"]
-        await ada.until("messages.children.length == 4")
-        assert await shown(ada) == texts
+        assert await said(ada, 4) == texts
         await ada.run("messages.replaceChildren()")  # so that the old page is not taken for the new one
         await ada.do("Page.reload")
-        await ada.until(
-            "document.readyState == 'complete' && typeof messages == 'object' && messages.children.length == 4"
-        )
-        assert await shown(ada) == texts
+        assert await said(ada, 4) == texts
         code, log = await server.stop()  # with both browsers connected
         assert (code, "Traceback" in log) == (0, False), log
 
