@@ -591,7 +591,7 @@ async def test_a_slow_watch_is_told_how_many_it_missed_and_then_what_differs(sta
     await a.services.deregister("store-1")
     assert isinstance(await anext(watch), ServiceOffline)
     for most in (0, -1, True, 1.5):
-        with pytest.raises(ConfigError, match="most"):
+        with pytest.raises(ConfigError, match="limit"):
             a.services.watch(limit=most)  # type: ignore[arg-type]
     with pytest.raises(ConfigError, match="resource"):
         a.services.watch("")

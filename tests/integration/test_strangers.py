@@ -269,7 +269,7 @@ async def test_a_client_reaches_the_command_server_alone(start_node: NodeFactory
         assert [member["name"] for member in await client.call("members")] == ["a"]
         kernel = client._kernel
         assert kernel is not None
-        with pytest.raises(NoSuchServer, match="reaches"):
+        with pytest.raises(NoSuchServer, match="can reach only"):
             address = type(a.ref(Echo, "echo").address)(client.peer, "echo")
             await kernel.call(address, "echo", (1,), {}, 30.0)
     assert [str(node.name) for node in a.ring.nodes] == ["a"]
