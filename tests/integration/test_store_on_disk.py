@@ -227,7 +227,11 @@ async def test_a_leaver_deletes_its_data_only_when_three_other_disks_have_it(sta
     await c.aclose()
     assert keys_in(tmp_path / "c") == len(KEYS)
     await a.store("carts").delete(KEYS[0])
-    c, d = await start("c", a), await start("d", a)
+    c = await start("c", a)
+    async with asyncio.timeout(120):  # until c votes again: a copy that it only kept would stay on its disk
+        while not (await c.store.status()).can_stop:
+            await asyncio.sleep(0.02)
+    d = await start("d", a)
     assert await read(c) == [None, *[1] * (len(KEYS) - 1)]
     await eventually(lambda: all(len(candidates(node)) == 4 for node in (a, b, c, d)))
     await c.aclose()
