@@ -123,6 +123,7 @@ async def test_through_resets_in_the_middle_of_records_all_arrives_once_and_in_o
 
 
 @shares(25)
+@pytest.mark.slow
 async def test_a_flipped_bit_ends_its_connection_and_costs_no_message(
     seeds: range, load: Load, deadline: float
 ) -> None:

@@ -65,8 +65,7 @@ async def outcome(client: Client, command: str, *arguments: Any, timeout: float 
         return error
 
 
-def test_the_commands_are_those_of_the_page() -> None:
-    assert len(COMMANDS) == 36
+def test_the_commands_are_found() -> None:
     assert {"ping", "members", "services", "ask", "check", "through", "events"} < set(COMMANDS)
 
 

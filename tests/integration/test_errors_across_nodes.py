@@ -61,6 +61,7 @@ def public(error: BaseException) -> dict[str, Any]:
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.slow
 async def test_200_kinds_of_exceptions_arrive_with_what_they_carried(start_node: NodeFactory, tmp_path: Path) -> None:
     prepare(tmp_path)
     place = await place_of(start_node, "there")

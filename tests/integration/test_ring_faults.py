@@ -232,6 +232,7 @@ async def ring_of(names: str, standby: str, *, hosts: bool) -> AsyncIterator[Rea
 
 
 @pytest.mark.parametrize("hosts", [False, True], ids=["on one host", "on hosts of their own"])
+@pytest.mark.slow
 async def test_five_nodes_agree_after_each_fault(hosts: bool) -> None:
     need(hosts=hosts)
     faults = {name: fault for name, fault in FAULTS.items() if fault.hosts is hosts}

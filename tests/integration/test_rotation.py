@@ -143,6 +143,7 @@ async def test_rotation_at_run_time_fails_no_call_and_loses_no_message() -> None
 
 
 @pytest.mark.long
+@pytest.mark.slow
 async def test_rotation_by_restarts_of_processes_fails_no_call_but_of_the_one_that_restarts() -> None:
     async with asyncio.timeout(110), cluster() as them:
         for cookies in STEPS:
@@ -189,6 +190,7 @@ class Three:
             each.failed.clear()
 
 
+@pytest.mark.slow
 async def test_rotation_by_restarts_fails_no_call_but_of_the_one_that_restarts() -> None:
     async with asyncio.timeout(200), contextlib.AsyncExitStack() as stack:
         three = Three(stack)

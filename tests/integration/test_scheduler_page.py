@@ -31,6 +31,7 @@ async def unnamed(page: Page) -> list[Any]:
 
 @pytest.mark.skipif(CHROMIUM is None, reason="no browser: apt-get install chromium")
 @pytest.mark.timeout(5 * PATIENCE)
+@pytest.mark.slow
 async def test_a_person_starts_and_stops_workers(tmp_path: Path) -> None:
     async with scheduler(tmp_path, ["one", "two"], TASKS) as (url, keys, transfer), chromium(tmp_path / "b") as browser:
         page = await browser.open(url)

@@ -121,6 +121,7 @@ async def test_large_partitions_are_transferred_in_both_directions(tmp_path, old
         await members.check_all()
 
 
+@pytest.mark.slow
 async def test_both_releases_share_watches_fences_expiry_and_the_command_line(tmp_path, old):
     async with members_in(tmp_path, disk=False, call_timeout=30.0) as members:
         await members.start("a", "b", release=old)

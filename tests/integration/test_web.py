@@ -66,6 +66,7 @@ async def test_applications_of_all_frameworks_share_a_topic_and_stop_with_browse
 
 
 @pytest.mark.timeout(3 * PATIENCE)
+@pytest.mark.slow
 async def test_gunicorn_replaces_a_killed_worker_by_one_of_the_same_name() -> None:
     command = ("gunicorn", "-b", "127.0.0.1:0", "-w", "2", "-k", "uvicorn.workers.UvicornWorker")
     async with serve(*command, "tests.integration.web_apps:use_fastapi()") as server:

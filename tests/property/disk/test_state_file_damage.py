@@ -146,5 +146,5 @@ class StateDirectory(RuleBasedStateMachine):
             self.temporary.cleanup()
 
 
-TestStateDirectory = StateDirectory.TestCase
+TestStateDirectory = pytest.mark.slow(StateDirectory.TestCase)
 TestStateDirectory.settings = settings(max_examples=40, stateful_step_count=25)
