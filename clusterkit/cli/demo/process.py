@@ -29,6 +29,7 @@ class Broken(Exception):
 def child_environment(cookie: str, environ: Mapping[str, str]) -> dict[str, str]:
     """Return a copy of ``environ`` with the demo's cookie, and without the settings of any other cluster."""
     kept = {key: value for key, value in environ.items() if not key.startswith("CLUSTERKIT_")}
+    kept.pop("PYTHONDONTWRITEBYTECODE", None)  # otherwise each of eleven node starts compiles the package again
     return kept | {"CLUSTERKIT_COOKIE": cookie}
 
 
