@@ -168,6 +168,8 @@ class Dispatcher:
             seconds = time() - start
             if telemetry.timer is not None:
                 telemetry.timer(type(self._actor).__name__, handler, seconds, outcome[0])
+            if telemetry.sampler is not None:
+                telemetry.sampler(process.mailbox.name or "", handler, seconds, outcome[0])
             if telemetry.wants(CALL_STOP):
                 ended = {"outcome": outcome[0], "error": outcome[1]}
                 telemetry.tell(CALL_STOP, {"seconds": seconds}, self._describe(request, handler) | ended)
@@ -221,6 +223,7 @@ class Dispatcher:
         if not (request.expects_reply or self.is_given_up):
             raise error  # the call was already answered, so this error stops the actor, as in a cast
         self._replies.fail(request, Code.RAISED, error, maybe=True)
+        self._kernel.telemetry.failed_calls += not (self._process.mailbox.name or "").startswith("clusterkit.")
         if issubclass(type(error), type(self._actor).crash_on):
             raise error
         return "error", type(error).__name__

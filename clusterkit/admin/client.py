@@ -18,6 +18,7 @@ from clusterkit.transport.base import Network
 from clusterkit.transport.tcp import TcpNetwork
 from clusterkit.transport.tls import TLS
 from clusterkit.wire.channel import Reason
+from clusterkit.wire.cookies import Keys
 from clusterkit.wire.proof import Party, Role, prepare_cookies
 
 CLIENT_PREFIX = "cli-"
@@ -37,7 +38,7 @@ class Client:
         host: str,
         port: int,
         *,
-        cookie: str | bytes,
+        cookie: str | bytes | Keys,
         tls: TLS | None = None,
         config: Config | None = None,
         network: Network | None = None,
@@ -46,7 +47,7 @@ class Client:
         if tls is not None and network is not None:
             raise ConfigError("tls and network cannot be used together: pass the TLS settings to the network instead")
         self._where = (host, port)
-        self._keys = prepare_cookies(cookie)
+        self._keys = cookie if isinstance(cookie, Keys) else prepare_cookies(cookie)
         self._config = config or Config()
         self._network = network or TcpNetwork(tls)
         self._expect = expect

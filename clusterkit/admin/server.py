@@ -38,6 +38,7 @@ from clusterkit.admin.jobs import answer_jobs
 from clusterkit.admin.keyed import describe_class
 from clusterkit.admin.locks import describe_locks
 from clusterkit.admin.metrics import Metrics, Sample
+from clusterkit.admin.overview import Overview
 from clusterkit.admin.requests import Others
 from clusterkit.admin.sending import call_actor, cast_to_actor, checked_arguments
 from clusterkit.admin.status import StatusRows
@@ -94,11 +95,13 @@ class CommandServer(GenServer):
         self._reporter = EventReporter(node, self._services)
         self._status = StatusRows(node)
         self._stores = StoreCommands(self.node.store, kernel.config.message_limit)
+        self._overview = Overview(self.node)
         self.metrics_of_node = Metrics(self.node)
 
     async def terminate(self, reason: object) -> None:  # noqa: ARG002
         """Stop logging events and close the watches. Callers that are still waiting get `ServerDown`."""
         self._reporter.close()
+        self._overview.close()
         await self._stores.aclose()
 
     def handle_info(self, info: Any) -> Any:
@@ -332,6 +335,11 @@ class CommandServer(GenServer):
     async def metrics(self) -> dict[str, list[Sample]]:
         """Return the metrics of this node: of each the samples, as label values and a value."""
         return self.metrics_of_node.read()
+
+    @call(timeout=30.0)
+    async def overview(self, command: str, options: dict[str, Any] = {}) -> Answer:  # noqa: B006 - never changed
+        """Report call statistics, this node's replicas, or where a key is: see `clusterkit.admin.overview`."""
+        self._answer_with(self._overview.answer(command, options))
 
     @call
     async def services(self) -> list[Answer]:

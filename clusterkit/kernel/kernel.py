@@ -156,6 +156,10 @@ class Kernel:
             self._boxes[name] = inbox
         return inbox
 
+    def named(self, prefix: str) -> list[Inbox]:
+        """Return the inboxes whose names start with a prefix. O(actors)."""
+        return [inbox for name, inbox in self._boxes.items() if isinstance(name, str) and name.startswith(prefix)]
+
     def unregister(self, inbox: Inbox) -> None:
         """Close an inbox. Queued calls fail, and other messages become dead letters."""
         self._boxes.pop(inbox.serial, None)

@@ -68,6 +68,11 @@ class Telemetry:
     def __init__(self) -> None:
         self.calls = False
         """Whether any listener or timer observes calls. Every call reads this attribute."""
+        self.failed_calls = 0
+        """The number of calls to the program's own actors that ended in an exception of the handler."""
+        self.sampler: CallTimer | None = None
+        """Like `timer`, but gets the actor's name, and only the calls that started while calls were observed."""
+        self._is_sampling = False
         self._timer: CallTimer | None = None
         self.callbacks: Callbacks[str] = Callbacks(CallbackTasks())
 
@@ -105,6 +110,11 @@ class Telemetry:
         self._timer = timer
         self._set_calls()
 
+    def set_sampling(self, *, enabled: bool) -> None:
+        """Observe the calls that start from now on for the `sampler`, or stop doing so."""
+        self._is_sampling = enabled
+        self._set_calls()
+
     def wants(self, event: str) -> bool:
         """Return whether a function is attached to an event, so that callers can skip building its mappings."""
         return event in self.callbacks
@@ -116,4 +126,5 @@ class Telemetry:
             self.callbacks.run()
 
     def _set_calls(self) -> None:
-        self.calls = self._timer is not None or CALL_START in self.callbacks or CALL_STOP in self.callbacks
+        is_timed = self._is_sampling or self._timer is not None
+        self.calls = is_timed or CALL_START in self.callbacks or CALL_STOP in self.callbacks

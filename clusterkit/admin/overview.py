@@ -1,0 +1,188 @@
+"""The requests that only the dashboard needs.
+
+===========  ==========================  =====================================================================
+command      options                     answer
+===========  ==========================  =====================================================================
+``pulse``                                ``at``, ``incarnation``, ``actors``, ``memory``, and running totals:
+                                         ``handled``, ``errors``, ``cpu``, and ``durations`` by `bucket_of`
+``holding``                              ``holding``: the fields of `Holding`, or None on a node without replicas
+``locate``   ``key``, ``store``,         ``exists`` (None if unknown), ``replicas``, ``leader``, ``database``;
+             ``copies``                  for the store of a class of actors also ``runs_on``
+===========  ==========================  =====================================================================
+
+Timing every call would slow a busy node by several percent. Each ``pulse`` therefore lets the node time a limited
+number of calls, and timing stops by itself when the requests do.
+"""
+
+import asyncio
+import math
+from collections import Counter
+from contextlib import suppress
+from typing import Any, Protocol
+
+from clusterkit.actors.host import Host
+from clusterkit.actors.process import Process
+from clusterkit.admin.arguments import checked_text, show
+from clusterkit.errors import ConfigError, NoQuorum
+from clusterkit.keyed.classes import ActorClasses
+from clusterkit.keyed.owners import SERVER_PREFIX
+from clusterkit.keyed.storage import STATES
+from clusterkit.runtime import memory, now, processor_time
+from clusterkit.store.client.places import key_places
+from clusterkit.store.limits import check_key
+from clusterkit.store.protocol.placement import USUAL_COPIES
+from clusterkit.store.protocol.quorum import voters_of
+from clusterkit.store.ring import RingBackend
+from clusterkit.store.stores import Stores
+
+Answer = dict[str, Any]
+
+INTERNAL = "clusterkit."
+"""The prefix of the names of clusterkit's own actors."""
+
+_SHORTEST = 1e-6  # seconds; the upper bound of the first bucket
+_BUCKETS_PER_DOUBLING = 4
+_MAX_TIMED = 500  # calls after each request
+_REFILL = 0.5  # seconds before another request allows more calls to be timed
+_LINGER = 10.0  # seconds after the last request at which timing stops
+_READ_TIMEOUT = 1.0  # seconds to find out whether a key exists
+
+
+class OverviewNode(Host, Protocol):
+    """The parts of `clusterkit.node.Node` that these requests read. This layer cannot import `Node` itself."""
+
+    @property
+    def store(self) -> Stores:
+        """The stores of the node."""
+
+    @property
+    def actors(self) -> ActorClasses:
+        """The actors by key of the node."""
+
+
+def bucket_of(seconds: float) -> int:
+    """Return the number of the histogram bucket for a duration.
+
+    >>> bucket_of(0.0), round(bound_of(bucket_of(0.25)), 2)
+    (0, 0.26)
+    """
+    return math.ceil(_BUCKETS_PER_DOUBLING * math.log2(max(seconds, _SHORTEST) / _SHORTEST))
+
+
+def bound_of(bucket: int) -> float:
+    """Return the longest duration in a bucket, in seconds."""
+    return _SHORTEST * math.pow(2, bucket / _BUCKETS_PER_DOUBLING)
+
+
+class Pulse:
+    """The running totals of the program's own actors, and a histogram of a sample of their calls."""
+
+    def __init__(self, node: Host) -> None:
+        self._node = node
+        self._telemetry = node.kernel.telemetry
+        self._durations: Counter[int] = Counter()  # by bucket
+        self._allowance = 0
+        self._refilled_at = -math.inf
+        self._expiry: asyncio.TimerHandle | None = None
+        self._internal: dict[int, int] = {}  # messages handled by each running internal actor, by serial number
+        self._internal_ended = 0  # and by those that have stopped
+
+    def read(self) -> Answer:
+        """Return the totals, and time the next calls. O(actors)."""
+        self._refill()
+        stats = self._node.stats()
+        failures = sum(stats[name] for name in ("crashes", "restarts", "expired", "dead_letters"))
+        return {
+            "at": now(),
+            "incarnation": self._node.kernel.id.incarnation,
+            "actors": stats["actors"],
+            "memory": memory(),
+            "cpu": processor_time(),
+            "handled": stats["handled"] - self._handled_internally(),
+            "errors": self._telemetry.failed_calls + failures,
+            "durations": [[bucket, count] for bucket, count in self._durations.items()],
+        }
+
+    def _handled_internally(self) -> int:
+        inboxes = self._node.kernel.named(INTERNAL)
+        running = {inbox.serial: inbox.holder.handled for inbox in inboxes if isinstance(inbox.holder, Process)}
+        self._internal_ended += sum(count for serial, count in self._internal.items() if serial not in running)
+        self._internal = running
+        return self._internal_ended + sum(running.values())
+
+    def _refill(self) -> None:
+        if now() < self._refilled_at + _REFILL:
+            return
+        self.stop()
+        self._allowance, self._refilled_at = _MAX_TIMED, now()
+        self._telemetry.sampler = self._timed
+        self._telemetry.set_sampling(enabled=True)
+        self._expiry = self._node.kernel.loop.call_later(_LINGER, self.stop)
+
+    def _timed(self, name: str, _handler: str, seconds: float, _outcome: str) -> None:
+        """Record a call. The sampler stays attached without an allowance, or slow calls would be left out."""
+        if not name.startswith(INTERNAL):
+            self._durations[bucket_of(seconds)] += 1
+        self._allowance -= 1
+        if self._allowance == 0:
+            self._telemetry.set_sampling(enabled=False)
+
+    def stop(self) -> None:
+        """Stop timing calls."""
+        if self._expiry is not None:
+            self._expiry.cancel()
+            self._expiry = self._telemetry.sampler = None
+            self._telemetry.set_sampling(enabled=False)
+
+
+class Overview:
+    """Answers the requests for one node."""
+
+    def __init__(self, node: OverviewNode) -> None:
+        self._node = node
+        self._pulse = Pulse(node)
+
+    def close(self) -> None:
+        """Stop timing calls."""
+        self._pulse.stop()
+
+    async def answer(self, command: str, options: dict[str, Any]) -> Answer:
+        """Answer one request. Raises `ConfigError`."""
+        if not isinstance(options, dict) or not set(options) <= {"key", "store", "copies"}:
+            raise ConfigError(f"options is {show(options)}: it must be a map of key, store and copies")
+        if checked_text(command, "command") == "pulse":
+            return self._pulse.read()
+        if command == "holding":
+            holding = self._node.store.holding()
+            return {"holding": None if holding is None else holding._asdict()}
+        if command == "locate":
+            store, key = checked_text(options.get("store"), "store"), check_key(options.get("key", ""))
+            return await self._locate(store, options.get("copies", USUAL_COPIES), key)
+        raise ConfigError(f"command is {show(command)}: it must be pulse, holding or locate")
+
+    async def _locate(self, name: str, copies: int, key: str) -> Answer:
+        stores = self._node.store
+        store = stores.find(name, copies, _READ_TIMEOUT)
+        found: Answer = {"exists": False, "replicas": [], "leader": None}
+        if stores.may_have_data:
+            found["exists"] = None
+            with suppress(NoQuorum):
+                found["exists"] = (await store.item(key)).exists
+        backend = stores.backend
+        if isinstance(backend, RingBackend) and stores.holding() is not None:
+            service, (_, part) = backend.service, key_places(name, copies)(key)
+            found["replicas"] = [
+                service.member.view.member_of(voter) for voter in voters_of(service.locator.config(part))
+            ]
+            if found["exists"] is not None and service.router.knows(part):
+                found["leader"] = await service.router.leader(part)
+        if name.startswith(STATES):
+            found["runs_on"] = self._owner(name.removeprefix(STATES), key)
+        return found | {"database": not isinstance(backend, RingBackend)}
+
+    def _owner(self, class_name: str, key: str) -> str | None:
+        """Return the member that runs an actor, or would start it; None if no member has its class."""
+        if not any(SERVER_PREFIX + class_name in member.meta for member in self._node.ring.members):
+            return None
+        owner = self._node.actors.routes_to(class_name).owners.find(key)
+        return None if owner is None else owner.name
