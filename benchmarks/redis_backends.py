@@ -6,23 +6,24 @@ nothing on disk and is reached through hiredis over loopback TCP. ``--memory`` r
 
 import argparse
 import asyncio
+import json
+import operator
 import os
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
-from statistics import median
+from itertools import repeat
 from typing import Any
 
-from benchmarks.servers import free_port, library, process, redis_options, redis_server
-from benchmarks.side_by_side import machine, markdown
+from benchmarks import report, servers
+from benchmarks.servers import library
+from benchmarks.side_by_side import rate, take_turns
 
 WORKERS = 4
 CONSUMERS = 1_000
-TURN = 0.2  # seconds
 SIDES = ("clusterkit", "redis")
 MESSAGE = {"type": "chat.message", "text": "x" * 100}
 Step = Callable[[], Awaitable[object]]
@@ -107,8 +108,8 @@ class Side:
             "Django cache `incr`": partial(self.cache.incr, "count"),
         }
         limit = library("limits").parse("1000000/minute")
-        for name, strategy in library("limits.strategies").STRATEGIES.items():
-            blocking[f"limits `hit`, {name}"] = partial(strategy(self.storage).hit, limit, name)
+        limiter = library("limits.strategies").FixedWindowRateLimiter(self.storage)
+        blocking["limits `hit`, fixed window"] = partial(limiter.hit, limit, "user")
         return {
             f"Channels `group_send` until {CONSUMERS:,} consumers have it": self._fan_out,
             "Channels `send` to another worker and back": self._round_trip,
@@ -120,68 +121,60 @@ async def _call(function: Callable[[], object]) -> None:
     function()
 
 
-async def rate_of(step: Step) -> float:
-    """Repeat a step for one turn, and return how many there were per second."""
-    start, steps = time.perf_counter(), 0
-    while (taken := time.perf_counter() - start) < TURN:
-        await step()
-        steps += 1
-    return steps / taken
-
-
-async def work(number: int, url: str, rounds: int, only: str) -> None:
+async def work(options: argparse.Namespace) -> None:
     """Be one worker. The first measures when it is told to; the others serve until their input ends."""
     library("django.conf").settings.configure()
-    sides = {name: Side(name, url) for name in SIDES}
+    sides = {name: Side(name, options.url) for name in SIDES}
     for side in sides.values():
-        await side.start(number)
+        await side.start(options.worker)
     print("ready", flush=True)
     if not await asyncio.to_thread(sys.stdin.readline):
         return
-    steps, rows = {name: side.steps() for name, side in sides.items()}, []
-    for label in (label for label in steps["redis"] if only in label):
-        turns = [[await rate_of(steps[name][label]) for name in SIDES] for _ in range(rounds + 1)][1:]
-        ours, theirs = (median(rates) for rates in zip(*turns, strict=True))
-        rows.append([label, f"{ours:,.0f}", f"{theirs:,.0f}", f"{ours / theirs:.2f}"])
-    print(markdown(["per second", "clusterkit", "Redis", "ratio"], rows), flush=True)
+    steps = {name: side.steps() for name, side in sides.items()}
+    labels = [label for label in steps["redis"] if options.only in label]
+    contestants = {
+        (label, name): partial(rate, operator.call, repeat(steps[name][label]), options.seconds)
+        for label in labels
+        for name in SIDES
+    }
+    turns = await take_turns(contestants, options.rounds)
+    print(json.dumps([[label, *turns.cells((label, "clusterkit"), (label, "redis"))] for label in labels]), flush=True)
 
 
-async def compare(is_in_memory: bool) -> None:
-    """Start Redis and the workers, and print the table of the first worker."""
-    library("hiredis")
+async def compare(is_in_memory: bool) -> str:
+    """Start Redis and the workers, and return the table of the first worker."""
     async with AsyncExitStack() as stack:
-        folder, port = stack.enter_context(tempfile.TemporaryDirectory()), free_port()
-        await stack.enter_async_context(process(redis_server(), *redis_options(port, folder)))
+        folder = stack.enter_context(tempfile.TemporaryDirectory())
+        url = f"redis://127.0.0.1:{(await stack.enter_async_context(servers.redis())).port}"
         database = "" if is_in_memory else f"sqlite:///{folder}/bench.db"
         environment = os.environ | {"CLUSTERKIT_LOCAL_DIR": f"{folder}/local", "CLUSTERKIT_DATABASE": database}
-        command = [sys.executable, "-m", "benchmarks.redis_backends", *sys.argv[1:], f"--url=redis://127.0.0.1:{port}"]
-        pipes = []
+        command = [sys.executable, "-m", "benchmarks.redis_backends", *sys.argv[1:], f"--url={url}"]
+        options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "env": environment}
+        workers = []
         for number in range(WORKERS):
-            options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "env": environment}
-            worker = await stack.enter_async_context(process(*command, f"--worker={number}", **options))
-            assert worker.stdin is not None
-            assert worker.stdout is not None
-            assert await worker.stdout.readline() == b"ready\n"
-            pipes.append((worker.stdin, worker.stdout))
+            workers.append(await stack.enter_async_context(servers.process(*command, f"--worker={number}", **options)))
+            await servers.read_line(workers[-1])
         await asyncio.sleep(7 if is_in_memory else 1)  # replicas move to new members after five seconds
-        print(f"{machine()}, {os.cpu_count()} cores, load {os.getloadavg()[0]:.1f} at the start:\n")
-        pipes[0][0].write(b"measure\n")
-        pipes[0][0].close()
-        print((await pipes[0][1].read()).decode(), end="")
+        assert workers[0].stdin is not None
+        workers[0].stdin.write(b"measure\n")
+        rows = json.loads(await servers.read_line(workers[0]))
+    return report.markdown(["per second", "clusterkit", "Redis", "ratio"], rows)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = report.parser(__doc__, rounds=25, seconds=0.1)
     parser.add_argument("--memory", action="store_true", help="keep the stores in memory instead of SQLite")
-    parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--only", default="", help="measure only the rows whose label contains this")
     parser.add_argument("--worker", type=int, help=argparse.SUPPRESS)
     parser.add_argument("--url", help=argparse.SUPPRESS)
     options = parser.parse_args()
-    if options.worker is None:
-        asyncio.run(compare(options.memory))
-    else:
-        asyncio.run(work(options.worker, options.url, options.rounds, options.only))
+    if options.worker is not None:
+        asyncio.run(work(options))
+        return
+    rivals = servers.require(
+        "redis-server", "redis", "hiredis", "channels-redis", "python-socketio", "Django", "limits"
+    )
+    report.publish("back-ends", asyncio.run(compare(options.memory)), options, rivals)
 
 
 if __name__ == "__main__":

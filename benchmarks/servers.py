@@ -1,68 +1,87 @@
-"""Helpers that start processes and the servers of rivals (Redis, NATS, etcd) on the loopback interface."""
+"""The rivals: whether they are installed, their versions, and their servers on the loopback interface."""
 
 import asyncio
 import importlib
+import importlib.metadata
+import re
 import shutil
 import socket
+import subprocess
 import sys
+import tempfile
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 COOKIE = "the cookie of a benchmark"
+START_TIMEOUT = 60.0  # seconds
+
+
+class Program(NamedTuple):
+    """A rival that is not a Python package."""
+
+    title: str
+    debian_package: str
+    version_arguments: tuple[str, ...] = ("--version",)
+
+
+PROGRAMS = {
+    "erl": Program(
+        "Erlang/OTP", "erlang-base", ("-noshell", "-eval", "io:put_chars(erlang:system_info(otp_release)), halt().")
+    ),
+    "etcd": Program("etcd", "etcd-server"),
+    "nats-server": Program("nats-server", "nats-server"),
+    "redis-server": Program("redis-server", "redis-server"),
+    "serf": Program("serf", "serf", ("version",)),
+}
+
+
+def version_of(name: str) -> str | None:
+    """Return the name and version of one of `PROGRAMS` or of a Python distribution, or None if it is not installed."""
+    try:
+        if program := PROGRAMS.get(name):
+            output = subprocess.check_output([name, *program.version_arguments], stdin=subprocess.DEVNULL, text=True)
+            return " ".join([program.title, *re.findall(r"\d+(?:\.\d+)*", output)[:1]])
+        return f"{'redis-py' if name == 'redis' else name} {importlib.metadata.version(name)}"
+    except (FileNotFoundError, importlib.metadata.PackageNotFoundError):
+        return None
+
+
+def how_to_install(name: str) -> str:
+    """Return the message for a missing program or distribution."""
+    if name in PROGRAMS:
+        return f"{name} is not installed. On Debian or Ubuntu, run: apt-get install {PROGRAMS[name].debian_package}"
+    return f"{name} is not installed for {sys.executable}. In the checkout, run: pip install -e '.[bench]'"
+
+
+def installed(*names: str) -> list[str]:
+    """Return the versions of all parts of one rival. If a part is missing, say how to install it and return none."""
+    versions = {name: version_of(name) for name in names}
+    if missing := [name for name, version in versions.items() if version is None]:
+        print(*map(how_to_install, missing), sep="\n", file=sys.stderr)
+        return []
+    return list(filter(None, versions.values()))
+
+
+def require(*names: str) -> list[str]:
+    """Return the versions of the rivals, or exit with a message that says how to install those that are missing."""
+    return installed(*names) or sys.exit(1)
 
 
 def library(name: str) -> Any:
-    """Import what the ``bench`` extra installs."""
+    """Import a module of the ``bench`` extra."""
     try:
         return importlib.import_module(name)
     except ModuleNotFoundError:
-        sys.exit(f"no {name.partition('.')[0]} in this Python: pip install -e '.[bench]' in the checkout")
-
-
-def redis_server() -> str:
-    """Find the program, or say how to get it."""
-    path = shutil.which("redis-server")
-    if path is None:
-        sys.exit(
-            "no redis-server on this machine: apt-get install redis-server (the daemon that it begins stays unused)"
-        )
-    return path
+        sys.exit(how_to_install(name.partition(".")[0]))
 
 
 def free_port() -> int:
-    """A port that was free a moment ago."""
+    """Return a port that was free a moment ago."""
     with socket.socket() as found:
         found.bind(("127.0.0.1", 0))
         return int(found.getsockname()[1])
-
-
-def redis_options(port: int, folder: str) -> list[str]:
-    """Options of a server that keeps nothing, listens on the loopback alone, and has a socket for ``--unix``.
-
-    >>> redis_options(6379, "/tmp/x")[:4]
-    ['--bind', '127.0.0.1', '--port', '6379']
-    """
-    quiet = ["--save", "", "--appendonly", "no", "--daemonize", "no", "--logfile", f"{folder}/log"]
-    return ["--bind", "127.0.0.1", "--port", str(port), "--unixsocket", f"{folder}/socket", "--dir", folder, *quiet]
-
-
-def nats_server() -> str:
-    """Find the program, or say how to get it."""
-    path = shutil.which("nats-server")
-    if path is None:
-        sys.exit("no nats-server on this machine: apt-get install nats-server")
-    return path
-
-
-def nats_options(port: int) -> list[str]:
-    """Options of a server that listens on the loopback alone.
-
-    >>> nats_options(4222)
-    ['--addr', '127.0.0.1', '--port', '4222']
-    """
-    return ["--addr", "127.0.0.1", "--port", str(port)]
 
 
 @asynccontextmanager
@@ -77,16 +96,75 @@ async def process(*command: str, **options: Any) -> AsyncIterator[asyncio.subpro
         await running.wait()
 
 
+async def read_line(running: asyncio.subprocess.Process) -> str:
+    """Return the next line that a process prints."""
+    assert running.stdout is not None
+    if not (line := await running.stdout.readline()):
+        raise RuntimeError(f"process {running.pid} ended with status {await running.wait()}")
+    return line.decode().strip()
+
+
+class Server(NamedTuple):
+    """A running server."""
+
+    pid: int
+    port: int
+
+
+@asynccontextmanager
+async def _listening(port: int, *command: str) -> AsyncIterator[Server]:
+    """Run a server, and wait until it accepts connections."""
+    if not shutil.which(command[0]):
+        sys.exit(how_to_install(command[0]))
+    async with process(*command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as running:
+        async with asyncio.timeout(START_TIMEOUT):
+            while True:
+                if running.returncode is not None:
+                    raise RuntimeError(f"{' '.join(command)} ended with status {running.returncode}")
+                with socket.socket() as probe:
+                    if probe.connect_ex(("127.0.0.1", port)) == 0:
+                        break
+                await asyncio.sleep(0.02)
+        yield Server(running.pid, port)
+
+
+@asynccontextmanager
+async def redis(*, durable: bool = False) -> AsyncIterator[Server]:
+    """Run a Redis server that keeps nothing on disk or, if ``durable``, syncs every write."""
+    port = free_port()
+    with tempfile.TemporaryDirectory() as folder:
+        options = ["--bind", "127.0.0.1", "--port", str(port), "--dir", folder, "--save", ""]
+        if durable:
+            options += ["--appendonly", "yes", "--appendfsync", "always"]
+        async with _listening(port, "redis-server", *options) as server:
+            yield server
+
+
+@asynccontextmanager
+async def redis_client() -> AsyncIterator[Any]:
+    """Run a Redis server that keeps nothing on disk, and yield a client."""
+    async with redis() as server, library("redis.asyncio").Redis(host="127.0.0.1", port=server.port) as client:
+        yield client
+
+
+@asynccontextmanager
+async def nats() -> AsyncIterator[Server]:
+    """Run a NATS server."""
+    port = free_port()
+    async with _listening(port, "nats-server", "--addr", "127.0.0.1", "--port", str(port)) as server:
+        yield server
+
+
 @asynccontextmanager
 async def etcd_client(folder: Path, members: int = 3) -> AsyncIterator[tuple[Any, int]]:
-    """Run some members of etcd, and return a client of one, and its port."""
-    import aetcd  # noqa: PLC0415 - only for this benchmark
-
+    """Run some members of etcd, and yield a client of the leader, which answers fastest, and its port."""
+    aetcd = library("aetcd")
     ports = [(free_port(), free_port()) for _ in range(members)]
     peers = ",".join(f"e{number}=http://127.0.0.1:{peer}" for number, (_, peer) in enumerate(ports))
     async with AsyncExitStack() as stack:
-        for number, (client, peer) in enumerate(ports):
-            urls = [f"http://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"]
+        clients = {}
+        for number, (port, peer) in enumerate(ports):
+            urls = [f"http://127.0.0.1:{port}", f"http://127.0.0.1:{peer}"]
             options = {
                 "name": f"e{number}",
                 "data-dir": str(folder / f"e{number}"),
@@ -97,35 +175,17 @@ async def etcd_client(folder: Path, members: int = 3) -> AsyncIterator[tuple[Any
                 "initial-cluster": peers,
                 "log-level": "error",
             }
-            command = ["etcd", *(part for name, value in options.items() for part in (f"--{name}", value))]
-            await stack.enter_async_context(process(*command, stderr=asyncio.subprocess.DEVNULL))
-        client = aetcd.Client(host="127.0.0.1", port=ports[0][0])
-        async with asyncio.timeout(30):
+            arguments = (part for name, value in options.items() for part in (f"--{name}", value))
+            await stack.enter_async_context(_listening(port, "etcd", *arguments))
+            clients[port] = aetcd.Client(host="127.0.0.1", port=port)
+            stack.push_async_callback(clients[port].close)
+        async with asyncio.timeout(START_TIMEOUT):
             while True:
                 try:
-                    await client.put(b"ready", b"")
+                    await clients[port].put(b"ready", b"")
+                    leader = (await clients[port].status()).leader
                     break
                 except aetcd.exceptions.ClientError:
                     await asyncio.sleep(0.1)
-        yield client, ports[0][0]
-        await client.close()
-
-
-@asynccontextmanager
-async def redis_client() -> AsyncIterator[Any]:
-    """Run a Redis server, and return a client."""
-    from redis.asyncio import Redis  # type: ignore[import-not-found,unused-ignore]  # noqa: PLC0415 - of [bench]
-    from redis.exceptions import ConnectionError as Refused  # type: ignore[import-not-found,unused-ignore]  # noqa: PLC0415
-
-    port = free_port()
-    async with process("redis-server", "--port", str(port), "--save", "", stdout=asyncio.subprocess.DEVNULL):
-        client = Redis(port=port)
-        async with asyncio.timeout(30):
-            while True:
-                try:
-                    await client.ping()
-                    break
-                except Refused:
-                    await asyncio.sleep(0.05)
-        yield client
-        await client.aclose()
+        port = ports[int(leader.name.removeprefix("e"))][0]
+        yield clients[port], port

@@ -1,79 +1,98 @@
-"""Timing rivals in one run, in turns, so that a busy machine slows both alike.
+"""Measuring rivals in turns, so that a machine whose speed drifts slows them all alike.
 
-Each round runs every contestant once, each from the same state of the caches as the
-others. A ratio is taken twice: of the best rounds (what the code costs when nothing
-disturbs it; the targets are read from this one) and as the median over the rounds
-(what a disturbed machine shows).
+All contestants keep running, and each gets one short turn per round. A figure is the median of a contestant's turns. A
+ratio is the median of the ratios within each round, so it can differ slightly from the ratio of two figures. Two runs
+agree best with many short turns (25 of 0.1 s), and with the two sides of a ratio listed next to each other.
+`benchmarks.report` has a complete example.
 """
 
+import asyncio
 import gc
-import platform
+import inspect
+import math
 import time
-import tracemalloc
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping
+from dataclasses import dataclass
 from statistics import median
+from typing import Any, TypeVar
 
-Contestants = dict[str, tuple[Callable[[], object], int]]  # a call, and how many operations it makes
+from benchmarks.report import figure, machine, markdown, ratio
+
+__all__ = ["Turn", "Turns", "machine", "markdown", "rate", "rate_of_batch", "take_turns", "verdict"]
+
+T = TypeVar("T")
+Turn = Callable[[], Any]
+"""A plain or async function that measures once. It returns a figure, or a dict of figures."""
 
 
-@dataclass
+@dataclass(frozen=True)
 class Turns:
-    """The durations of each contestant, in seconds per operation, round by round."""
+    """The results of each contestant, round by round. The figures of a contestant that did not take part are NaN."""
 
-    seconds: dict[str, list[float]] = field(default_factory=dict)
+    results: Mapping[Hashable, list[Any]]
 
-    def best(self, name: str) -> float:
-        """The shortest time."""
-        return min(self.seconds[name])
+    def of(self, field: str) -> "Turns":
+        """Select one figure from turns that returned a dict."""
+        return Turns({name: [result[field] for result in results] for name, results in self.results.items()})
 
-    def ratio(self, ours: str, rival: str) -> float:
-        """How many times faster our best round was than the best of ``rival``."""
-        return self.best(rival) / self.best(ours)
+    def median(self, name: Hashable) -> float:
+        """Return the median of a contestant's turns."""
+        return float(median(self.results.get(name, [math.nan])))
 
-    def median_ratio(self, ours: str, rival: str) -> float:
-        """The median of the ratios of the rounds, each taken next to the other."""
-        pairs = zip(self.seconds[rival], self.seconds[ours], strict=True)
-        return median(theirs / mine for theirs, mine in pairs)
+    def ratio(self, above: Hashable, below: Hashable) -> float:
+        """Divide one contestant's figure by another's in each round, and return the median."""
+        if above not in self.results or below not in self.results:
+            return math.nan
+        return float(median(one / other for one, other in zip(self.results[above], self.results[below], strict=True)))
+
+    def cells(self, ours: Hashable, theirs: Hashable, unit: str = "", *, is_time: bool = False) -> list[str]:
+        """Return the cells of our figure, the rival's, and a ratio that is above 1 when clusterkit is better.
+
+        Figures are rates, unless ``is_time`` says that less is better.
+        """
+        advantage = self.ratio(theirs, ours) if is_time else self.ratio(ours, theirs)
+        return [figure(self.median(ours), unit), figure(self.median(theirs), unit), ratio(advantage)]
 
 
-def take_turns(contestants: Contestants, rounds: int) -> Turns:
-    """Time the contestants for some rounds, after one that does not count."""
-    turns = Turns({name: [] for name in contestants})
-    gc.collect()
+async def take_turns(contestants: Mapping[Any, Turn], rounds: int) -> Turns:
+    """Give each contestant one turn per round, after a round of warm-up. Every other round runs in reverse order."""
+    results: dict[Hashable, list[Any]] = {name: [] for name in contestants}
+    for number in range(rounds + 1):
+        for name in reversed(results) if number % 2 else results:
+            result = contestants[name]()
+            results[name].append(await result if inspect.isawaitable(result) else result)
+    return Turns({name: found[1:] for name, found in results.items()})
+
+
+async def rate(
+    call: Callable[[T], Awaitable[object]], arguments: Iterable[T], seconds: float, *, callers: int = 1
+) -> float:
+    """Let callers call with one argument after another until the time or the arguments run out. Return calls per second."""
+    remaining, done, clock = iter(arguments), 0, time.perf_counter
+    start = clock()
+    end = start + seconds
+
+    async def caller() -> None:
+        nonlocal done
+        for argument in remaining:
+            await call(argument)
+            done += 1
+            if clock() >= end:
+                break
+
+    await asyncio.gather(*(caller() for _ in range(callers)))
+    return done / (clock() - start)
+
+
+def rate_of_batch(batch: Callable[[], object], operations: int) -> float:
+    """Run a batch of very short operations without the garbage collector, and return the operations per second."""
     gc.disable()
     try:
-        for number in range(rounds + 1):
-            for name, (call, operations) in contestants.items():
-                start = time.perf_counter()
-                call()
-                seconds = (time.perf_counter() - start) / operations
-                if number:
-                    turns.seconds[name].append(seconds)
+        start = time.perf_counter()
+        batch()
+        return operations / (time.perf_counter() - start)
     finally:
         gc.enable()
-    return turns
-
-
-def memory_of(make: Callable[[], object]) -> int:
-    """Return the bytes that what ``make`` returns holds, by tracemalloc."""
-    gc.collect()
-    tracemalloc.start()
-    made = make()
-    gc.collect()
-    held, _ = tracemalloc.get_traced_memory()
-    tracemalloc.stop()
-    del made
-    return held
-
-
-def per_second(seconds: float) -> str:
-    """Write a rate with three digits: 1.53M, 867k, 9.4k."""
-    rate = 1 / seconds
-    for unit, size in (("M", 1e6), ("k", 1e3)):
-        if rate >= size:
-            return f"{rate / size:.3g}{unit}"
-    return f"{rate:.3g}"
 
 
 def verdict(value: float, *, least: float | None = None, most: float | None = None) -> str:
@@ -81,15 +100,3 @@ def verdict(value: float, *, least: float | None = None, most: float | None = No
     met = (least is None or value >= least) and (most is None or value <= most)
     wanted = " and ".join(f"{sign} {bound}" for sign, bound in ((">=", least), ("<=", most)) if bound is not None)
     return f"{wanted}: {'met' if met else 'MISSED'}"
-
-
-def machine() -> str:
-    """Name the machine and the day."""
-    day = time.strftime("%Y-%m-%d")
-    return f"Python {platform.python_version()}, {platform.system()} {platform.machine()}, {day}"
-
-
-def markdown(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """Return a table with a label and figures in each row."""
-    first, *rest = (f"| {' | '.join(cells)} |" for cells in (head, *rows))
-    return "\n".join([first, "|---|" + "--:|" * (len(head) - 1), *rest])

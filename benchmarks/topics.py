@@ -1,80 +1,49 @@
-"""Topics beside Redis pub/sub and NATS: deliveries a second, processor time, and how long a message takes to reach all.
+"""Topics compared with Redis pub/sub and NATS: ``python -m benchmarks.topics``.
 
-    python -m benchmarks.topics                 # 4 and 16 subscribing processes, two minutes
-    python -m benchmarks.topics --processes 4 --rounds 1
-
-Needs the ``bench`` extra (redis, nats-py) and the programs redis-server and nats-server, as Debian packages them.
-
-One process publishes, each of the others has one subscriber; all are Python on asyncio's own loop, on 127.0.0.1.
-For the rate, 64 callers publish 64 bytes each, one message after the other: clusterkit's `publish` returns when all
-subscribers have the message, Redis' when its server has handed it out; NATS has no answer and is flushed instead. The
-rate counts deliveries, from the first publish to the last arrival. The processor time of a delivery is that of all
-processes, the server included. For the delay, messages are published at a pace of 300 a second; counted is the time to
-the last subscriber. The rounds of the contestants alternate, and figures are medians, because other work on the machine
-changes the figures of all by a factor of three.
+One process publishes messages of 64 bytes, and each of the others has one subscriber. A rate counts deliveries, from the
+first publish to the last arrival. With acknowledgements, 64 callers each wait for their message: clusterkit's `publish`
+returns when all subscribers have it, Redis answers when its server has sent it, and NATS is flushed. Without them, one caller
+uses `publish_nowait`, a Redis pipeline, and NATS without a flush. For the delay, 300 messages are published per second.
 """
 
 import argparse
 import asyncio
 import json
-import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
-from pathlib import Path
-from statistics import median, quantiles
-from typing import Any
+from functools import partial
+from statistics import median
+from typing import NamedTuple
 
-from benchmarks.servers import free_port, library, nats_options, nats_server, redis_options, redis_server
-from benchmarks.side_by_side import machine
+from benchmarks import report, servers
+from benchmarks.side_by_side import rate, take_turns
 from clusterkit import Config, Lagged, Node
 
-COOKIE = "the cookie of a benchmark"
+SYSTEMS = ("clusterkit", "Redis", "NATS")
 TOPIC = "benchmark"
+MESSAGE, END = b"m" * 64, b"end of a turn"
 CALLERS = 64
-SIZE = 64  # bytes of a message
-START = 30.0  # seconds for a process to come up, or a round to end
-PACE = 300  # messages a second, for the delay
-Publish = Callable[[bytes], Awaitable[object]]
+MESSAGES = {4: 1_000, 16: 500}  # in one turn, by the number of subscribers
+PACED, PACE = 25, 300  # messages in one turn for the delay, and per second
+CONFIG = Config(watchdog=None)
 
 
-@dataclass
-class Result:
-    """One round of one contestant."""
-
-    rate: float
-    """Deliveries a second."""
-    processor: float
-    """Seconds of processor time for a delivery."""
-    p50: float
-    """Seconds from `publish` to the last subscriber, the median."""
-    p99: float
-
-
-def message(number: int) -> bytes:
-    """Make a message that says its number; 0 ends a round."""
-    return number.to_bytes(8, "big") + bytes(SIZE - 8)
-
-
-# -- subscribers, each in a process of its own
-
-
-async def subscribe(system: str, port: int, name: str) -> None:
-    """Note when each message comes, and print that at the end of each round, with the processor time so far."""
+async def subscribe(system: str, port: str, name: str) -> None:
+    """Note when each message arrives, and print those times at the end of each turn."""
     arrivals: list[float] = []
 
     def note(data: bytes) -> None:
-        if int.from_bytes(data[:8], "big"):
-            arrivals.append(time.monotonic())
-        else:
-            print(json.dumps([time.process_time(), arrivals]), flush=True)
+        if data == END:
+            print(json.dumps(arrivals), flush=True)
             arrivals.clear()
+        else:
+            arrivals.append(time.monotonic())
 
     if system == "clusterkit":
-        async with Node(f"{name}@127.0.0.1:0", cookie=COOKIE, config=Config(watchdog=None)) as node:
+        async with Node(f"{name}@127.0.0.1:0", cookie=servers.COOKIE, config=CONFIG) as node:
             await node.ring.join("benchmark", [f"127.0.0.1:{port}"])
             async with node.topic(TOPIC).subscribe(limit=1_000_000) as messages:
                 print("ready", flush=True)
@@ -82,15 +51,15 @@ async def subscribe(system: str, port: int, name: str) -> None:
                     if isinstance(each, Lagged):
                         sys.exit(f"{each.missed} messages are missing")
                     note(each.value)
-    elif system == "redis":
-        async with library("redis.asyncio").Redis(port=port).pubsub() as channel:
+    elif system == "Redis":
+        async with servers.library("redis.asyncio").Redis(host="127.0.0.1", port=int(port)).pubsub() as channel:
             await channel.subscribe(TOPIC)
-            await channel.get_message(timeout=START)
+            await channel.get_message(timeout=servers.START_TIMEOUT)
             print("ready", flush=True)
             async for each in channel.listen():
                 note(each["data"])
     else:
-        client = await library("nats").connect(f"nats://127.0.0.1:{port}")
+        client = await servers.library("nats").connect(f"nats://127.0.0.1:{port}")
         subscription = await client.subscribe(TOPIC, pending_msgs_limit=-1, pending_bytes_limit=-1)
         await client.flush()
         print("ready", flush=True)
@@ -98,185 +67,130 @@ async def subscribe(system: str, port: int, name: str) -> None:
             note(each.data)
 
 
-# -- the publisher
+class Publisher(NamedTuple):
+    """Where subscribers connect, how to publish one acknowledged message, and how to publish many without waiting."""
+
+    port: int
+    publish: Callable[[bytes], Awaitable[object]]
+    publish_many: Callable[[list[bytes]], Awaitable[object]]
 
 
 @asynccontextmanager
-async def publisher(system: str) -> AsyncIterator[tuple[int, Publish, int | None]]:
-    """Start what the system needs; yield its port, how to publish, and the process of its server."""
-    with tempfile.TemporaryDirectory() as folder:
-        if system == "clusterkit":
-            async with Node("publisher@127.0.0.1:0", cookie=COOKIE, config=Config(watchdog=None)) as node:
-                await node.ring.join("benchmark")
-                yield node.id.port, node.topic(TOPIC).publish, None
-            return
-        port = free_port()
-        options = redis_options(port, folder) if system == "redis" else nats_options(port)
-        program = redis_server() if system == "redis" else nats_server()
-        server = await asyncio.create_subprocess_exec(
-            program, *options, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-        )
-        try:
-            if system == "redis":
-                async with library("redis.asyncio").Redis(port=port) as redis:
-                    await until_up(redis.ping)
-                    yield port, lambda data: redis.publish(TOPIC, data), server.pid
-            else:
-                nats = library("nats")
-                client = await until_up(lambda: nats.connect(f"nats://127.0.0.1:{port}", allow_reconnect=False))
+async def on_clusterkit() -> AsyncIterator[Publisher]:
+    async with Node("publisher@127.0.0.1:0", cookie=servers.COOKIE, config=CONFIG) as node:
+        await node.ring.join("benchmark")
+        topic = node.topic(TOPIC)
 
-                async def publish(data: bytes) -> None:
-                    await client.publish(TOPIC, data)
-                    await client.flush()
+        async def publish_many(messages: list[bytes]) -> None:
+            for message in messages:
+                topic.publish_nowait(message)
 
-                yield port, publish, server.pid
-                await client.close()
-        finally:
-            server.terminate()
-            await asyncio.wait_for(server.wait(), START)
+        yield Publisher(node.id.port, topic.publish, publish_many)
 
 
-async def until_up(connect: Callable[[], Awaitable[Any]]) -> Any:
-    """Try until a server answers."""
-    async with asyncio.timeout(START):
-        while True:
-            try:
-                return await connect()
-            except Exception:  # noqa: BLE001 - each client has errors of its own
-                await asyncio.sleep(0.05)
+@asynccontextmanager
+async def on_redis() -> AsyncIterator[Publisher]:
+    connect = servers.library("redis.asyncio").Redis
+    async with servers.redis() as server, connect(host="127.0.0.1", port=server.port) as client:
+
+        async def publish_many(messages: list[bytes]) -> None:
+            pipeline = client.pipeline(transaction=False)
+            for message in messages:
+                pipeline.publish(TOPIC, message)
+            await pipeline.execute()
+
+        yield Publisher(server.port, partial(client.publish, TOPIC), publish_many)
+
+
+@asynccontextmanager
+async def on_nats() -> AsyncIterator[Publisher]:
+    connect = servers.library("nats").connect
+    async with servers.nats() as server, await connect(f"nats://127.0.0.1:{server.port}") as client:
+
+        async def publish(message: bytes) -> None:
+            await client.publish(TOPIC, message)
+            await client.flush()
+
+        async def publish_many(messages: list[bytes]) -> None:
+            for message in messages:
+                await client.publish(TOPIC, message)
+
+        yield Publisher(server.port, publish, publish_many)
 
 
 @dataclass
 class Contestant:
     """One system with its subscribers."""
 
-    publish: Publish
-    server: int | None
-    readers: list[asyncio.subprocess.Process]
-    used: float = 0.0
-    """Seconds of processor time until the end of the last round."""
+    publisher: Publisher
+    subscribers: list[asyncio.subprocess.Process]
 
-    async def arrivals(self) -> tuple[float, list[list[float]]]:
-        """End a round; return its processor time, and when each message came to each subscriber."""
-        await self.publish(message(0))
-        async with asyncio.timeout(START):
-            lines = [json.loads(await line(reader)) for reader in self.readers]
-        used = time.process_time() + processor_time(self.server) + sum(each for each, _ in lines)
-        before, self.used = self.used, used
-        return used - before, [came for _, came in lines]
+    async def last_arrivals(self, messages: int) -> list[float]:
+        """End a turn, and return when each message reached its last subscriber."""
+        await self.publisher.publish(END)
+        async with asyncio.timeout(servers.START_TIMEOUT):
+            arrivals = [json.loads(await servers.read_line(each)) for each in self.subscribers]
+        assert {len(each) for each in arrivals} == {messages}, "messages were lost"
+        return [max(times) for times in zip(*arrivals, strict=True)]
 
-    async def round(self, messages: int) -> Result:
-        """Measure the rate, then the delay."""
-        numbers = iter(range(1, messages + 1))
+    async def deliveries(self, *, acknowledged: bool) -> float:
+        """Return the deliveries per second."""
+        messages, start = [MESSAGE] * MESSAGES[len(self.subscribers)], time.monotonic()
+        if acknowledged:
+            await rate(self.publisher.publish, messages, servers.START_TIMEOUT, callers=CALLERS)
+        else:
+            await self.publisher.publish_many(messages)
+        return len(messages) * len(self.subscribers) / ((await self.last_arrivals(len(messages)))[-1] - start)
 
-        async def call() -> None:
-            for number in numbers:
-                await self.publish(message(number))
-
-        await self.arrivals()
-        began = time.monotonic()
-        await asyncio.gather(*(call() for _ in range(CALLERS)))
-        used, came = await self.arrivals()
-        assert {len(each) for each in came} == {messages}
-        deliveries = messages * len(came)
-        rate = deliveries / (max(each[-1] for each in came) - began)
-        sent = [await self.paced(number) for number in range(1, 2 * PACE + 1)]
-        last = [max(times) for times in zip(*(await self.arrivals())[1], strict=True)]
-        delays = [there - here for here, there in zip(sent, last, strict=True)]
-        return Result(rate, used / deliveries, median(delays), quantiles(delays, n=100)[98])
-
-    async def paced(self, number: int) -> float:
-        """Publish at the pace, and return when."""
-        at = time.monotonic()
-        await self.publish(message(number))
-        await asyncio.sleep(max(0.0, 1 / PACE - (time.monotonic() - at)))
-        return at
+    async def delay(self) -> float:
+        """Return the median of the milliseconds until all subscribers have a message."""
+        sent = []
+        for _ in range(PACED):
+            sent.append(time.monotonic())
+            await self.publisher.publish_many([MESSAGE])
+            await asyncio.sleep(1 / PACE)
+        return median(there - here for here, there in zip(sent, await self.last_arrivals(PACED), strict=True)) * 1e3
 
 
-def processor_time(process: int | None) -> float:
-    """Return the processor time of another process in seconds."""
-    if process is None:
-        return 0.0
-    return int(Path(f"/proc/{process}/schedstat").read_text().split()[0]) / 1e9
-
-
-async def line(process: asyncio.subprocess.Process) -> bytes:
-    """Read a line that a subscriber prints."""
-    assert process.stdout is not None
-    if not (text := await process.stdout.readline()):
-        sys.exit("a subscriber has ended")
-    return text
-
-
-async def contestant(stack: AsyncExitStack, system: str, processes: int) -> Contestant:
-    """Start a system and its subscribers."""
-    port, publish, server = await stack.enter_async_context(publisher(system))
-    command = [sys.executable, "-m", "benchmarks.topics", "--subscribe", system, str(port)]
-    readers = []
-    for number in range(processes):
-        reader = await asyncio.create_subprocess_exec(
-            *command, f"reader-{number}", stdout=subprocess.PIPE, limit=1 << 26, cwd=Path(__file__).parents[1]
-        )
-        stack.callback(reader.kill)
-        readers.append(reader)
-    async with asyncio.timeout(START):
-        for reader in readers:
-            assert await line(reader) == b"ready\n"
-    return Contestant(publish, server, readers)
-
-
-async def compare(processes: int, rounds: int, messages: int) -> None:
-    """Print a table for one number of subscribing processes."""
+async def compare(subscribers: int, rounds: int) -> list[list[str]]:
+    """Return the rows for one number of subscribers."""
     async with AsyncExitStack() as stack:
-        systems = {system: await contestant(stack, system, processes) for system in ("clusterkit", "redis", "nats")}
-        for each in systems.values():
-            await each.round(messages // 10)
-        results: dict[str, list[Result]] = {system: [] for system in systems}
-        for _ in range(rounds):
-            for system, each in systems.items():
-                results[system].append(await each.round(messages))
-    print(f"\n{processes} subscribing processes: deliveries/s, processor time a delivery, time to the last subscriber")
-    for system, found in results.items():
-        ours = median(mine.rate / theirs.rate for mine, theirs in zip(results["clusterkit"], found, strict=True))
-        print(
-            f"  {system:10} {median(each.rate for each in found):8,.0f}/s"
-            f" {1e6 * median(each.processor for each in found):6.1f} us"
-            f"   p50 {1e3 * median(each.p50 for each in found):6.2f} ms"
-            f"   p99 {1e3 * median(each.p99 for each in found):6.2f} ms"
-            f"   clusterkit has {ours:.2f} times its rate"
-        )
-
-
-async def lone(messages: int = 20_000) -> float:
-    """Seconds of processor time to publish to a topic without a subscriber elsewhere: the median of nine rounds."""
-    async with Node("publisher@127.0.0.1:0", cookie=COOKIE, config=Config(watchdog=None)) as node:
-        publish = node.topic(TOPIC).publish_nowait
-        data = message(1)
-        rounds = []
-        for _ in range(9):
-            began = time.process_time()
-            for _ in range(messages):
-                publish(data)
-            rounds.append((time.process_time() - began) / messages)
-            await asyncio.sleep(0.01)
-        return median(rounds)
+        systems = {}
+        for system, start in zip(SYSTEMS, (on_clusterkit, on_redis, on_nats), strict=True):
+            publisher = await stack.enter_async_context(start())
+            command = sys.executable, "-m", "benchmarks.topics", "--subscribe", system, str(publisher.port)
+            processes = [
+                await stack.enter_async_context(servers.process(*command, f"s{at}", stdout=asyncio.subprocess.PIPE))
+                for at in range(subscribers)
+            ]
+            for process in processes:
+                await servers.read_line(process)
+            systems[system] = Contestant(publisher, processes)
+        rows = []
+        for label, turn, unit in (
+            ("deliveries per second, acknowledged", partial(Contestant.deliveries, acknowledged=True), ""),
+            ("deliveries per second, not acknowledged", partial(Contestant.deliveries, acknowledged=False), ""),
+            ("time until all have a message", Contestant.delay, "ms"),
+        ):
+            turns = await take_turns(
+                {name: partial(turn, systems[name]) for name in ("Redis", "clusterkit", "NATS")}, rounds
+            )
+            redis, nats = (turns.cells("clusterkit", rival, unit, is_time=bool(unit)) for rival in SYSTEMS[1:])
+            rows.append([f"{subscribers} subscribers: {label}", *redis, *nats[1:]])
+        return rows
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--processes", type=int, nargs="+", default=[4, 16])
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--messages", type=int, default=5_000)
+    parser = report.parser(__doc__, rounds=17)
     parser.add_argument("--subscribe", nargs=3, help=argparse.SUPPRESS)
-    given = parser.parse_args()
-    if given.subscribe:
-        system, port, name = given.subscribe
-        asyncio.run(subscribe(system, int(port), name))
+    options = parser.parse_args()
+    if options.subscribe:
+        asyncio.run(subscribe(*options.subscribe))
         return
-    print(machine())
-    for processes in given.processes:
-        asyncio.run(compare(processes, given.rounds, given.messages))
-    print(f"\nwithout a subscriber elsewhere: {1e6 * asyncio.run(lone()):.1f} us a message")
+    rivals = servers.require("redis-server", "redis", "hiredis", "nats-server", "nats-py")
+    rows = [row for subscribers in MESSAGES for row in asyncio.run(compare(subscribers, options.rounds))]
+    table = report.markdown(["", "clusterkit", "Redis", "ratio to Redis", "NATS", "ratio to NATS"], rows)
+    report.publish("topics", table, options, rivals)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,121 @@
+"""How a benchmark prints its table and puts it into docs/benchmarks.md.
+
+This is a whole benchmark::
+
+    from benchmarks import report, servers
+    from benchmarks.side_by_side import rate, take_turns
+
+    async def measure(rounds: int, seconds: float) -> str:
+        ...  # start clusterkit and the rival
+        contestants = {
+            "ours": lambda: rate(store.get, cycle(KEYS), seconds, callers=64),
+            "theirs": lambda: rate(client.get, cycle(KEYS), seconds, callers=64),
+        }
+        turns = await take_turns(contestants, rounds)
+        row = ["gets, 64 callers", *turns.cells("ours", "theirs")]
+        return report.markdown(["per second", "clusterkit", "etcd", "ratio"], [row])
+
+    options = report.parser(__doc__, rounds=25, seconds=0.1).parse_args()
+    rivals = servers.require("etcd", "aetcd")  # exits with the command that installs a missing one
+    report.publish("gets", asyncio.run(measure(options.rounds, options.seconds)), options, rivals)
+
+`publish` prints the table under a line that gives the command, the machine and the versions. With ``--write`` it also
+replaces the text between ``<!-- gets -->`` and ``<!-- end -->`` on the page. To add a benchmark:
+
+- Add a section with those two markers to the page. Its prose gives the method, reasons and limits, and no measured figure.
+- Make the settings for the page the defaults, and add the module to ``BENCHMARKS`` in ``benchmarks/__main__.py``.
+- Write ratios with `ratio`. Two runs are compared by the cells that it writes, which are found by the first cell of their
+  row and the heading of their column. A ratio to a rival is above 1 when clusterkit is better.
+"""
+
+import argparse
+import math
+import os
+import platform
+import re
+import shlex
+import sys
+import time
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+ROOT = Path(__file__).parents[1]
+PAGE = ROOT / "docs" / "benchmarks.md"
+TIMES = "\N{MULTIPLICATION SIGN}"
+NOT_MEASURED = "n/a"
+SECTION = re.compile(r"^<!-- (?!end )([\w-]+) -->$(.*?)^<!-- end -->$", re.DOTALL | re.MULTILINE)
+_LOAD_AT_START = os.getloadavg()[0]
+
+
+def parser(doc: str | None, *, rounds: int | None = None, seconds: float | None = None) -> argparse.ArgumentParser:
+    """Return a parser with ``--write``, and with ``--rounds`` and ``--seconds`` if they have a default."""
+    made = argparse.ArgumentParser(description=doc, formatter_class=argparse.RawDescriptionHelpFormatter)
+    made.add_argument("--write", action="store_true", help="put the table into docs/benchmarks.md")
+    if rounds:
+        made.add_argument("--rounds", type=count, default=rounds, help="turns per contestant (default: %(default)s)")
+    if seconds:
+        made.add_argument("--seconds", type=duration, default=seconds, help="length of a turn (default: %(default)s)")
+    return made
+
+
+def count(text: str) -> int:
+    """Parse an option that is a positive integer."""
+    if int(text) < 1:
+        raise argparse.ArgumentTypeError(f"must be at least 1, not {text}")
+    return int(text)
+
+
+def duration(text: str) -> float:
+    """Parse an option that is a positive number of seconds."""
+    if not 0 < float(text) < math.inf:
+        raise argparse.ArgumentTypeError(f"must be a positive number of seconds, not {text}")
+    return float(text)
+
+
+def figure(value: float, unit: str = "") -> str:
+    """Write a figure with three significant digits. NaN stands for a rival that is not installed.
+
+    >>> figure(58934), figure(2.5, "ms"), figure(0.04126), figure(math.nan)
+    ('58,900', '2.50 ms', '0.0413', 'n/a')
+    """
+    if math.isnan(value):
+        return NOT_MEASURED
+    rounded = float(f"{value:.3g}")
+    decimals = max(0, 2 - math.floor(math.log10(abs(rounded)))) if rounded else 0
+    return f"{rounded:,.{decimals}f} {unit}".strip()
+
+
+def ratio(value: float) -> str:
+    """Write a ratio: a figure followed by a multiplication sign."""
+    return NOT_MEASURED if math.isnan(value) else figure(value) + TIMES
+
+
+def markdown(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    """Return a table with a label and figures in each row."""
+    first, *rest = (f"| {' | '.join(cells)} |" for cells in (head, *rows))
+    return "\n".join([first, "|---|" + "--:|" * (len(head) - 1), *rest])
+
+
+def machine() -> str:
+    """Describe the day, the interpreter and the machine."""
+    system = f"{platform.system()} {platform.machine()}, {os.cpu_count()} cores, load {_LOAD_AT_START:.1f} at the start"
+    return f"{time.strftime('%Y-%m-%d')}, Python {platform.python_version()}, {system}"
+
+
+def publish(name: str, table: str, options: argparse.Namespace, versions: Sequence[str] = ()) -> None:
+    """Print one or more tables under their method line and, with ``--write``, replace the section ``name`` of the page."""
+    command = shlex.join(["python", *(word for word in sys.orig_argv[1:] if word != "--write")])
+    method = [f"`{command}`, {machine()}", ", ".join(versions)]
+    if getattr(options, "rounds", 1) > 1:
+        length = f" of {options.seconds:g} s" if hasattr(options, "seconds") else ""
+        method.append(f"medians of {options.rounds} turns{length}")
+    section = f"<!-- {name} -->\n\n{'; '.join(filter(None, method))}:\n\n{table}\n\n<!-- end -->"
+    print(section, end="\n\n", flush=True)
+    if not options.write:
+        return
+    if f"| {NOT_MEASURED} |" in table:
+        sys.exit(f"The table {name!r} was not written, because a rival is missing.")
+    page = PAGE.read_text(encoding="utf-8")
+    if name not in dict(SECTION.findall(page)):
+        sys.exit(f"The table {name!r} was not written: add the lines <!-- {name} --> and <!-- end --> to {PAGE}.")
+    PAGE.write_text(SECTION.sub(lambda found: section if found[1] == name else found[0], page), encoding="utf-8")
