@@ -66,7 +66,7 @@ def test_a_follower_that_has_too_much_to_read_is_compared_instead(monkeypatch: p
 
 
 def test_followers_that_rest_break_no_rule(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stream, "BUSY", 1)
+    monkeypatch.setattr(stream, "BURST", 0)
     assert broken_under(leaders_that_are_cut_off, [1]) == {}
 
 
@@ -84,9 +84,9 @@ async def test_under_load_one_follower_rests_and_takes_over_when_the_other_hangs
             if turn == 10:
                 sim.pause(hangs)
             began = now()
-            await sim.run("a", all_of(*(put(store, key, turn) for _ in range(2 * stream.BUSY))))
+            await sim.run("a", all_of(*(put(store, key, turn) for _ in range(16))))
             assert now() - began < 2 * stream.REST  # on the clock of the simulation
-            resting.add(sum(each.resume_at > member.now() for each in member.machine.leadership.streams.values()))
+            resting.add(sum(bool(each.queue) for each in member.machine.leadership.streams.values()))
         assert resting == {0, 1}
         sim.resume(hangs)
         await asyncio.sleep(1.0)
@@ -233,13 +233,13 @@ def a_new_leader_takes_the_oldest_copy(monkeypatch: pytest.MonkeyPatch) -> None:
 def a_leader_answers_reads_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     submit = StoreMember.submit
 
-    def read_alone(self, operations, timeout, done):
+    def read_alone(self, operations, timeout, done, sender=""):
         if operations and all(each.kind == "get" and each.part in self.leaders for each in operations):
             done(
                 [decide(self.replicas[each.part], each, self.leaders[each.part].term, 0, 0.0)[0] for each in operations]
             )
         else:
-            submit(self, operations, timeout, done)
+            submit(self, operations, timeout, done, sender)
 
     monkeypatch.setattr(StoreMember, "submit", read_alone)
 

@@ -21,6 +21,8 @@ class Submit(NamedTuple):
     operations: Sequence[KeyOperation]
     timeout: float
     token: Any
+    sender: str = ""
+    """The name of the member that has sent them, if it is another one."""
 
 
 class Received(NamedTuple):

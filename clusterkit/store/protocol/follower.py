@@ -7,8 +7,9 @@ makes a promise or an acknowledgement survive a crash.
 from collections.abc import Callable, Iterable
 
 from clusterkit.store.protocol.context import Context
-from clusterkit.store.protocol.entries import Change, Term
+from clusterkit.store.protocol.entries import Change, Term, from_fields
 from clusterkit.store.protocol.messages import Adopt, Append, Refusal
+from clusterkit.store.protocol.operations import KeyOperation, confirmation
 from clusterkit.store.protocol.placement import CATALOG
 from clusterkit.store.protocol.quorum import voters_of
 from clusterkit.store.protocol.records import change_of, records_in, unpack_rows
@@ -85,6 +86,17 @@ def append(context: Context, request: Append) -> tuple[list[int], bool]:
         else:
             _apply(context, part, replica, change_of(record, replica.term, now))
     return list(refused), bool(records)
+
+
+def confirm_read(context: Context, operation: KeyOperation) -> KeyOperation:
+    """Add this member's confirmation of its leader to a read that is about to be sent. Return other operations unchanged.
+
+    A confirmation holds only for reads that began before it was made, so it must never be kept for later ones.
+    """
+    replica = context.replicas.get(operation.part) if operation.kind == "get" else None
+    if replica is None or replica.promised != replica.term[:2]:
+        return operation
+    return from_fields(KeyOperation, (*operation[:5], confirmation(replica.term, context.me), b"", operation.fence))
 
 
 def _apply(context: Context, part: int, replica: Replica, change: Change) -> None:

@@ -2,15 +2,16 @@
 
 The leader numbers its changes and reads with an *index*. An index is *committed* when a quorum of the current configuration has
 acknowledged it in this term. A read is an index without a change: its commit proves that no later leader existed when the
-value was read (the read index of Ongaro's "Consensus: Bridging Theory and Practice", section 6.4).
+value was read (the read index of Ongaro's "Consensus: Bridging Theory and Practice", section 6.4). A read that brings its sender's
+confirmation may need no index: see `Leader.is_confirmed_by`.
 """
 
 from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
-from clusterkit.store.protocol.operations import KeyOperation, Outcome
-from clusterkit.store.protocol.quorum import voters_of
+from clusterkit.store.protocol.operations import KeyOperation, Outcome, confirmation
+from clusterkit.store.protocol.quorum import has_quorum, voters_of
 from clusterkit.store.protocol.replica import Replica
 
 EVERYTHING = 1 << 62
@@ -100,6 +101,21 @@ class Leader:
             if 2 * count <= len(voters):
                 return False
         return True
+
+    def is_confirmed_by(self, confirmed: str | None) -> bool:
+        """Return whether a read that carries this `confirmation` may be answered without asking any follower.
+
+        Its sender had promised no later term at a moment after the read began, and neither has the leader, or it would have
+        stepped down. If the two are a quorum, no later leader existed when the read began, so every write that had returned
+        by then is here. That is what a read index proves, and it needs no clock either. An index also waits for earlier
+        changes, so this applies only while all of them are committed, including the term's first index and the configuration.
+        """
+        if confirmed is None or self.changed_index > self.committed_index:
+            return False
+        sender = confirmed.rpartition("\0")[2]
+        return confirmed == confirmation(self.term, sender) and has_quorum(
+            self.replica.sets, (self.term.leader, sender)
+        )
 
     def has_config(self, replica: str) -> bool:
         """Return whether a replica has acknowledged the current configuration."""

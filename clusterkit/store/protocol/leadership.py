@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
+from math import inf
 
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.clocks.vector import VectorClock
@@ -20,6 +21,7 @@ from clusterkit.wire.messages import pack
 
 _HOLD_UP = 0.5  # seconds for which a partition without a quorum may delay the finished operations of its round
 _EXPIRY_INTERVAL = 0.5  # seconds
+_BUSY = 8  # operations in a round, from which its sender is not preferred: with several senders, no stream would rest
 _NOT_LED: Outcome = (MOVED, None, "", None, None)
 
 
@@ -34,7 +36,7 @@ class Leadership:
         self._context = context
         self._wall = wall
         self._clock = HybridClock()
-        self._hooks = StreamHooks(self._commit, self._outvoted, self._met_branch, self._may_rest)
+        self._hooks = StreamHooks(self._commit, self._outvoted, self._met_branch)
         self._rounds: dict[Round, None] = {}
         self._unflushed: dict[str, None] = {}  # followers
         self._unsaved: dict[Leader, None] = {}
@@ -104,10 +106,6 @@ class Leadership:
             progress.queue.append((progress, leader.index, None))
             self._unflushed[follower] = None
 
-    def _may_rest(self) -> bool:
-        now = self._context.now
-        return all(stream.resume_at <= now for stream in self.streams.values())
-
     # -- operations
 
     def submit(self, event: Submit) -> None:
@@ -130,6 +128,9 @@ class Leadership:
             outcomes.append(outcome)
             if change is not None:
                 self._apply(leader, change)
+            elif operation.kind == "get" and leader.is_confirmed_by(operation.version):
+                round_.deadline = min(round_.deadline, now + _HOLD_UP)
+                continue
             elif leader not in uncommitted:
                 self._replicate(leader, None)
             uncommitted[leader] = leader.index
@@ -138,10 +139,25 @@ class Leadership:
             return
         self._rounds[round_] = None
         context.wake_at(round_.deadline)
+        sender = event.sender if len(outcomes) < _BUSY else ""
         for leader, index in list(uncommitted.items()):
             leader.waiting.append((index, leader.replica.last.stamp, round_))
+            self._hurry(leader, sender)
             if len(leader.replica.sets[0]) == 1:  # the leader alone may be the quorum
                 self._commit(leader)
+
+    def _hurry(self, leader: Leader, sender: str) -> None:
+        """Make as many streams urgent as a quorum needs, preferring the fastest ones.
+
+        The member that has sent the operations comes first: it is waiting anyway, and its stale reads then see its own writes.
+        """
+        voters, streams = leader.voters, self.streams
+        needed = [streams[progress.follower] for progress in leader.replicating if progress.follower in voters]
+        if len(leader.replica.sets) == 1 and self._context.me in voters:
+            needed.sort(key=lambda stream: inf if stream.member == sender else stream.needed_at, reverse=True)
+            del needed[len(voters) // 2 :]
+        for stream in needed:
+            stream.is_urgent = True
 
     def write(self, leader: Leader, key: str, entry: StoreEntry | None, *, expired: bool = False) -> None:
         """Make a change that no client waits for."""
@@ -163,6 +179,8 @@ class Leadership:
     def _apply_own(self, leader: Leader, change: Change) -> None:
         self._apply(leader, change)
         leader.waiting.append((leader.index, change.stamp, None))
+        for progress in leader.replicating:  # a move waits for every follower, not only for a quorum
+            self.streams[progress.follower].is_urgent = True
         self._unsaved[leader] = None
 
     def _apply(self, leader: Leader, change: Change) -> None:

@@ -31,9 +31,15 @@ class KeyOperation(NamedTuple):
     ttl: float | None = None
     """Seconds; with -1 a new value expires when the former one would have."""
     version: str | None = None
+    """The version that a write expects. A read may have a `confirmation` here, which leaders of earlier releases ignore."""
     request: bytes = b""
     fence: NamedToken | None = None
     """The key of a mark, and the token of the writer: see `clusterkit.store.protocol.fencing`."""
+
+
+def confirmation(term: Term, follower: str) -> str:
+    """Return the text by which a replica says that it has promised no later term than this one."""
+    return f"{term.number}\0{term.leader}\0{follower}"
 
 
 def outcome_of(entry: StoreEntry | None, now: float, code: int = OK) -> Outcome:

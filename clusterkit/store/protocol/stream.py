@@ -8,13 +8,16 @@ message. A partition joins the stream in three steps:
    changes are kept in a backlog, so the transfer ends however busy the partition is.
 3. `Adopt` brings the missing changes and the term. From then on every index is queued.
 
-A message costs as much as dozens of changes. So under load a follower that no commit waited for *rests* for a moment.
+A message costs as much as dozens of changes. So only the streams that a commit needs are *urgent*, and send immediately. The
+others *rest*: after a first burst they send one message per `REST`. That also bounds the delay when an urgent follower stalls.
+Resting changes only when a message is sent, never what it contains or what its acknowledgement means.
 """
 
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
+from math import inf
 from typing import NamedTuple
 
 from clusterkit.store.protocol.context import Context
@@ -27,7 +30,7 @@ from clusterkit.wire.messages import pack
 
 _FIRST_RETRY, _LAST_RETRY = 0.02, 1.0  # seconds
 REST = 0.02  # seconds
-BUSY = 8  # indexes in one message, from which a follower may rest
+BURST = 8  # messages that an idle stream sends before it rests
 _MAX_PARTS = 64  # in one Prepare or Adopt
 _MAX_DOWNLOADS = 16  # at a time
 MAX_UNSENT = 128 << 20  # bytes for one follower; above that it must catch up as after a failure
@@ -39,7 +42,6 @@ class StreamHooks(NamedTuple):
     acknowledged: Callable[[Leader], object]
     outvoted: Callable[[Leader, Refusal], object]
     met_branch: Callable[[Leader, str, ReplicaStatus], object]
-    may_rest: Callable[[], bool]
 
 
 class Stream:
@@ -48,7 +50,12 @@ class Stream:
     def __init__(self, context: Context, follower: str, hooks: StreamHooks) -> None:
         self.follower = follower
         self.queue: deque[Queued] = deque()
-        self.resume_at = 0.0
+        self.member = context.view.member_of(follower)
+        self.is_urgent = False
+        """Whether a commit needs something in the queue."""
+        self.needed_at = -inf
+        """When an acknowledgement last arrived before its commit. The latest such follower is probably the fastest."""
+        self._retry_at = self._rest_until = -inf
         self._context = context
         self._hooks = hooks
         self._all: dict[Progress, None] = {}
@@ -104,22 +111,26 @@ class Stream:
     def _fail(self, failed: Sequence[Progress]) -> None:
         for progress in failed:
             self.reconnect(progress)
-        self.resume_at = self._context.now + self._retry_after
+        self._retry_at, self.needed_at = self._context.now + self._retry_after, -inf
         self._retry_after = min(2 * self._retry_after, _LAST_RETRY)
 
     # -- sending
 
     def flush(self) -> None:
         """Send what can be sent now. Catching up and appending take turns, so neither starves the other."""
-        if self.resume_at > self._context.now:
-            self._context.wake_at(self.resume_at)
+        context = self._context
+        if self._retry_at > context.now:
+            context.wake_at(self._retry_at)
             return
         if self._unknown and not self._is_preparing:
             self._prepare()
         if not self._is_sending and (self._behind or self._downloaded) and (self._has_appended or not self.queue):
             self._adopt()
         if not self._is_sending and self.queue:
-            self._append()
+            if self.is_urgent or self._rest_until <= context.now:
+                self._append()
+            else:
+                context.wake_at(self._rest_until)
         if not self._is_sending and (self._behind or self._downloaded):
             self._adopt()
 
@@ -176,7 +187,8 @@ class Stream:
             for progress, _ in batch:
                 progress.leader.replicating.append(progress)
             self._is_sending, self._has_appended = True, False
-            context.send(self.follower, Adopt(context.me, suffixes), partial(self._sent, dict(batch), 0))
+            self.is_urgent = True  # commits may be waiting for a backlog
+            context.send(self.follower, Adopt(context.me, suffixes), partial(self._sent, dict(batch)))
 
     def _download(self, progress: Progress) -> None:
         """Let the follower read a snapshot, unless it must wait for other transfers."""
@@ -198,7 +210,7 @@ class Stream:
         self.flush()
 
     def _append(self) -> None:
-        queue, limit = self.queue, self._context.limit
+        context, queue = self._context, self.queue
         indexes: dict[Progress, int] = {}
         confirmed: list[int] = []
         records: list[bytes] = []
@@ -208,27 +220,28 @@ class Stream:
             if progress.is_active:
                 if record is not None:
                     size += len(record)
-                    if size > limit and records:
+                    if size > context.limit and records:
                         break
                     records.append(record)
                 elif progress not in indexes:  # a change in the same message confirms the leader too
                     confirmed += progress.leader.part, progress.leader.term.number
                 indexes[progress] = index
             queue.popleft()
+        self.is_urgent = bool(queue)  # with full messages, resting would only let the follower fall behind
         if indexes:
             self._is_sending = self._has_appended = True
-            load = len(records) + len(confirmed) // 2 if 2 * size < limit else 0
-            request = Append(self._context.me, join_rows([pack(confirmed), *records]))
-            self._context.send(self.follower, request, partial(self._sent, indexes, load))
+            self._rest_until = min(max(self._rest_until, context.now - BURST * REST), context.now) + REST
+            request = Append(context.me, join_rows([pack(confirmed), *records]))
+            context.send(self.follower, request, partial(self._sent, indexes))
 
-    def _sent(self, indexes: dict[Progress, int], load: int, refused: Sequence[int] | None) -> None:
+    def _sent(self, indexes: dict[Progress, int], refused: Sequence[int] | None) -> None:
         """Count the reply to an `Adopt` or `Append`."""
         self._is_sending = False
         if refused is None:
             self._fail(list(indexes))
             self.flush()
             return
-        self._retry_after, follower, was_needed = _FIRST_RETRY, self.follower, False
+        self._retry_after, follower = _FIRST_RETRY, self.follower
         for progress, index in indexes.items():
             leader = progress.leader
             if refused and leader.part in refused:
@@ -238,8 +251,6 @@ class Stream:
                     self._context.to_review[leader.part] = None
                 leader.acknowledged[follower] = index
                 if leader.waiting and leader.waiting[0][0] <= index:
-                    was_needed = True
+                    self.needed_at = self._context.now
                     self._hooks.acknowledged(leader)
-        if load >= BUSY and not (was_needed or self._behind or self._unknown) and self._hooks.may_rest():
-            self.resume_at = self._context.now + REST
         self.flush()

@@ -115,7 +115,7 @@ def _or_none(on_reply: OnResult, result: Any) -> None:
 
 
 class FastServer:
-    """Takes the calls of the write path. Each method gets a function for its result or exception, and then the arguments."""
+    """Takes the calls of the write path. Each method gets a function for its result, the caller's name, and the arguments."""
 
     def __init__(self, node: Host, methods: dict[str, Callable[..., object]]) -> None:
         self._kernel = node.kernel
@@ -137,7 +137,7 @@ class FastServer:
         else:
             try:
                 arguments, request.args = decode(request.args), None
-                method(partial(self._reply, request), *arguments)
+                method(partial(self._reply, request), request.peer.name, *arguments)
             except Exception as error:  # noqa: BLE001 - the caller handles it
                 self._reply(request, error)
 

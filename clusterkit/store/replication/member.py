@@ -146,9 +146,9 @@ class StoreMember:
 
     # -- events
 
-    def submit(self, operations: Sequence[KeyOperation], timeout: float, done: OnOutcomes) -> None:
+    def submit(self, operations: Sequence[KeyOperation], timeout: float, done: OnOutcomes, sender: str = "") -> None:
         """Decide operations here. ``done`` gets their outcomes, perhaps before this returns."""
-        self._begin(Submit(operations, timeout, done), done, partial(_fail_all, operations, done))
+        self._begin(Submit(operations, timeout, done, sender), done, partial(_fail_all, operations, done))
 
     async def decide(self, operations: Sequence[KeyOperation], timeout: float) -> list[Outcome]:
         """Decide operations here, and return their outcomes."""

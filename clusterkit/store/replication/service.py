@@ -12,6 +12,7 @@ from clusterkit.store.client.batcher import OnOutcomes
 from clusterkit.store.client.router import StoreRouter
 from clusterkit.store.protocol.entries import from_fields
 from clusterkit.store.protocol.fencing import count_keys
+from clusterkit.store.protocol.follower import confirm_read
 from clusterkit.store.protocol.messages import Append
 from clusterkit.store.protocol.operations import KeyOperation, Outcome, limited
 from clusterkit.store.protocol.placement import CATALOG
@@ -67,20 +68,22 @@ class RingService:
         if name == self._name:
             self.member.submit(operations, timeout, done)
         else:
-            self.member.calls.work(name, timeout, pack_rows(*operations), partial(_unpack_outcomes, done))
+            context = self.member.machine.context
+            packed = pack_rows(*[confirm_read(context, operation) for operation in operations])
+            self.member.calls.work(name, timeout, packed, partial(_unpack_outcomes, done))
 
     def _waiting_for(self, part: int) -> tuple[str, ...]:
         return self.locator.waiting_for(part)
 
     # -- for other members
 
-    def _work_fast(self, reply: Callable[[bytes], object], timeout: float, packed: bytes) -> None:
-        self.member.submit(_unpack_operations(packed), timeout, partial(self._reply, reply))
+    def _work_fast(self, reply: Callable[[bytes], object], sender: str, timeout: float, packed: bytes) -> None:
+        self.member.submit(_unpack_operations(packed), timeout, partial(self._reply, reply), sender)
 
     def _reply(self, reply: Callable[[bytes], object], outcomes: list[Outcome]) -> None:
         reply(pack_rows(*limited(outcomes, self._limit)))
 
-    def _append_fast(self, reply: Callable[[Any], object], replica: str, leader: str, rows: bytes) -> None:
+    def _append_fast(self, reply: Callable[[Any], object], _: str, replica: str, leader: str, rows: bytes) -> None:
         self.member.receive(replica, Append(leader, rows), reply)
 
     async def answer(self, replica: str, request: PlainRequest) -> Any:

@@ -9,6 +9,7 @@ from typing import NamedTuple
 import msgpack
 
 from clusterkit.store.protocol.events import Decided, Forced, Submit
+from clusterkit.store.protocol.follower import confirm_read
 from clusterkit.store.protocol.messages import Refusal
 from clusterkit.store.protocol.operations import OK, KeyOperation
 from clusterkit.store.protocol.wire import unpack_reply
@@ -79,14 +80,19 @@ class Model(Cluster):
     def note(self, **facts):
         self.facts = self.facts._replace(**{name: getattr(self.facts, name) | new for name, new in facts.items()})
 
-    def call(self, me, operation):
-        """Begin an operation at a leader."""
+    def send_read(self, sender, key):
+        """Begin a read that carries its sender's confirmation. Return the arguments for `call`, when it arrives."""
+        return confirm_read(self.machine(sender).context, KeyOperation("get", PART, key)), self.facts
+
+    def call(self, me, operation, began=None):
+        """Let a leader decide an operation. ``began`` has the facts when its client began it, if that was earlier."""
+        began = began or self.facts
         replica = self.replica(me)
         replaces = frozenset(() if operation.kind == "get" else versions(replica.entries.get(operation.key)))
         self.note(replaced=replaces)
-        expected = frozenset(value for key, value, _ in self.facts.committed if key == operation.key)
+        expected = frozenset(value for key, value, _ in began.committed if key == operation.key)
         stamp = replica.last.stamp + (operation.kind == "put" or bool(replaces))
-        call = Call(operation, replica.term, stamp, replica.sets, expected, self.facts.obsolete, replaces)
+        call = Call(operation, replica.term, stamp, replica.sets, expected, began.obsolete, replaces)
         self.step(me, Submit((operation,), 1.0, call))
 
     # -- observing steps

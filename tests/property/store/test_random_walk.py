@@ -26,6 +26,7 @@ class Walk:
         self.delayed = set()
         self.model.is_held = self.delayed.__contains__
         self.written = 0
+        self.reads = []
 
     def some(self, most):
         return tuple(self.random.sample(MEMBERS, self.random.randint(0, most)))
@@ -50,6 +51,12 @@ class Walk:
             write = put(key, b"%d" % self.written)
             operation = self.random.choice([write, write, write, get(key), KeyOperation("delete", PART, key)])
             self.model.call(self.random.choice(leaders), operation)
+
+    def read(self):
+        """Send a read from any member. One of the last few arrives at any member that believes it leads."""
+        self.reads.append(self.model.send_read(self.random.choice(MEMBERS), self.random.choice(KEYS)))
+        if leaders := self.model.leaders():
+            self.model.call(self.random.choice(leaders), *self.random.choice(self.reads[-3:]))
 
     def disturb(self):
         model = self.model
@@ -87,7 +94,7 @@ class Walk:
 
     def run(self, rounds):
         weights = {self.progress: 40, self.wait: 15, self.use: 20, self.disturb: 8, self.resume: 2}
-        weights |= {self.crash: 3, self.campaign: 3, self.gossip: 3, self.split: 2}
+        weights |= {self.crash: 3, self.campaign: 3, self.gossip: 3, self.split: 2, self.read: 15}
         for action in self.random.choices(list(weights), list(weights.values()), k=rounds):
             action()
         self.heal()

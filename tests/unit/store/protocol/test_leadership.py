@@ -3,10 +3,11 @@
 import pytest
 
 from clusterkit.store.protocol.events import Committed
+from clusterkit.store.protocol.follower import confirm_read
 from clusterkit.store.protocol.messages import Prepare
 from clusterkit.store.protocol.operations import MOVED, OK, SILENT, STALE, KeyOperation
 from clusterkit.store.protocol.placement import partition_of
-from tests.unit.store.protocol.cluster import PART, A, B, C, Cluster, D, X, Y, Z, get, put
+from tests.unit.store.protocol.cluster import PART, A, B, C, Cluster, D, E, X, Y, Z, get, put
 
 ALONE = partition_of(1, 0)
 
@@ -156,3 +157,54 @@ def test_a_slow_quorum_is_awaited_for_as_long_as_the_client_waits(cluster):
     cluster.run(0.9)
     cluster.resume()
     assert codes(outcomes) == [OK]
+
+
+def read_from(cluster, sender, part=PART):
+    return confirm_read(cluster.machine(sender).context, get("ada", part))
+
+
+def test_a_read_that_a_voter_has_confirmed_needs_no_message(cluster):
+    cluster.put("ada")
+    assert cluster.submit(A, read_from(cluster, B))()[0][:2] == (OK, b"1")
+    assert not cluster.pending
+
+
+def test_a_confirmed_read_waits_for_an_uncommitted_change(cluster):
+    cluster.submit(A, put("ada"))
+    outcomes = cluster.submit(A, read_from(cluster, B))
+    assert outcomes() is None
+    cluster.settle()
+    assert outcomes()[0][:2] == (OK, b"1")
+
+
+def test_one_confirmation_is_no_quorum_of_five():
+    part = partition_of(5, 0)
+    cluster = Cluster(A, B, C, D, E).create(A, B, C, D, E, part=part)
+    assert cluster.submit(A, read_from(cluster, B, part))() is None
+
+
+def test_a_former_voter_confirms_nothing():
+    cluster = Cluster(A, B, C, D).create(A, B, C)
+    before = read_from(cluster, C)
+    cluster.gossip(leaving=(C,))
+    cluster.run()
+    assert cluster.submit(A, before)() is None
+
+
+@pytest.mark.parametrize("has_followed", [False, True])
+def test_a_deposed_leader_is_not_confirmed(cluster, has_followed):
+    cluster.hold(to=A)
+    if has_followed:
+        for member in (B, C):
+            cluster.act(member, "see", cluster.belief._replace(down=(A,)))
+        cluster.run(2.0)
+        assert cluster.replica(C).term.leader == B
+    else:
+        cluster.ask(C, Prepare(B, [(PART, 99)], insist=True))
+    assert A in cluster.leaders()
+    assert cluster.submit(A, read_from(cluster, C))() is None
+
+
+def test_only_the_reads_of_a_replica_get_a_confirmation(cluster):
+    for operation in (put("ada"), get("ada", ALONE)):
+        assert confirm_read(cluster.machine(B).context, operation) == operation

@@ -3,6 +3,7 @@
 import pytest
 
 from clusterkit.store.protocol import leadership, stream, transfer
+from clusterkit.store.protocol.events import Submit
 from clusterkit.store.protocol.messages import Adopt, Append, Download, Prepare, ReadLog, Suffix
 from clusterkit.store.protocol.operations import OK, KeyOperation
 from clusterkit.store.protocol.records import pack_rows
@@ -194,16 +195,63 @@ def test_many_partitions_catch_up_in_several_messages_and_few_downloads_at_a_tim
     assert all(is_equal(cluster, part) for part in parts)
 
 
+def busy(*members):
+    """Return a cluster whose streams have used up their first burst, and in which C is the slowest follower."""
+    cluster = Cluster(*members).create(*members[:3])
+    cluster.run(1.0)
+    for number in range(2 * stream.BURST):
+        cluster.hold(to=C)
+        cluster.put(f"key {number}")
+        cluster.resume()
+    cluster.sent.clear()
+    return cluster
+
+
+def test_occasional_changes_reach_every_follower_at_once(cluster):
+    cluster.run(1.0)
+    for number in range(stream.BURST):
+        cluster.put(f"key {number}")
+        assert is_equal(cluster)
+
+
 def test_under_load_a_follower_that_no_commit_needs_rests_for_a_moment():
-    cluster = Cluster(A, B, C).create(A, B, C)
-    cluster.hold(to=C)
-    cluster.submit(A, *(put(f"key {number}") for number in range(stream.BUSY)))
-    cluster.settle()
-    cluster.resume()
+    cluster = busy(A, B, C)
     cluster.put("later")
-    assert "later" not in cluster.values(C)
+    assert cluster.get("later") == b"1"
+    assert [request.to for request in cluster.sent] == [B, B]
     cluster.run(stream.REST)
     assert is_equal(cluster)
+
+
+def test_a_stalled_follower_delays_one_commit_by_one_rest_and_the_next_ones_not_at_all():
+    cluster = busy(A, B, C)
+    cluster.hold(to=B)
+    outcomes = cluster.submit(A, put("ada"))
+    cluster.run(stream.REST)
+    assert outcomes()[0][0] == OK
+    cluster.put("bob")
+
+
+def test_a_resting_follower_is_sent_to_at_once_when_the_other_one_is_gone():
+    cluster = busy(A, B, C)
+    cluster.stop(B)
+    cluster.put("ada")
+
+
+def test_the_member_that_has_sent_a_write_gets_it_before_the_outcome():
+    cluster = busy(A, B, C)
+    cluster.step(A, Submit([put("ada")], 5.0, "token", sender="c"))
+    cluster.settle()
+    assert [request.to for request in cluster.sent] == [C]
+    assert "ada" in cluster.values(C)
+
+
+def test_a_move_waits_for_no_resting_follower():
+    cluster = busy(A, B, C, D)
+    cluster.gossip(leaving=(B,))
+    cluster.act(A, "tick")
+    cluster.run(0.02)
+    assert cluster.replica(C).sets == ((A, C, D),)
 
 
 def test_a_transfer_fails_when_the_reader_makes_another_promise(cluster):
