@@ -261,14 +261,14 @@ class _KeyQueue:
     async def _take_turn(self, timeout: float) -> None:
         """Wait until the turn is free and take it, or renew it. After waiting long enough, take it anyway."""
         backoff, deadline = self._new_backoff(), now() + _TURN
-        while True:
+        while batch := self._next_batch():  # once all callers are cancelled, this task must not outlive the node
             version = self._turn if now() < deadline else None
             take = self._on_turn("put", pack(None), _TURN, version, self._backend.new_request())
             if (outcome := await self._backend.do(take, timeout))[0] != CONFLICT:
                 self._turn = outcome[2]
                 return
             self._turn = ""
-            await asyncio.sleep(backoff.next())
+            await asyncio.wait([batch[-1].future], timeout=backoff.next())
 
     def _release_turn(self) -> None:
         if version := self._turn:
