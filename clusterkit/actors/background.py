@@ -29,6 +29,8 @@ class BackgroundTasks:
         self.tasks = Tasks(f"actor/{process.mailbox.shown}", tasks, logged=False)
         self.running: dict[Request, asyncio.Task[Any]] = {}
         """The task of each request that is handled in a task (even if it has the turn) or whose reply is deferred."""
+        self.since: dict[Request, float] = {}
+        """The loop time at which each of these tasks began."""
         self._process = process
         self._handlers = handlers
         self._cancellable: dict[Request, asyncio.Task[Any]] = {}
@@ -57,6 +59,7 @@ class BackgroundTasks:
     def hold(self, request: Request, task: asyncio.Task[Any], *, cancellable: bool) -> None:
         """Track the task that answers a request. A cancellable task is cancelled at the request's deadline."""
         self.running[request] = task
+        self.since[request] = self._process.kernel.loop.time()
         expiry = None
         if cancellable:
             self._cancellable[request] = task
@@ -74,6 +77,7 @@ class BackgroundTasks:
         elif task.cancelled() or task.exception() is not None:
             self._fail_unanswered(request, killed=task.cancelled() and not self._process.mailbox.closing)
         self.running.pop(request, None)
+        self.since.pop(request, None)
         self._cancellable.pop(request, None)
         request.holder = None
         self._process.mailbox.wake()

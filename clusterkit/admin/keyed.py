@@ -1,12 +1,17 @@
-"""List the actors by key of one class, on all members that host the class."""
+"""The requests about actors by key. The node that answers them does not need the actors' class."""
 
 import asyncio
 from typing import Any
 
 from clusterkit.actors.host import Host
-from clusterkit.errors import CallError
-from clusterkit.keyed.holder import ClassHolder
+from clusterkit.admin.saved_state import describe_snapshot
+from clusterkit.errors import CallError, StateUnreadable
+from clusterkit.keyed.classes import StoreHost, check_class_name
+from clusterkit.keyed.holder import ClassHolder, shown_key
 from clusterkit.keyed.owners import SERVER_PREFIX
+from clusterkit.keyed.storage import SnapshotStore
+from clusterkit.runtime import wall_time
+from clusterkit.store.limits import check_key
 
 _TIMEOUT = 3.0  # seconds to wait for a member's reply
 _ROW = 2_400  # maximum bytes for one key with its figures or its error
@@ -15,9 +20,6 @@ _ROW = 2_400  # maximum bytes for one key with its figures or its error
 async def describe_class(node: Host, name: str, limit: int) -> dict[str, Any]:
     """Describe each host's ``limit`` busiest keys, or as many as fit into a message, and list all classes."""
     members = node.ring.members
-    classes = {
-        key.removeprefix(SERVER_PREFIX) for member in members for key in member.meta if key.startswith(SERVER_PREFIX)
-    }
     holders = [member.name for member in members if SERVER_PREFIX + name in member.meta]
     limit = min(limit, node.kernel.config.message_limit // (2 * _ROW * max(1, len(holders))))
 
@@ -28,4 +30,26 @@ async def describe_class(node: Host, name: str, limit: int) -> dict[str, Any]:
         except CallError as error:
             return {"member": member, "error": type(error).__name__}
 
-    return {"classes": sorted(classes), "members": await asyncio.gather(*map(report, holders))}
+    return {"classes": _classes(node), "members": await asyncio.gather(*map(report, holders))}
+
+
+def _classes(node: Host) -> list[str]:
+    servers = {key for member in node.ring.members for key in member.meta if key.startswith(SERVER_PREFIX)}
+    return sorted(server.removeprefix(SERVER_PREFIX) for server in servers)
+
+
+async def describe_state(node: StoreHost, name: str, key: str, timeout: float) -> dict[str, Any]:
+    """Read a key's saved fields and alarms from the store, as JSON types. The actor is neither started nor asked.
+
+    Raises `ConfigError`, `NoQuorum` and `StateUnreadable`.
+    """
+    check_class_name(name)
+    check_key(key)
+    try:
+        snapshot = None
+        if node.store.may_have_data:  # a read must not make a ring start using stores
+            snapshot, _ = await SnapshotStore(node.store, name, timeout).read(key)
+        described = describe_snapshot(snapshot, node.kernel.config.message_limit // 2)
+    except ValueError as error:
+        raise StateUnreadable(f"the saved state of {shown_key(name, key)} cannot be read: {error}") from None
+    return {"class": name, "key": key, "at": wall_time(), "classes": _classes(node), **described}

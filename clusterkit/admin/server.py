@@ -35,10 +35,11 @@ from clusterkit.admin.arguments import (
 from clusterkit.admin.event_log import ClientId, Page
 from clusterkit.admin.events import READ_FOR, EventReporter
 from clusterkit.admin.jobs import answer_jobs
-from clusterkit.admin.keyed import describe_class
+from clusterkit.admin.keyed import describe_class, describe_state
 from clusterkit.admin.locks import describe_locks
 from clusterkit.admin.metrics import Metrics, Sample
 from clusterkit.admin.overview import Overview
+from clusterkit.admin.problems import checked_thresholds
 from clusterkit.admin.requests import Others
 from clusterkit.admin.sending import call_actor, cast_to_actor, checked_arguments
 from clusterkit.admin.status import StatusRows
@@ -93,7 +94,7 @@ class CommandServer(GenServer):
         self._others = Others(kernel, ring)
         self._shares = command_ring.Shares(ring)
         self._reporter = EventReporter(node, self._services)
-        self._status = StatusRows(node)
+        self._status = StatusRows(self.node)
         self._stores = StoreCommands(self.node.store, kernel.config.message_limit)
         self._overview = Overview(self.node)
         self.metrics_of_node = Metrics(self.node)
@@ -306,9 +307,9 @@ class CommandServer(GenServer):
     # -- this node's actors, links and counters
 
     @call
-    async def status(self, period: float = 600.0) -> Answer:
+    async def status(self, period: float = 600.0, thresholds: dict[str, float] | None = None) -> Answer:
         """Report this node's current problems and any that occurred in the last ``period`` seconds."""
-        rows = self._status.report(checked_wait(period, "period", _MAX_PERIOD))
+        rows = self._status.report(checked_wait(period, "period", _MAX_PERIOD), checked_thresholds(thresholds))
         return self._describe_self() | {"unreached": describe_unreached(self._kernel, self._ring), "rows": rows}
 
     @call
@@ -320,6 +321,11 @@ class CommandServer(GenServer):
     async def actors_by_key(self, name: str, limit: int = 10) -> Answer:
         """List the busiest keys of a class on each member that holds it."""
         self._answer_with(describe_class(self._host, checked_text(name, "name"), checked_count(limit, "limit", 1_000)))
+
+    @call(timeout=30.0)
+    async def actor_state(self, name: str, key: str) -> Answer:
+        """Return the saved fields and alarms of an actor by key, without starting it."""
+        self._answer_with(describe_state(self.node, name, key, max(0.05, self._time_left())))
 
     @call
     async def links(self) -> list[Answer]:

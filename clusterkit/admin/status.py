@@ -1,16 +1,17 @@
 """A node's report for ``clusterkit status``, with one row for each kind of problem.
 
-To add a row, write a class like `Row` in `status_rows` and list it in `ROWS`. The command line prints every row that it
-receives, including rows added by a newer release.
+To add a row, write a class like `Row` in `status_rows` or `status_warnings`, and list it in `ROWS`. The command line
+prints every row that it receives, including rows added by a newer release.
 """
 
 import logging
 from collections.abc import Iterable
 from typing import Any, Protocol
 
-from clusterkit.actors.host import Host
+from clusterkit.admin.problems import Problem as Problem  # noqa: PLC0414 - part of the interface of a row
+from clusterkit.admin.problems import Thresholds
 from clusterkit.admin.status_rows import BlockedLoops, Crashes, DeadLetters
-from clusterkit.admin.status_rows import Problem as Problem  # noqa: PLC0414 - part of the interface of a row
+from clusterkit.admin.status_warnings import HeldLocks, SlowSubscribers, StatusNode, StuckHandlers, UnsavedState
 from clusterkit.runtime import now
 
 logger = logging.getLogger("clusterkit.services")
@@ -28,30 +29,38 @@ class Row(Protocol):
     fine: str
     """The text to print if no member has a problem."""
 
-    def __init__(self, node: Host) -> None: ...
+    def __init__(self, node: StatusNode) -> None: ...
 
-    def problems(self, since: float) -> Iterable[Problem]:
+    def problems(self, since: float, thresholds: Thresholds, /) -> Iterable[Problem]:
         """List the current problems and any that occurred after ``since``, latest first."""
 
 
-ROWS: tuple[type[Row], ...] = (Crashes, DeadLetters, BlockedLoops)
+ROWS: tuple[type[Row], ...] = (
+    Crashes,
+    StuckHandlers,
+    DeadLetters,
+    BlockedLoops,
+    HeldLocks,
+    SlowSubscribers,
+    UnsavedState,
+)
 """The rows, in the order in which they are printed."""
 
 
 class StatusRows:
     """The rows of one node."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: StatusNode) -> None:
         self._rows = [row(node) for row in ROWS]
 
-    def report(self, period: float) -> list[dict[str, Any]]:
+    def report(self, period: float, thresholds: Thresholds) -> list[dict[str, Any]]:
         """Return all rows as plain types, with the problems of the last ``period`` seconds."""
-        return [_report_row(row, now() - period) for row in self._rows]
+        return [_report_row(row, now() - period, thresholds) for row in self._rows]
 
 
-def _report_row(row: Row, since: float) -> dict[str, Any]:
+def _report_row(row: Row, since: float, thresholds: Thresholds) -> dict[str, Any]:
     try:
-        problems = list(row.problems(since))
+        problems = list(row.problems(since, thresholds))
     except Exception as error:
         logger.exception("could not compute the status row %r", row.name)
         problems = [Problem("cannot be reported", type(error).__name__)]
@@ -62,6 +71,7 @@ def _report_row(row: Row, since: float) -> dict[str, Any]:
             "count": problem.count,
             "ago": None if problem.at is None else now() - problem.at,
             "harmless": problem.harmless,
+            "command": list(problem.command),
         }
         for problem in sorted(problems, key=lambda problem: problem.harmless)[:_MAX_PROBLEMS]
     ]

@@ -2,12 +2,11 @@
 
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from clusterkit.actors.host import Host
-from clusterkit.actors.inspection import ActorInfo
 from clusterkit.admin.client import CLIENT_PREFIX
+from clusterkit.admin.problems import Problem, Thresholds
 from clusterkit.core.tally import Counted, Tally
 from clusterkit.kernel.events import ActorStopped, DeadLetter
 from clusterkit.kernel.telemetry import LOOP_LAG
@@ -17,23 +16,6 @@ MAX_KINDS = 64
 """How many distinct crashes, dead letters and blocked loops are remembered, each with a count."""
 _RUN = re.compile(r"""(?<=['"]\])#\d+""")  # the activation number of an actor by key, as in Cart['ada']#7
 _DETAILS = re.compile(r"""\w*\d[\w.]*|'[^']*'|"[^"]*\"""")
-
-
-@dataclass(frozen=True, slots=True)
-class Problem:
-    """One line of a row. A ``harmless`` problem is printed, but the cluster still counts as healthy."""
-
-    what: str
-    """The actor, message or task that has the problem."""
-
-    why: str
-    count: int = 1
-    """How many times it happened."""
-
-    at: float | None = None
-    """When it last happened, on the clock of `now`; None for an ongoing problem."""
-
-    harmless: bool = False
 
 
 def _without_run(text: str) -> str:
@@ -58,12 +40,11 @@ class _Crash(NamedTuple):
 
 
 class Crashes:
-    """Actors that crashed, and handlers that do not return.
+    """Actors that crashed.
 
     A crashed actor with a name remains a problem until another actor runs under that name. An unnamed one is a problem
     while the crash is recent. An actor by key starts only when a message arrives, so it is a problem while the crash is
-    recent and it has handled no message since. A restarted actor is harmless, and so is a slow handler, which may be
-    slow on purpose.
+    recent and it has handled no message since. A restarted actor is harmless.
     """
 
     name = "actors"
@@ -92,11 +73,10 @@ class Crashes:
         elif event.error is None:  # it was started again, and stopped normally
             missing.pop(name, None)
 
-    def problems(self, since: float) -> Iterator[Problem]:
-        """List crashed actors that are still missing, recent crashes, and handlers that exceed the call timeout."""
-        actors = self._node.inspect()
+    def problems(self, since: float, _thresholds: Thresholds) -> Iterator[Problem]:
+        """List crashed actors that are still missing, and recent crashes."""
         if self._failed_keys:
-            for actor in actors:
+            for actor in self._node.inspect():
                 if actor.name is not None and actor.handled:
                     self._failed_keys.pop(_without_run(actor.name), None)
         crashes = {counted.kind: counted for counted in (*self._missing.values(), *self._seen)}
@@ -107,15 +87,6 @@ class Crashes:
                 has_recovered = has_recovered or crash.restarted
                 state = "crashed and was restarted" if has_recovered else "crashed"
                 yield Problem(f"{_who(crash.name, crash.kind)} {state}", seen.text, seen.count, seen.at, has_recovered)
-        yield from self._hung(actors)
-
-    def _hung(self, actors: list[ActorInfo]) -> Iterator[Problem]:
-        timeout = self._node.kernel.config.call_timeout
-        hung = [actor for actor in actors if (actor.since or 0.0) > timeout]
-        for actor in sorted(hung, key=lambda actor: (-actor.depth, -(actor.since or 0.0))):
-            if not (actor.name or "").startswith("clusterkit."):
-                what = f"{_who(actor.name and _without_run(actor.name), actor.kind)} is stuck in {actor.handler}"
-                yield Problem(what, f"for {actor.since:.0f} s, with {actor.depth} waiting", harmless=True)
 
 
 def _who(name: str | None, kind: str) -> str:
@@ -139,7 +110,7 @@ class DeadLetters:
             reason = _without_run(letter.reason)
             self._seen.add((_without_run(letter.target), letter.node.name, _pattern_of(reason)), now(), text=reason)
 
-    def problems(self, since: float) -> Iterator[Problem]:
+    def problems(self, since: float, _thresholds: Thresholds) -> Iterator[Problem]:
         """List recent dead letters by target and reason, ignoring numbers and quoted values in the reason."""
         for seen in self._seen:
             target, node, _ = seen.kind
@@ -164,7 +135,7 @@ class BlockedLoops:
         who = f"{meta['handler']} of {meta['server']}" if meta["server"] is not None else task
         self._seen.add((who, str(meta["cause"])), now(), took["seconds"])
 
-    def problems(self, since: float) -> Iterator[Problem]:
+    def problems(self, since: float, _thresholds: Thresholds) -> Iterator[Problem]:
         """List recent stalls by the handler or task that blocked the loop."""
         if not self._is_watched:
             yield Problem("not watched", "Config(watchdog=None)", harmless=True)

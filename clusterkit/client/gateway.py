@@ -121,7 +121,7 @@ class Gateway:
 
     def _forget(self, link: Link) -> None:
         if (client := self._clients.pop(link, None)) is not None:
-            client.operations.streams.close_all()
+            client.operations.close()
             for task in client.requests:
                 task.cancel()
             link.end_session("the client has disconnected")

@@ -80,12 +80,14 @@ class _PollingLockClient(LockClient):
         self._polls: dict[str, asyncio.Task[None]] = {}
         self._waiters: Counter[str] = Counter()
 
-    async def enter(self, key: str, size: int, deadline: float, *, once: bool = False) -> Ticket | None:
+    async def enter(
+        self, key: str, size: int, deadline: float, *, once: bool = False, is_election: bool = False
+    ) -> Ticket | None:
         if key not in self._polls:
             self._polls[key] = self._poll_tasks.spawn(self._poll(key), "poll")
         self._waiters[key] += 1
         try:
-            return await super().enter(key, size, deadline, once=once)
+            return await super().enter(key, size, deadline, once=once, is_election=is_election)
         finally:
             self._waiters[key] -= 1
             if not self._waiters[key]:

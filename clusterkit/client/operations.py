@@ -12,6 +12,7 @@ from clusterkit.errors import ConfigError, ProtocolError
 from clusterkit.kernel.address import Address
 from clusterkit.keyed.classes import ActorClasses
 from clusterkit.locks.locks import Locks
+from clusterkit.locks.record import node_of
 from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.locks.session import register_of
 from clusterkit.runtime import Tasks
@@ -98,6 +99,14 @@ class Operations:
         self.streams = Streams(tasks)
         self._node = node
         self._backend = node.store.backend
+        self._client = ""  # its name in the records of locks, known from the renewals of its lease
+        self._is_closed = False
+
+    def close(self) -> None:
+        """End the client's streams, and forget its locks."""
+        self._is_closed = True
+        self.streams.close_all()
+        self._node.locks.of_clients.pop(self._client, None)
 
     @_operation("hello")
     async def _hello(self) -> list[Any]:
@@ -230,6 +239,7 @@ class Operations:
         """Return a register, and whether it belongs to a session whose process has certainly ended."""
         registers = await self._registers()
         seen, session = await registers.read(key), key.removeprefix(register_of(""))
+        self._note_register(key, seen)
         return [*seen, seen.value is not None and session != key and registers.has_ended(session)]
 
     @_operation("locks.change")
@@ -238,7 +248,20 @@ class Operations:
     ) -> list[Any]:
         registers = await self._registers()
         is_changed, now_seen = await registers.change(key, Versioned(version, seen), value, durable=durable)
+        if value is not None and key.startswith(register_of("")):
+            self._client = node_of(key.removeprefix(register_of("")))
+        self._note_register(key, now_seen)
         return [is_changed, *now_seen]
+
+    def _note_register(self, key: str, seen: Versioned) -> None:
+        """Remember the locks in which this client has a request, for ``clusterkit status``."""
+        locks = self._node.locks
+        if self._is_closed or not self._client or not key.startswith(locks.key("")):
+            return
+        if seen.value is not None and f"{self._client}/".encode() in seen.value:
+            locks.of_clients.setdefault(self._client, {})[key] = seen.value
+        else:
+            locks.of_clients.get(self._client, {}).pop(key, None)
 
     @_operation("locks.keys")
     async def _list_registers(self, _timeout: float, prefix: str, limit: int) -> list[str]:

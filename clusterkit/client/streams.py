@@ -57,7 +57,7 @@ class BudgetedQueue(MessageQueue[TopicMessage]):
             self._drop_oldest()
             self._budget.used -= self._sizes.popleft()
         if self._budget.used >= _MAX_QUEUED:  # the other queues of the client have it all
-            self.put_gap(1)
+            self.put_gap(1, "dropped")
             return False
         self._sizes.append(size)
         self._budget.used += size

@@ -40,8 +40,8 @@ class Tally(Generic[K]):
         """Iterate over all kinds, the latest first."""
         return reversed(self._kinds.values())
 
-    def add(self, kind: K, now: float, size: float = 0.0, text: str = "") -> None:
-        """Count an event of a kind."""
+    def add(self, kind: K, now: float, size: float = 0.0, text: str = "", count: int = 1) -> None:
+        """Count events of a kind."""
         counted = self._kinds.get(kind)
         if counted is None:
             counted = self._kinds[kind] = Counted(kind)
@@ -49,6 +49,6 @@ class Tally(Generic[K]):
                 self._kinds.popitem(last=False)
         else:
             self._kinds.move_to_end(kind)
-        counted.count += 1
+        counted.count += count
         counted.at, counted.text = now, text
         counted.size = max(counted.size, size)

@@ -1,7 +1,8 @@
-"""Make text from users and other nodes safe for logs and terminals."""
+"""Format text for logs and terminals: make text from users and other nodes safe, and write durations and counts."""
 
 _JOINERS = "\u200c\u200d"  # invisible, but part of Persian and Indic words and of emoji
 _SPACES = "\u00a0\u2009\u202f\u3000"  # no-break, thin and ideographic
+_MINUTE, _HOUR, _DAY = 60, 3_600, 86_400
 
 
 def is_visible(char: str) -> bool:
@@ -21,3 +22,33 @@ def one_line(text: str) -> str:
     'bad thing?[2J'
     """
     return without_controls(" ".join(text.split()))
+
+
+def span(seconds: float | None) -> str:
+    """Format a duration in a suitable unit, or "-" for None.
+
+    >>> [span(value) for value in (None, 0.00062, 0.25, 4.21, 75, 5400, 200_000)]
+    ['-', '0.6ms', '250ms', '4.2s', '1m15s', '1h30m', '2d7h']
+    """
+    if seconds is None:
+        return "-"
+    if seconds < 1:
+        ms = seconds * 1000
+        return f"{ms:.1f}ms" if ms < 10 else f"{ms:.0f}ms"
+    if seconds < _MINUTE:
+        return f"{seconds:.1f}s"
+    whole = int(seconds)
+    if whole < _HOUR:
+        return f"{whole // _MINUTE}m{whole % _MINUTE:02}s"
+    if whole < _DAY:
+        return f"{whole // _HOUR}h{whole % _HOUR // _MINUTE:02}m"
+    return f"{whole // _DAY}d{whole % _DAY // _HOUR}h"
+
+
+def counted(count: int, noun: str) -> str:
+    """Format a count with its noun.
+
+    >>> counted(1, "member"), counted(3, "member")
+    ('1 member', '3 members')
+    """
+    return f"{count} {noun}{'s' * (count != 1)}"

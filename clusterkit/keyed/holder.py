@@ -148,6 +148,11 @@ class ClassHolder(GenServer):
         if self._has_alarms:
             self.create_task(self._alarm_clock.run())
 
+    @property
+    def unsaved_attributes(self) -> list[str]:
+        """The attributes that actors of this class have set, and that look like state but are not saved."""
+        return self._context.persistence.schema.strays
+
     # -- requests from other nodes
 
     @call

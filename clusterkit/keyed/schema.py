@@ -65,6 +65,8 @@ class Schema:
             raise ConfigError(f"{text}: import that name; {_HINT}")
         self._factory = factory
         self._seen = {*self._names, *reserved}
+        self.strays: list[str] = []
+        """All names that `new_strays` has returned."""
         self._defaults = {name: _default(cls, name, hints[name]) for name in self._names if name not in vars(sample)}
         self._codecs = {name: codec_of(hints[name]) if name in hints else PLAIN for name in self._names}
         self._codec = LazyCodec(partial(TypedDictCodec, self._codecs))
@@ -95,6 +97,7 @@ class Schema:
         """Return the attributes that look like state but are not fields. Each name is returned only once."""
         strays = [name for name in vars(actor) if name not in self._seen and not name.startswith("_")]
         self._seen.update(strays)
+        self.strays += strays
         return strays
 
     def take_warnings(self) -> list[str]:

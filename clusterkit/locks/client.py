@@ -88,7 +88,9 @@ class LockClient:
 
     # -- one lock
 
-    async def enter(self, key: str, size: int, deadline: float, *, once: bool = False) -> Ticket | None:
+    async def enter(
+        self, key: str, size: int, deadline: float, *, once: bool = False, is_election: bool = False
+    ) -> Ticket | None:
         """Wait until a new request holds a lock that allows ``size`` holders. Call `leave` afterwards.
 
         With ``once``, return None if the job with this name is done. At the deadline, raises `LockTimeout`, or
@@ -100,7 +102,7 @@ class LockClient:
             async with asyncio.timeout(None) as closing:
                 self._entering[closing] = None
                 try:
-                    return await self._enter(key, size, deadline, once=once)
+                    return await self._enter(key, size, deadline, once=once, is_election=is_election)
                 finally:
                     del self._entering[closing]
         except TimeoutError:
@@ -114,9 +116,9 @@ class LockClient:
                 raise NoQuorum(f"{closed}, and the lock backend did not answer") from None
             raise UsageError(closed) from None
 
-    async def _enter(self, key: str, size: int, deadline: float, *, once: bool) -> Ticket | None:
+    async def _enter(self, key: str, size: int, deadline: float, *, once: bool, is_election: bool) -> Ticket | None:
         while True:
-            ticket = self._new_ticket(key, await self._repeat(self._begin_session, deadline))
+            ticket = self._new_ticket(key, await self._repeat(self._begin_session, deadline), is_election=is_election)
             try:
                 outcome = await self._repeat(partial(self._wait, ticket, size, deadline, once=once), deadline)
                 self._warn_at = None
@@ -127,15 +129,16 @@ class LockClient:
                 self._give_up(ticket)
                 raise
             if outcome is _Outcome.HELD:
-                ticket.is_waiting = False
+                ticket.is_waiting, ticket.held_since = False, now()
                 return ticket
             self._give_up(ticket)
             if outcome is _Outcome.DONE:
                 return None
 
-    def _new_ticket(self, key: str, session: LockSession) -> Ticket:
+    def _new_ticket(self, key: str, session: LockSession, *, is_election: bool) -> Ticket:
         same = self._tickets.setdefault(key, {})
-        ticket = Ticket(key, next(self._numbers), session, next(iter(same.values()), None))
+        number = -next(self._numbers) if is_election else next(self._numbers)  # see `LockRequest`
+        ticket = Ticket(key, number, session, next(iter(same.values()), None))
         same[ticket.number] = ticket
         session.use()
         return ticket
@@ -399,9 +402,14 @@ class LockClient:
     # -- for operators
 
     @property
+    def holders(self) -> list[Ticket]:
+        """The requests of this node that hold their locks."""
+        return [ticket for ticket in self._all() if not ticket.is_waiting]
+
+    @property
     def held(self) -> int:
         """How many locks this node holds."""
-        return sum(not ticket.is_waiting for ticket in self._all())
+        return len(self.holders)
 
     @property
     def waiting(self) -> int:

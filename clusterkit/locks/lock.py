@@ -40,8 +40,11 @@ class Lock:
     Code without an ``await`` cannot be cancelled, so protect its writes with `token`; see `Fence`.
     """
 
-    def __init__(self, locks: LockOwner, name: str, size: int = 1, wait: float | None = None) -> None:
+    def __init__(
+        self, locks: LockOwner, name: str, size: int = 1, wait: float | None = None, *, is_election: bool = False
+    ) -> None:
         self.name = name
+        self._is_election = is_election
         self._locks = locks
         self._size = size
         self._wait = wait
@@ -97,7 +100,9 @@ class Lock:
         try:
             deadline = inf if self._wait is None else now() + self._wait
             self._client = await self._locks.client()
-            ticket = await self._client.enter(self._locks.key(self.name), self._size, deadline, once=once)
+            ticket = await self._client.enter(
+                self._locks.key(self.name), self._size, deadline, once=once, is_election=self._is_election
+            )
         except (LockTimeout, ConfigError, UsageError) as error:
             raise type(error)(f"lock {self.name!r}: {error}") from None
         finally:

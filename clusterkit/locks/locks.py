@@ -10,11 +10,11 @@ The layers, from the top::
 import asyncio
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, NamedTuple, TypeVar
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.handlers import call, cast
@@ -22,7 +22,7 @@ from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
 from clusterkit.core.checks import check_seconds
 from clusterkit.core.text import is_visible
-from clusterkit.errors import ClusterError, ConfigError, UsageError
+from clusterkit.errors import ClusterError, ConfigError, StateError, UsageError
 from clusterkit.kernel.address import Address
 from clusterkit.locks.client import LockClient
 from clusterkit.locks.database import open_registers
@@ -32,7 +32,7 @@ from clusterkit.locks.places import SERVER, LockPlace
 from clusterkit.locks.record import LockRecord
 from clusterkit.locks.registers import Versioned
 from clusterkit.locks.session import within
-from clusterkit.runtime import Tasks, uninterrupted
+from clusterkit.runtime import Tasks, now, uninterrupted, wall_time
 from clusterkit.store.sql.database import database_of
 
 MAX_NAME = 256  # bytes
@@ -42,6 +42,15 @@ _NOTIFY_TIMEOUT = 1.0  # seconds
 T = TypeVar("T")
 _ALL = 2**31 - 1  # registers to list
 _PAGE = 100  # registers that are read concurrently
+
+
+class HeldLock(NamedTuple):
+    """A lock that a node has held for ``seconds``, or that the ``client`` of this name holds through that node."""
+
+    name: str
+    seconds: float
+    is_election: bool
+    client: str | None = None
 
 
 class LockHistory:
@@ -156,7 +165,7 @@ class LockFactory(ABC):
         This is a `lock` without a timeout, so the other members wait. If the leader dies or is cut off, its block is
         cancelled with `LockLost` and the next member takes over.
         """
-        return self.lock(name)
+        return Lock(self, _check_name(name), is_election=True)
 
     async def once(self, name: str, job: Job, *, wait: float | None = None) -> bool:
         """Run a job once in the whole cluster: ``await node.once("nightly:2026-12-19", make_report)``.
@@ -203,6 +212,8 @@ class Locks(LockFactory):
         """For backups. Not part of the public interface."""
         if (database := database_of(node)) is not None:
             self.place.default = partial(open_registers, database)
+        self.of_clients: dict[str, dict[str, bytes]] = {}
+        """For each connected client: the registers in which it has a request, as it last saw them."""
         self._client: LockClient | None = None
         self._server: Process | None = None
         self._is_closed = False
@@ -316,6 +327,20 @@ class Locks(LockFactory):
     def free_here(self, key: str) -> int:
         """Revoke a lock from its holders on this node."""
         return self._client.free(key, "it was freed by hand") if self._client is not None else 0
+
+    def holdings(self) -> Iterator[HeldLock]:
+        """List the locks that this node and its clients hold, without asking the backend."""
+        prefix = self.key("")
+        for ticket in self._client.holders if self._client is not None else ():
+            yield HeldLock(ticket.key.removeprefix(prefix), now() - ticket.held_since, ticket.number < 0)
+        for client, registers in self.of_clients.items():
+            for key, value in registers.items():
+                with suppress(StateError):  # a client of a later release wrote it
+                    for entry in LockRecord.unpack(value).holders:
+                        if entry.node == client:
+                            yield HeldLock(
+                                key.removeprefix(prefix), wall_time() - entry.since, entry.is_election, client
+                            )
 
     @property
     def held(self) -> int:

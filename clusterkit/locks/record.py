@@ -29,7 +29,8 @@ _FORMAT = 2
 class LockRequest(NamedTuple):
     """A request that holds a lock or waits for it: the ``number``-th request of a session.
 
-    ``since`` is for display. It is the Unix time at which the request began to wait, or to hold the lock.
+    ``since`` is for display. It is the Unix time at which the request began to wait, or to hold the lock. A request of a
+    leader election has a negative ``number``, which earlier releases treat like any other.
     """
 
     token: int
@@ -41,6 +42,11 @@ class LockRequest(NamedTuple):
     def node(self) -> str:
         """The name of the node."""
         return node_of(self.session)
+
+    @property
+    def is_election(self) -> bool:
+        """Whether it is meant to be held for as long as its node runs."""
+        return self.number < 0
 
 
 def node_of(session: str) -> str:
@@ -148,5 +154,9 @@ class LockRecord:
 
     def describe(self) -> dict[str, Any]:
         """Return the state as plain data, for display."""
-        rows = [{"node": entry.node, "since": entry.since, "token": entry.token} for entry in self.entries]
+        rows = [
+            {"node": entry.node, "since": entry.since, "token": entry.token}
+            | ({"elected": True} if entry.is_election else {})
+            for entry in self.entries
+        ]
         return {"size": self.size, "holders": rows[: self.size], "queue": rows[self.size :], "done": self.done}

@@ -30,6 +30,7 @@ class Ticket:
         self.news = asyncio.Event()
         self.is_recorded = False  # it may be in the record
         self.is_waiting = True
+        self.held_since = 0.0  # loop time
         self.is_leaving = False  # its block has finished
 
     @property

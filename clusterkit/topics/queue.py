@@ -4,7 +4,7 @@ Each gap has one `Lagged`, however many messages are missing. So a queue holds a
 """
 
 from collections import Counter, deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Generic, Literal, TypeVar, get_args
 
 from clusterkit.core.checks import check_count
@@ -13,6 +13,7 @@ from clusterkit.errors import ConfigError
 
 Overflow = Literal["drop_oldest", "drop_newest", "disconnect"]
 OnFull = Literal["oldest", "newest", "disconnect"]  # the spelling of earlier releases
+LossCause = Literal["dropped", "disconnected", "missed"]
 T = TypeVar("T")
 
 
@@ -37,6 +38,8 @@ class MessageQueue(Generic[T]):
         """Whether a message arrived while the queue was full, with ``overflow="disconnect"``."""
         self.missed = 0
         """How many messages are known to be missing; a gap of unknown length adds none."""
+        self.on_loss: Callable[[LossCause, int], object] = lambda _cause, _count: None
+        """Called with the cause and the number of messages whenever some are lost."""
         self._counters = Counter() if counters is None else counters
         self._items: deque[T | Lagged] = deque()
         self._gaps = 0
@@ -64,6 +67,11 @@ class MessageQueue(Generic[T]):
         """Whether the next item comes from the history that the queue began with."""
         return bool(self._history)
 
+    @property
+    def oldest(self) -> T | None:
+        """The oldest unread message, apart from the history."""
+        return next((item for item in self._items if not isinstance(item, Lagged)), None)
+
     def put(self, message: T) -> None:
         """Add a message, or drop one."""
         self.offer(message)
@@ -79,14 +87,17 @@ class MessageQueue(Generic[T]):
             self._items.append(message)
             return True
         if self._overflow == "drop_newest":
-            self.put_gap(1)
+            self.put_gap(1, "dropped")
         else:
             self.overflowed = True
+            self.on_loss("disconnected", 1)
         return False
 
-    def put_gap(self, missed: int) -> None:
+    def put_gap(self, missed: int, cause: LossCause = "missed") -> None:
         """Add a gap after the queued messages. ``missed`` is the number of lost messages, or 0 if it is unknown."""
         self.missed += missed
+        if missed:
+            self.on_loss(cause, missed)
         if self._items and isinstance(last := self._items[-1], Lagged):
             self._items[-1] = Lagged(last.missed + missed)
         else:
@@ -96,6 +107,7 @@ class MessageQueue(Generic[T]):
     def _drop_oldest(self) -> None:
         """Drop the first message, and join the gaps around it."""
         self.missed += 1
+        self.on_loss("dropped", 1)
         missed = 1
         if isinstance(first := self._items.popleft(), Lagged):
             missed += first.missed

@@ -89,6 +89,16 @@ class Subscription(EventStream[TopicMessage]):
         return len(self._messages)
 
     @property
+    def limit(self) -> int:
+        """The maximum number of messages in its queue."""
+        return self._messages.limit
+
+    @property
+    def oldest(self) -> TopicMessage | None:
+        """The oldest unread message, apart from those of the topic's history. It stays in the queue."""
+        return self._messages.oldest
+
+    @property
     def missed(self) -> int:
         """How many messages are known to be missing, in all its `Lagged`."""
         return self._messages.missed

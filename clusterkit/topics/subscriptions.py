@@ -2,11 +2,12 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 
 from clusterkit.core.event_queue import Lagged
+from clusterkit.core.tally import Tally
 from clusterkit.errors import UsageError
 from clusterkit.kernel.events import DeadLetter
 from clusterkit.kernel.kernel import Kernel
@@ -19,12 +20,13 @@ from clusterkit.topics.history import KeptMessage, NodeRun, TopicHistories
 from clusterkit.topics.interest import Interest
 from clusterkit.topics.names import is_pattern, matches
 from clusterkit.topics.peers import Peers
-from clusterkit.topics.queue import MessageQueue
+from clusterkit.topics.queue import LossCause, MessageQueue
 from clusterkit.topics.subscription import Subscription, TopicMessage
 from clusterkit.wire.payload import PayloadError, decode
 from clusterkit.wire.signatures import UNTYPED
 
 _MAX_CACHED = 65_536  # topics whose subscribers are remembered: a pattern may match any number
+_MAX_LOSSES = 64
 
 
 class Subscriptions:
@@ -33,6 +35,8 @@ class Subscriptions:
     def __init__(
         self, kernel: Kernel, peers: Peers, interest: Interest, history: TopicHistories, earlier: EarlierMessages
     ) -> None:
+        self.losses = Tally[tuple[str, str | None, LossCause]](_MAX_LOSSES)
+        """The lost messages, by topic, name of the subscriber and cause."""
         self._kernel = kernel
         self._peers = peers
         self._interest = interest
@@ -47,6 +51,9 @@ class Subscriptions:
 
     def __len__(self) -> int:
         return len(self._numbers)
+
+    def __iter__(self) -> Iterator[Subscription]:
+        return iter(self._numbers)
 
     # -- messages
 
@@ -142,6 +149,9 @@ class Subscriptions:
             check_open()
             await self._begin(entered, history)
 
+        queue.on_loss = lambda cause, count: self.losses.add(
+            (topic, name, cause), self._kernel.loop.time(), count=count
+        )
         return Subscription(topic, name, queue, begin, self._end, self._kernel.loop)
 
     async def _begin(self, subscription: Subscription, history: int) -> None:

@@ -2,13 +2,11 @@
 
 import asyncio
 import json
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from clusterkit import JobFailed, Node, RemoteError, job
-from clusterkit.cli.ask.failure import ExitCode, Failure
-from clusterkit.cli.commands.jobs import _ask
+from clusterkit import JobFailed, Node, job
+from clusterkit.cli.ask.failure import ExitCode
 from tests.integration.test_cli import COMMAND, environment
 
 ID = "[/red]  <b>"
@@ -49,10 +47,3 @@ async def test_jobs_are_shown_as_text_and_changed(tmp_path, monkeypatch):
         for member in (node, other):  # at least one of these requests is forwarded
             answer = await run("show", ID, options=("-d", member.kernel.id.name), code=ExitCode.REFUSED)
             assert json.loads(answer)["error"]["code"] == "not-found"
-
-
-async def test_a_member_of_an_older_release_is_reported():
-    error = RemoteError("TypeError", "no handler is named 'jobs', and a request takes one value, data")
-    with pytest.raises(Failure) as raised:
-        await _ask(Mock(call=AsyncMock(side_effect=error)), "counts")
-    assert raised.value.exit_code == ExitCode.WRONG

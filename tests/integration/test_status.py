@@ -9,12 +9,15 @@ from typing import Any
 import click
 import pytest
 
-from clusterkit import Client, GenServer, Node, NoSuchMethod, cast
+from clusterkit import Client, GenServer, Node, NoSuchMethod, call, cast, connect
 from clusterkit.admin import status
 from clusterkit.admin import views as command_views
+from clusterkit.admin.problems import Thresholds
 from clusterkit.admin.server import CommandServer
 from clusterkit.admin.status import Problem
 from clusterkit.admin.status_rows import MAX_KINDS
+from clusterkit.admin.status_warnings import HeldLocks, UnsavedState
+from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.request import NodeSession, Target
 from clusterkit.cli.commands.status import show_status
 from clusterkit.cli.commands.status_reports import ask_status
@@ -161,6 +164,7 @@ async def test_a_member_that_is_down_is_named_and_nothing_is_ok_then(start_node:
         "actors": "part",
         "dead letters": "part",
         "event loop": "part",
+        **dict.fromkeys(("handlers", "locks", "subscribers", "persistence"), "part"),
         "versions": "ok",
     }
     [problem] = row(told, "members")["problems"]
@@ -221,6 +225,54 @@ async def test_members_of_an_older_release_tell_what_they_can(
         assert (told["well"], row(told, "members")["state"], row(told, "actors")["state"]) == (False, "ok", "part")
 
 
+class WithoutJobs(CommandServer):
+    """The command server of a release without jobs, thresholds and the newer rows."""
+
+    @call
+    async def status(self, period: float = 600.0) -> dict[str, Any]:
+        report = await super().status(period)
+        return report | {"rows": [row for row in report["rows"] if row["name"] != "locks"]}
+
+
+async def test_a_request_that_a_member_is_too_old_for_goes_to_another(start_node, monkeypatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("clusterkit.admin.server.CommandServer", WithoutJobs)
+        patch.delitem(WithoutJobs.__handlers__, "jobs", raising=False)
+        a = await start_node("a", config=WATCHED)
+        async with Client("127.0.0.1", a.id.port, cookie=COOKIE) as client:
+            target = Target("127.0.0.1", a.id.port, COOKIE.encode(), 60)
+            session = NodeSession(client, target, now() + 60)
+            with pytest.raises(Failure) as raised:
+                await session.call_newer("jobs", "counts")
+            assert raised.value.exit_code == ExitCode.WRONG
+            patch.setattr("clusterkit.admin.server.CommandServer", CommandServer)
+            await start_node("b", seeds=(a,), config=WATCHED)
+            assert (await session.call_newer("jobs", "counts", {}))["jobs"] == []
+            with pytest.raises(Failure):
+                await NodeSession(client, replace(target, through="a"), now() + 60).call_newer("jobs", "counts", {})
+            told = await ask_status(session, 600, {"lock": 1.0})
+    assert (told["well"], told["attention"], states(told)["locks"]) == (True, [], "warn")
+
+
+async def test_the_locks_of_a_client_are_reported_while_it_holds_them(start_node, tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("CLUSTERKIT_LOCAL_DIR", str(tmp_path))
+    a = await start_node("a")
+    async with connect(f"127.0.0.1:{a.id.port}", cookie=COOKIE) as client, client.elected("leader"):
+        async with client.lock("import"):
+            [problem] = HeldLocks(a).problems(0, Thresholds(lock=-1))
+            assert "'import'" in problem.what
+        assert [held.name for held in a.locks.holdings()] == ["leader"]
+    await eventually(lambda: not a.locks.of_clients)
+
+
+async def test_state_on_disk_is_not_reported(tmp_path) -> None:
+    for place in ({"state_dir": tmp_path / "a"}, {"database": f"sqlite:///{tmp_path}/a.db"}):
+        async with Node("a@127.0.0.1:0", cookie=COOKIE, **place) as node:
+            await node.ring.join("test")
+            await node.store("carts").put("ada", 1)
+            assert list(UnsavedState(node).problems(0, Thresholds())) == []
+
+
 # -- rows
 
 
@@ -233,14 +285,14 @@ class Shelves:
     def __init__(self, node: Node) -> None:
         self._is_here = node.id.name == "b"
 
-    def problems(self, since: float) -> list[Problem]:
+    def problems(self, since: float, thresholds: object) -> list[Problem]:
         return [Problem("shelf 3", "is empty \ud800")] * 100 if self._is_here else []
 
 
 class Broken(Shelves):
     name = "broken"
 
-    def problems(self, since: float) -> list[Problem]:
+    def problems(self, since: float, thresholds: object) -> list[Problem]:
         raise KeyError(since)
 
 

@@ -40,7 +40,8 @@ def status(node: Started, *options: str) -> Done:
 def shows(done: Done, screen: str) -> bool:
     """Whether it is a screen of the page; a machine so busy that a loop stood still may add that."""
     ended = f"(exit code {done.code})\n" if done.code else ""
-    found = f"{Same()(done.out).rstrip()}\n{ended}"
+    printed = re.sub(r"(?<=next: clusterkit )-p \d+ ", "", done.out)  # the page uses the default port
+    found = f"{Same()(printed).rstrip()}\n{ended}"
     return found == screen or ("fail  event loop" in found and _without_loops(found) == _without_loops(screen))
 
 

@@ -59,7 +59,7 @@ async def test_order_types_ids_and_expiry():
         handles = [await jobs.enqueue(price, day, number, **chosen) for number, chosen in enumerate(options)]
         counts = await answer_jobs(sim["b"], "counts", {})
         assert "waiting for a worker" in command.show_counts(counts)
-        assert [problem[0] for problem in command.status_problems(counts["jobs"])] == ["price"]
+        assert [problem["node"] for problem in command.status_problems(counts["jobs"], 300)] == ["price"]
         sim["b"].jobs.work(price, concurrency=1)
         assert [await handle.result() for handle in handles] == [Decimal(7)] * 5
         assert started == [3, 1, 2, 0]

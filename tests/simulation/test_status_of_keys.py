@@ -6,7 +6,9 @@ import pytest
 
 from clusterkit import GenServer, call, cast
 from clusterkit.admin.keyed import describe_class
+from clusterkit.admin.problems import Thresholds
 from clusterkit.admin.status_rows import MAX_KINDS, Crashes, DeadLetters
+from clusterkit.admin.status_warnings import StuckHandlers
 from clusterkit.cli.commands.actors import show_class
 from clusterkit.runtime import now
 from clusterkit.testing import SimCluster
@@ -53,32 +55,34 @@ async def crash(order, times):
 async def test_a_key_that_works_again_is_no_fault(node, idle):
     row, order = Crashes(node), node.actors(Order)["ada"]
     await crash(order, 3)
-    given_up, restarted = row.problems(0)
+    given_up, restarted = row.problems(0, Thresholds())
     assert (given_up.what, given_up.harmless) == ("Order['ada'] (Order) crashed", False)
     assert (restarted.count, restarted.why, restarted.harmless) == (2, "ValueError: item 1 is unknown", True)
     await asyncio.sleep(2)
     await order.look()
     await asyncio.sleep(idle)
-    assert all(problem.harmless for problem in row.problems(0))
+    assert all(problem.harmless for problem in row.problems(0, Thresholds()))
 
 
 async def test_only_a_named_actor_stays_a_fault_however_many_keys_crash(node):
     row = Crashes(node)
     await (await node.start(Clerk(), name="clerk")).cast(Clerk.fail)
     await asyncio.gather(*(crash(node.actors(Order)[f"user{number}"], 3) for number in range(MAX_KINDS + 1)))
-    assert [(problem.what, problem.harmless) for problem in row.problems(now())] == [("clerk (Clerk) crashed", False)]
+    assert [(problem.what, problem.harmless) for problem in row.problems(now(), Thresholds())] == [
+        ("clerk (Clerk) crashed", False)
+    ]
 
 
 async def test_the_dead_letters_of_a_key_share_a_line_for_each_reason(node):
     row = DeadLetters(node)
     await crash(node.actors(Order)["ada"], 40)
-    given_up, crashed = row.problems(0)
+    given_up, crashed = row.problems(0, Thresholds())
     assert given_up.what == crashed.what == "message to Order['ada'].fail"
     assert given_up.count + crashed.count == 40
 
 
 async def test_stuck_keys_are_shown_before_busy_ones(node):
-    row, orders = Crashes(node), node.actors(Order)
+    row, orders = StuckHandlers(node), node.actors(Order)
     for _ in range(3):
         await orders["stuck"].hang()
     await orders["never starts"].hang()
@@ -86,6 +90,6 @@ async def test_stuck_keys_are_shown_before_busy_ones(node):
         await asyncio.gather(*(orders[f"user{number}"].look() for number in range(5)), asyncio.sleep(0.1))
     lines = show_class((await describe_class(node, "Order", 3))["members"]).splitlines()
     assert {line.partition("stuck in ")[2].partition(" ")[0] for line in lines[1:4]} == {"hang", "init", ""}
-    first, _ = row.problems(now())
+    first, _ = row.problems(now(), Thresholds())
     assert first.what == "Order['stuck'] (Order) is stuck in hang"
     assert "2 waiting" in first.why

@@ -1,17 +1,17 @@
 """Send a request to a running node: connect, make one or more calls, and return the result within the timeout."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
 from clusterkit.admin.client import Client
-from clusterkit.cli.ask.failure import Failure, no_answer, not_found, not_in_ring, of_answer, of_request
+from clusterkit.cli.ask.failure import Failure, no_answer, not_found, not_in_ring, of_answer, of_request, older_release
 from clusterkit.cli.ask.interrupts import run_work
 from clusterkit.config import Config
 from clusterkit.core.identity import format_host_port
-from clusterkit.errors import ClusterError, RemoteError, UnknownNode, UsageError
+from clusterkit.errors import ClusterError, NoSuchMethod, RemoteError, UnknownNode, UsageError
 from clusterkit.runtime import Tasks, now, until
 from clusterkit.transport.tls import TLS
 
@@ -70,6 +70,23 @@ class NodeSession:
         self.sought.append(self._through)
         return await self._ask("through", (self._through, command, list(args), left * _FORWARDED_SHARE), left)
 
+    async def call_newer(self, command: str, *args: Any) -> Any:
+        """Send a request that earlier releases do not know, and that any member can answer for the whole ring.
+
+        If the node is too old, another member is asked, unless the user chose one with ``-d``. Raises `Failure` if no
+        member knows the request.
+        """
+        with _if_known():
+            return await self.call(command, *args)
+        if self._through is not None:
+            raise older_release(self.name, "omit -d, or name a member that runs a newer release")
+        others = [member["name"] for member in await self.call("members") if member["state"] == "alive"]
+        for name in others:
+            if name != self.name:
+                with _if_known():
+                    return await self.member(name, command, *args, timeout=max(_MIN_TIMEOUT, self.left))
+        raise older_release(self.name, "no member that is up knows it; upgrade clusterkit on the members")
+
     async def member(self, name: str, command: str, *args: Any, timeout: float) -> Any:
         """Call the command server of any member via the addressed node, and raise its error if it fails."""
         if name == self._client.peer.name:
@@ -107,6 +124,22 @@ class NodeSession:
         with suppress(TimeoutError, OSError, ClusterError):
             return await until(now() + self.left * _HINT_SHARE, answer)
         return None
+
+
+def is_unknown_request(error: BaseException) -> bool:
+    """Check whether a node refused a request, without running it, because it is from an earlier release."""
+    if isinstance(error, RemoteError):  # it was forwarded, or its arguments do not fit a generic request
+        return error.type_name == "NoSuchMethod" or (error.type_name == "TypeError" and "no handler is" in error.text)
+    return isinstance(error, NoSuchMethod)
+
+
+@contextmanager
+def _if_known() -> Iterator[None]:
+    try:
+        yield
+    except ClusterError as error:
+        if not is_unknown_request(error):
+            raise
 
 
 Request = Callable[[NodeSession], Awaitable[Any]]

@@ -6,6 +6,16 @@ from typing import Any, Literal
 Format = Literal["auto", "table", "json"]
 
 _REPLACED = {"group": ("host", "port"), "host": ("group",), "port": ("group",)}
+_TARGET_OPTIONS = {
+    "context": "-c",
+    "group": "--group",
+    "host": "-H",
+    "port": "-p",
+    "cookie_file": "--cookie-file",
+    "tls_cert": "--tls-cert",
+    "tls_key": "--tls-key",
+    "tls_ca": "--tls-ca",
+}
 
 
 @dataclass(slots=True)
@@ -48,6 +58,16 @@ class Settings:
                 self.origins.pop(replaced, None)
         setattr(self, name, value)
         self.origins[name] = origin
+
+    def target_options(self) -> list[str]:
+        """Return the options that selected the cluster, for a command that is to be run in the same shell."""
+        words = []
+        for name, option in _TARGET_OPTIONS.items():
+            if self.origins.get(name, "").startswith("-"):
+                value = getattr(self, name)
+                for item in value if isinstance(value, tuple) else [value]:
+                    words += [option, str(item)]
+        return words
 
     @property
     def color(self) -> bool | None:

@@ -5,7 +5,9 @@ from collections.abc import Sequence
 
 import click
 
-from clusterkit.core.text import one_line
+from clusterkit.core.text import counted, one_line, span
+
+__all__ = ["counted", "percent", "span", "table"]
 
 _COLOURS = {
     "alive": "green",
@@ -18,7 +20,6 @@ _COLOURS = {
     "no": "red",
 }
 _NUMBER = frozenset("0123456789.,+-%xµms/ hd")
-_MINUTE, _HOUR, _DAY = 60, 3_600, 86_400
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
@@ -64,33 +65,3 @@ def percent(share: float) -> str:
     '33.3%'
     """
     return f"{share * 100:.1f}%"
-
-
-def span(seconds: float | None) -> str:
-    """Format a duration in a suitable unit, or "-" for None.
-
-    >>> [span(value) for value in (None, 0.00062, 0.25, 4.21, 75, 5400, 200_000)]
-    ['-', '0.6ms', '250ms', '4.2s', '1m15s', '1h30m', '2d7h']
-    """
-    if seconds is None:
-        return "-"
-    if seconds < 1:
-        ms = seconds * 1000
-        return f"{ms:.1f}ms" if ms < 10 else f"{ms:.0f}ms"
-    if seconds < _MINUTE:
-        return f"{seconds:.1f}s"
-    whole = int(seconds)
-    if whole < _HOUR:
-        return f"{whole // _MINUTE}m{whole % _MINUTE:02}s"
-    if whole < _DAY:
-        return f"{whole // _HOUR}h{whole % _HOUR // _MINUTE:02}m"
-    return f"{whole // _DAY}d{whole % _DAY // _HOUR}h"
-
-
-def counted(count: int, noun: str) -> str:
-    """Format a count with its noun.
-
-    >>> counted(1, "member"), counted(3, "member")
-    ('1 member', '3 members')
-    """
-    return f"{count} {noun}{'s' * (count != 1)}"

@@ -16,7 +16,7 @@ from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import counted, span, table
 from clusterkit.cli.suggestions import SuggestingGroup
 from clusterkit.core.text import one_line, without_controls
-from clusterkit.errors import NoSuchMethod, RemoteError, UnknownJob
+from clusterkit.errors import RemoteError, UnknownJob
 
 if TYPE_CHECKING:
     from clusterkit.cli.ask.request import NodeSession
@@ -27,7 +27,6 @@ _REFRESH = 0.5  # seconds between two frames of --follow
 _BAR = 20  # characters
 _MAX_BARS = 30
 _MAX_NOTE = 60  # characters
-_OLD = 300.0  # seconds after which `clusterkit status` reports a waiting job
 
 _name = click.option("--name", metavar="JOB", help="Only jobs with this name.")
 _state = click.option("--state", type=click.Choice(_STATES, case_sensitive=False), help="Only jobs in this state.")
@@ -36,17 +35,13 @@ _all = click.option("--all", "everything", is_flag=True, help="All jobs to which
 
 async def _ask(session: "NodeSession", command: str, **options: Any) -> dict[str, Any]:
     try:
-        found: dict[str, Any] = await session.call("jobs", command, {k: v for k, v in options.items() if v is not None})
-    except (UnknownJob, NoSuchMethod, RemoteError) as error:  # a forwarded error may arrive as a RemoteError
-        kind, text = (
-            (error.type_name, error.text) if isinstance(error, RemoteError) else (type(error).__name__, str(error))
-        )
-        if kind == "UnknownJob":
-            raise Failure(ExitCode.REFUSED, "not-found", text, "`clusterkit jobs list` lists the jobs") from None
-        if kind == "NoSuchMethod" or (kind == "TypeError" and "no handler is named 'jobs'" in text):
-            message, hint = f"{session.name} runs an older release without jobs", "use -d NAME to ask a newer member"
-            raise Failure(ExitCode.WRONG, "wrong-protocol", message, hint) from error
-        raise
+        given = {option: value for option, value in options.items() if value is not None}
+        found: dict[str, Any] = await session.call_newer("jobs", command, given)
+    except (UnknownJob, RemoteError) as error:  # a forwarded error may arrive as a RemoteError
+        if isinstance(error, RemoteError) and error.type_name != "UnknownJob":
+            raise
+        text = error.text if isinstance(error, RemoteError) else str(error)
+        raise Failure(ExitCode.REFUSED, "not-found", text, "`clusterkit jobs list` lists the jobs") from None
     return found
 
 
@@ -239,15 +234,14 @@ def _time(moment: float | None) -> str:
     return "-" if moment is None else f"{datetime.fromtimestamp(moment, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
-def status_problems(counts: Sequence[Fields]) -> list[tuple[str, str, str]]:
-    """Return the job name, the problem and the next command for each queue that is stuck, for ``clusterkit status``."""
+def status_problems(counts: Sequence[Fields], threshold: float) -> list[dict[str, Any]]:
+    """List the queues without a worker, and those whose oldest job has waited for ``threshold`` seconds."""
     problems = []
     for row in counts:
-        if row["waiting"] and (not row["workers"] or row["oldest_age"] >= _OLD):
+        if row["waiting"] and (not row["workers"] or row["oldest_age"] >= threshold):
             what = f"{counted(row['waiting'], 'job')} waiting{'' if row['workers'] else ' for a worker'}"
-            remedy = "add workers" if row["workers"] else "no member calls work() for it"
-            command = f"clusterkit jobs list --state waiting --name {shlex.quote(row['name'])}"
-            problems.append(
-                (row["name"], f"{what}, the oldest for {span(row['oldest_age'])}", f"{remedy}; see `{command}`")
-            )
+            oldest = f"the oldest ({row['oldest_id']}) for {span(row['oldest_age'])}"
+            why = "add workers, or raise their concurrency" if row["workers"] else "no member calls work() for it"
+            command = ["jobs", "list", "--state=waiting", f"--name={row['name']}"]
+            problems.append({"node": row["name"], "what": f"{what}, {oldest}", "why": why, "command": command})
     return problems

@@ -67,6 +67,7 @@ def show_locks(data: Mapping[str, Any], free: str | None = None) -> str:
 def _rows(lock: Mapping[str, Any], at: float) -> Iterator[tuple[object, ...]]:
     queue = ", ".join(waiter["node"] for waiter in lock["queue"]) or "-"
     for holder in lock["holders"]:
-        yield lock["name"], holder["node"], span(max(0.0, at - holder["since"])), holder["token"], queue
+        who = f"{holder['node']} (leader)" if holder.get("elected") else holder["node"]
+        yield lock["name"], who, span(max(0.0, at - holder["since"])), holder["token"], queue
     if lock["done"] is not None:
         yield lock["name"], "(done)", span(max(0.0, at - lock["done"])), "-", "-"

@@ -7,17 +7,17 @@ members, so it is printed only if all of them responded. Text from members canno
 import shutil
 import sys
 import textwrap
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from clusterkit.cli.ask.duration import Minutes
+from clusterkit.cli.ask.duration import Duration, Minutes
 from clusterkit.cli.ask.failure import ExitCode
 from clusterkit.cli.ask.session import answer
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.ask.tables import span
-from clusterkit.core.text import one_line
+from clusterkit.core.text import one_line, without_controls
 
 if TYPE_CHECKING:
     from clusterkit.cli.ask.request import NodeSession
@@ -25,8 +25,14 @@ if TYPE_CHECKING:
 _COLOURS: Mapping[str, str] = {"ok": "green", "part": "yellow", "warn": "yellow", "fail": "red"}
 _MAX_LINES = 8  # per row
 _MAX_WHY = 160  # characters of a reason
+_MAX_NAMED = 4  # members in one line
 _MINUTE = 60.0
 _MIN_WIDTH = 30  # columns needed to wrap a problem; on a narrower terminal, wrapping is left to the terminal
+
+
+def _threshold(name: str, text: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    variable = f"CLUSTERKIT_SLOW_{name.upper()}"
+    return click.option(f"--slow-{name}", name, envvar=variable, type=Duration(0), metavar="SECONDS", help=text)
 
 
 @click.command()
@@ -39,21 +45,28 @@ _MIN_WIDTH = 30  # columns needed to wrap a problem; on a narrower terminal, wra
     metavar="MINUTES",
     help="Include problems from the last MINUTES, or from a duration such as 30s or 1h.",
 )
+@_threshold("handler", "Report handlers that have run for this long.  [default: their timeout]")
+@_threshold("lock", "Report locks that have been held for this long.  [default: 5m]")
+@_threshold("subscriber", "Report subscribers with an unread message of this age.  [default: 30s]")
+@_threshold("job", "Report jobs that have waited for this long.  [default: 5m]")
+@click.option("--strict", is_flag=True, help="Also exit with 1 if the cluster needs attention.")
 @click.pass_obj
-def status(settings: Settings, minutes: float) -> int:
-    """Show the cluster's health: members, crashed actors, lost messages, blocked event loops and versions.
+def status(settings: Settings, /, minutes: float, strict: bool, **given: float | None) -> int:
+    """Show the cluster's health: members, actors, messages, locks, subscribers, stores, jobs and versions.
 
-    Every member is asked. The exit code is 0 if all of them respond and nothing is wrong, and 1 otherwise.
+    Every member is asked. The exit code is 0 if all of them respond and nothing has failed, and 1 otherwise. Stuck
+    handlers, long-held locks, slow subscribers and old jobs need attention, but only fail with --strict.
     """
+    thresholds = {name: seconds for name, seconds in given.items() if seconds is not None}
 
     async def request(session: "NodeSession") -> dict[str, Any]:
         from clusterkit.cli.commands.status_reports import ask_status
 
-        return await ask_status(session, minutes * _MINUTE)
+        return await ask_status(session, minutes * _MINUTE, thresholds, settings.target_options())
 
     columns = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     result = answer(settings, request, lambda data: show_status(data, columns))
-    return ExitCode.OK if result["well"] else ExitCode.REFUSED
+    return ExitCode.OK if result["well"] and not (strict and result["attention"]) else ExitCode.REFUSED
 
 
 # -- showing
@@ -66,14 +79,41 @@ def show_status(data: Mapping[str, Any], columns: int | None = None) -> str:
     lines = []
     for row in data["rows"]:
         state = click.style(row["state"].ljust(4), fg=_COLOURS[row["state"]])
-        entries = [row["text"]] if row["text"] else []
-        entries += map(_line, row["problems"][:_MAX_LINES])
-        if more := max(0, len(row["problems"]) - _MAX_LINES) + row["left_out"]:
-            entries.append(f"and {more} more")
-        first, *rest = [line for text in entries for line in _wrapped(one_line(text), room)]
+        first, *rest = _entries(row, room)
         lines.append(f"{state}  {one_line(row['name']).ljust(width)}  {first}")
         lines += [f"{'':{width + 8}}{text}" for text in rest]
     return "\n".join([*lines, "", _verdict(data)])
+
+
+def _entries(row: Mapping[str, Any], room: int) -> Iterator[str]:
+    """Format the lines of a row. A command follows the last problem that suggests it, and is never wrapped."""
+    if row["text"]:
+        yield from _wrapped(one_line(row["text"]), room)
+    problems = _grouped(row["problems"])
+    shown = problems[:_MAX_LINES]
+    for problem, following in zip(shown, [*shown[1:], {}], strict=False):
+        yield from _wrapped(one_line(_line(problem)), room)
+        if (command := problem.get("command")) and command != following.get("command"):
+            yield f"  next: {without_controls(command)}"
+    if more := len(problems) - len(shown) + row["left_out"]:
+        yield f"and {more} more"
+
+
+def _grouped(problems: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Combine the warnings that several members report in the same words."""
+    groups: dict[object, list[Mapping[str, Any]]] = {}
+    for number, problem in enumerate(problems):
+        is_shared = problem.get("command") and problem["ago"] is None
+        groups.setdefault((problem["what"], problem["why"], problem["command"]) if is_shared else number, []).append(
+            problem
+        )
+    return [{**group[0], "node": _members([problem["node"] for problem in group])} for group in groups.values()]
+
+
+def _members(names: Sequence[str]) -> str:
+    names = list(dict.fromkeys(names))
+    more = f" and {len(names) - _MAX_NAMED} more" if len(names) > _MAX_NAMED else ""
+    return ", ".join(names[:_MAX_NAMED]) + more
 
 
 def _wrapped(text: str, room: int) -> list[str]:
@@ -94,6 +134,8 @@ def _short(text: str) -> str:
 
 
 def _verdict(data: Mapping[str, Any]) -> str:
+    if data["well"] and data["attention"]:
+        return one_line(f"ring {data['ring']} needs attention: {', '.join(data['attention'])}")
     if data["well"]:
         return one_line(f"ring {data['ring']} is healthy")
     ill = [row["name"] for row in data["rows"] if row["state"] == "fail"]

@@ -9,11 +9,13 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal
 
+from clusterkit.admin.problems import Thresholds, command_line
+from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.tables import counted, span
 from clusterkit.cli.commands.jobs import status_problems
 from clusterkit.cli.commands.ring import addressed
 from clusterkit.cli.commands.store_health import judge_copies
-from clusterkit.errors import ClusterError, NoSuchMethod
+from clusterkit.errors import ClusterError, NoSuchMethod, RemoteError
 from clusterkit.runtime import now, until
 
 if TYPE_CHECKING:
@@ -23,6 +25,9 @@ Fields = dict[str, Any]
 State = Literal["ok", "part", "warn", "fail"]
 
 _HEALTHY = frozenset({"ok", "warn"})
+_URGENT = frozenset(
+    {"handlers", "locks", "subscribers", "jobs"}
+)  # rows whose warnings mean that work is held up or lost
 _MEMBER_TIMEOUT = 2.0  # seconds that each member has to answer
 _ALL = 3.0  # seconds for a request that makes the node ask all members
 _PART = 0.6  # but at most this fraction of the remaining time
@@ -33,28 +38,35 @@ _CONCURRENCY = 100  # members asked concurrently; a node allows 128 pending call
 # -- asking the members
 
 
-async def ask_status(session: "NodeSession", period: float) -> Fields:
-    """List the members, then ask each for its rows."""
+async def ask_status(
+    session: "NodeSession", period: float, thresholds: Mapping[str, float] | None = None, options: Sequence[str] = ()
+) -> Fields:
+    """List the members, then ask each for its rows.
+
+    ``thresholds`` replace the defaults of `Thresholds`. ``options`` select the cluster in the suggested commands.
+    """
+    thresholds = dict(thresholds or {})
     ring = (await session.call("ping"))["ring"]
     members = [member for member in await session.call("members") if member["state"] != "left"]
     turns = asyncio.Semaphore(_CONCURRENCY)
 
     async def report(member: Fields) -> Fields:
         async with turns:
-            return await _report(session, member["name"], period)
+            return await _report(session, member["name"], period, thresholds)
 
-    copies, jobs, *reports = await asyncio.gather(_copies(session), _jobs(session), *map(report, members))
+    waiting = Thresholds(**thresholds).job
+    copies, jobs, *reports = await asyncio.gather(_copies(session), _jobs(session, waiting), *map(report, members))
     answered = [member | reply for member, reply in zip(members, reports, strict=True)]
-    return judge(ring, session.name, answered, copies, jobs)
+    return judge(ring, session.name, answered, copies, jobs, options)
 
 
-async def _jobs(session: "NodeSession") -> Fields | None:
+async def _jobs(session: "NodeSession", threshold: float) -> Fields | None:
     """Return the row about background jobs, or None if there are none. If the store is silent, its own row says so."""
     try:
-        counts = (await until(now() + min(_ALL, session.left * _PART), session.call("jobs", "counts")))["jobs"]
-    except (ClusterError, TimeoutError):  # also an older release
+        counts = (await until(now() + min(_ALL, session.left * _PART), session.call_newer("jobs", "counts")))["jobs"]
+    except (ClusterError, TimeoutError, Failure):  # also a ring of an older release
         return None
-    problems = [_problem(*problem) | {"harmless": True} for problem in status_problems(counts)]
+    problems = [_problem("", "") | problem | {"harmless": True} for problem in status_problems(counts, threshold)]
     text = ", ".join(f"{sum(row[state] for row in counts)} {state}" for state in ("running", "waiting", "failed"))
     return _row("jobs", "warn" if problems else "ok", text, problems) if counts else None
 
@@ -73,11 +85,11 @@ async def _copies(session: "NodeSession") -> Fields | None:
     return copies if copies["used"] else None
 
 
-async def _report(session: "NodeSession", name: str, period: float) -> Fields:
+async def _report(session: "NodeSession", name: str, period: float, thresholds: Fields) -> Fields:
     """Return the report of a member, or ``silent`` with the reason."""
     within = min(_MEMBER_TIMEOUT, session.left * _PART)
     try:
-        report = await session.member(name, "status", period, timeout=within)
+        report = await _ask_member(session, name, period, thresholds, within)
     except NoSuchMethod:  # an older release
         return await _report_of_old(session, name, within)
     except TimeoutError:
@@ -88,6 +100,16 @@ async def _report(session: "NodeSession", name: str, period: float) -> Fields:
         return _checked(report)
     except (LookupError, TypeError, ValueError, AttributeError):
         return {"silent": "it sent an invalid reply"}
+
+
+async def _ask_member(session: "NodeSession", name: str, period: float, thresholds: Fields, within: float) -> Any:
+    if thresholds:
+        try:
+            return await session.member(name, "status", period, thresholds, timeout=within)
+        except RemoteError as error:
+            if error.type_name != "TypeError":  # an earlier release takes no thresholds
+                raise
+    return await session.member(name, "status", period, timeout=within)
 
 
 async def _report_of_old(session: "NodeSession", name: str, within: float) -> Fields:
@@ -120,6 +142,7 @@ def _checked(report: Any) -> Fields:
                     "count": int(problem["count"]),
                     "ago": None if problem["ago"] is None else float(problem["ago"]),
                     "harmless": bool(problem["harmless"]),
+                    "command": [str(word) for word in problem.get("command", ())],
                 }
                 for problem in row["problems"]
             ],
@@ -134,7 +157,12 @@ def _checked(report: Any) -> Fields:
 
 
 def judge(
-    ring: str, name: str, members: Sequence[Fields], copies: Fields | None = None, jobs: Fields | None = None
+    ring: str,
+    name: str,
+    members: Sequence[Fields],
+    copies: Fields | None = None,
+    jobs: Fields | None = None,
+    options: Sequence[str] = (),
 ) -> Fields:
     """Merge the reports of all members, row by row; ``copies`` is the state of the ring's stores."""
     reported = [member for member in members if "rows" in member]
@@ -154,7 +182,15 @@ def judge(
         }
         for member in members
     ]
-    return {"well": all(row["state"] in _HEALTHY for row in rows), "ring": ring, "members": listed, "rows": rows}
+    for row in rows:
+        row["problems"] = [problem | {"command": _next(problem, options)} for problem in row["problems"]]
+    well = all(row["state"] in _HEALTHY for row in rows)
+    attention = [row["name"] for row in rows if row["name"] in _URGENT and row["problems"]]
+    return {"well": well, "attention": attention, "ring": ring, "members": listed, "rows": rows}
+
+
+def _next(problem: Fields, options: Sequence[str]) -> str | None:
+    return command_line([*options, *problem["command"]]) if problem.get("command") else None
 
 
 def _row(name: str, state: State, text: str, problems: Iterable[Fields] = (), left_out: int = 0) -> Fields:
@@ -197,12 +233,20 @@ def _of_reports(reported: Sequence[Fields], total: int) -> list[Fields]:
     fine: dict[str, str] = {}
     problems: defaultdict[str, list[Fields]] = defaultdict(list)
     left_out: defaultdict[str, int] = defaultdict(int)
+    having: defaultdict[str, int] = defaultdict(int)
     for member in reported:
         for row in member["rows"]:
             fine.setdefault(row["name"], row["fine"])
             problems[row["name"]] += [{"node": member["name"]} | problem for problem in row["problems"]]
             left_out[row["name"]] += row["left_out"]
-    return [_merged(name, text, problems[name], left_out[name], len(reported), total) for name, text in fine.items()]
+            having[row["name"]] += 1
+    rows = [_merged(name, text, problems[name], left_out[name], len(reported), total) for name, text in fine.items()]
+    for row in rows:  # a rolling upgrade that adds a row must not change the exit code
+        if row["state"] == "ok" and (count := having[row["name"]]) < total:
+            row.update(
+                state="warn", text=f"{row['text']} on {count} of {total} members; the others run an older release"
+            )
+    return rows
 
 
 def _merged(name: str, fine: str, problems: list[Fields], left_out: int, answered: int, total: int) -> Fields:

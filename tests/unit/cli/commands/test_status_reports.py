@@ -156,6 +156,8 @@ class Asked:
             raise NoSuchMethod("a node of an older release")
         return {"ring": "r"} if command == "ping" else [{**each, "silent": None} for each in self._members]
 
+    call_newer = call
+
     async def member(self, name: str, command: str, *_: Any, timeout: float) -> Any:
         if name == "n0":
             return member("n0")

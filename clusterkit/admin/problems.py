@@ -1,0 +1,78 @@
+"""What the rows of ``clusterkit status`` share: their problems, their thresholds, and the commands that they suggest."""
+
+import shlex
+from collections.abc import Sequence
+from dataclasses import dataclass
+from math import inf
+from typing import Any, NamedTuple
+
+from clusterkit.admin.arguments import checked_wait, show
+from clusterkit.core.text import is_visible
+from clusterkit.errors import ConfigError
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """One line of a row. A ``harmless`` problem is a warning: it is printed, but does not change the exit code."""
+
+    what: str
+    """The actor, message or task that has the problem."""
+
+    why: str
+    count: int = 1
+    """How many times it happened."""
+
+    at: float | None = None
+    """When it last happened, on the clock of `now`; None for an ongoing problem."""
+
+    harmless: bool = False
+    command: tuple[str, ...] = ()
+    """The arguments of the ``clusterkit`` command to run next, unquoted. See `command_line`."""
+
+
+class Thresholds(NamedTuple):
+    """The seconds after which something that is slow is reported."""
+
+    handler: float | None = None
+    """None means the handler's own timeout or `Config.call_timeout`, whichever is longer."""
+    lock: float = 300.0
+    subscriber: float = 30.0
+    job: float = 300.0
+
+
+def checked_thresholds(given: Any) -> Thresholds:
+    """Read thresholds from a request. Unknown names are ignored, because a later release may add some."""
+    if not isinstance(given, dict | None):
+        raise ConfigError(f"thresholds is {show(given)}: it must be a map of names to seconds")
+    known = [name for name in Thresholds._fields if name in (given or ())]
+    return Thresholds(**{name: checked_wait((given or {})[name], name, inf) for name in known})
+
+
+def positional(*values: str) -> tuple[str, ...]:
+    """Return the last arguments of a command, such that none of them is read as an option.
+
+    >>> positional("room"), positional("-room")
+    (('room',), ('--', '-room'))
+    """
+    return ("--", *values) if any(value.startswith("-") for value in values) else values
+
+
+def command_line(arguments: Sequence[str]) -> str:
+    r"""Format a ``clusterkit`` command for a shell, as one line without control characters.
+
+    >>> print(command_line(["topics", "room:*", "two\nlines"]))
+    clusterkit topics 'room:*' $'two\012lines'
+    """
+    return " ".join(["clusterkit", *map(_quoted, arguments)])
+
+
+def _quoted(word: str) -> str:
+    if all(map(is_visible, word)):
+        return shlex.quote(word)
+    return f"$'{''.join(map(_escaped, word))}'"
+
+
+def _escaped(char: str) -> str:
+    if is_visible(char) and char not in "\\'!":
+        return char
+    return "".join(f"\\{byte:03o}" for byte in char.encode(errors="surrogateescape"))

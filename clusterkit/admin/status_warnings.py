@@ -1,0 +1,210 @@
+"""The rows of ``clusterkit status`` about slow handlers, locks and subscribers, and about state that is not saved.
+
+Any of these may be intended, so their problems are warnings. The rows read only this node's memory: they send no
+message and use no lock backend, so they also work while the cluster does not.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from pathlib import PurePath
+from typing import Any, NamedTuple, Protocol
+
+from clusterkit.actors.host import Host
+from clusterkit.actors.process import Process
+from clusterkit.admin.client import CLIENT_PREFIX
+from clusterkit.admin.problems import Problem, Thresholds, positional
+from clusterkit.core.text import counted, span
+from clusterkit.keyed.activation import Activation
+from clusterkit.keyed.holder import ClassHolder, shown_key
+from clusterkit.keyed.owners import SERVER_PREFIX
+from clusterkit.locks.locks import Locks
+from clusterkit.runtime import now, wall_time
+from clusterkit.store.ring import RingBackend
+from clusterkit.store.stores import Stores
+from clusterkit.topics.topics import Topics
+
+_BURST = 1.0  # seconds for which a subscriber's queue may be more than half full
+_LIBRARIES = ("asyncio", "clusterkit", "contextlib")  # their frames do not say where a handler waits
+_MAX_TRACED = 32  # handlers whose position is looked up
+_LOSSES = {
+    "dropped": "its queue was full; read faster, or subscribe with a higher limit",
+    "disconnected": "its queue was full, so it was disconnected",
+    "missed": "they did not arrive, or could not be read on this node",
+}
+
+
+class StatusNode(Host, Protocol):
+    """A node whose other capabilities are open."""
+
+    store: Stores
+    topic: Topics
+    locks: Locks
+
+
+def _process(node: Host, name: str | int) -> Process | None:
+    inbox = node.kernel.find(name)
+    return inbox.holder if inbox is not None and isinstance(inbox.holder, Process) else None
+
+
+class _Running(NamedTuple):
+    process: Process
+    handler: str
+    seconds: float
+    task: asyncio.Task[Any] | None
+
+
+class StuckHandlers:
+    """Handlers that have not returned, of plain actors and of actors by key."""
+
+    name = "handlers"
+    fine = "none stuck"
+
+    def __init__(self, node: StatusNode) -> None:
+        self._node = node
+
+    def problems(self, _since: float, thresholds: Thresholds) -> Iterator[Problem]:
+        """List the stuck handlers, starting with those that hold up the most messages."""
+        stuck = [run for run in self._running(thresholds) if run.seconds > self._limit(run, thresholds)]
+        stuck.sort(key=lambda run: (-len(run.process.mailbox), -run.seconds))
+        for rank, run in enumerate(stuck):
+            who, command = self._identify(run.process)
+            where = _position(run.task) if rank < _MAX_TRACED else ""
+            why = f"for {span(run.seconds)}{where}, with {len(run.process.mailbox)} waiting"
+            yield Problem(f"{who} is stuck in {run.handler}", why, harmless=True, command=command)
+
+    def _running(self, thresholds: Thresholds) -> Iterator[_Running]:
+        """List the running handlers. By default, a concurrent one counts only if no caller is waiting for it."""
+        for actor in self._node.inspect():
+            if (actor.handler is None and not actor.beside) or (actor.name or "").startswith("clusterkit."):
+                continue
+            if (process := _process(self._node, actor.serial)) is None:
+                continue
+            if (current := process.current) is not None:
+                task = process.side.running.get(current, process.task)
+                yield _Running(process, current.handler, now() - process.since, task)
+            for request, task in process.side.running.items():
+                is_awaited = request.deadline is not None and request.deadline > now()
+                if request is not current and (thresholds.handler is not None or not is_awaited):
+                    yield _Running(process, request.handler, now() - process.side.since[request], task)
+
+    def _limit(self, run: _Running, thresholds: Thresholds) -> float:
+        if thresholds.handler is not None:
+            return thresholds.handler
+        handler = type(run.process.actor).__handlers__.get(run.handler)
+        return max(self._node.kernel.config.call_timeout, (handler.timeout if handler else None) or 0.0)
+
+    def _identify(self, process: Process) -> tuple[str, tuple[str, ...]]:
+        """Return the name of an actor, and the command that shows it."""
+        kind, name = type(process.actor).__name__, process.mailbox.name
+        if isinstance(process, Activation) and process.parent is not None:
+            class_name = process.parent.mailbox.shown.removeprefix(SERVER_PREFIX)
+            return f"{shown_key(class_name, process.key)} ({kind})", ("actors", *positional(class_name))
+        who = f"{name} ({kind})" if name is not None else f"actor #{process.mailbox.serial} ({kind})"
+        return who, ("-d", self._node.kernel.id.name, "actors")
+
+
+def _position(task: asyncio.Task[Any] | None) -> str:
+    """Return the innermost line of the user's code at which a task is waiting."""
+    position = ""
+    awaited: Any = task and task.get_coro()
+    while (frame := getattr(awaited, "cr_frame", None) or getattr(awaited, "gi_frame", None)) is not None:
+        if str(frame.f_globals.get("__name__")).partition(".")[0] not in _LIBRARIES:
+            position = f" at {PurePath(frame.f_code.co_filename).name}:{frame.f_lineno}"
+        awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "gi_yieldfrom", None)
+    return position
+
+
+class HeldLocks:
+    """Locks that this node, or a client that is connected to it, has held for long. Leaders are never reported."""
+
+    name = "locks"
+    fine = "none held for long"
+
+    def __init__(self, node: StatusNode) -> None:
+        self._node = node
+
+    def problems(self, _since: float, thresholds: Thresholds) -> Iterator[Problem]:
+        """List the locks, starting with the one that has been held longest."""
+        for held in sorted(self._node.locks.holdings(), key=lambda held: -held.seconds):
+            if held.is_election or held.seconds <= thresholds.lock:
+                continue
+            what = f"lock {held.name!r} has been held for {span(held.seconds)}"
+            if held.client is None:
+                why = "if its holder is stuck, free it, which cancels the holder's block"
+                yield Problem(what, why, harmless=True, command=("locks", f"--free={held.name}"))
+            else:
+                why = f"by the client {held.client}; if that program is stuck, stop it"
+                yield Problem(what, why, harmless=True, command=("locks",))
+
+
+class SlowSubscribers:
+    """Subscribers that have fallen behind, and those that lost messages, even if they have since ended."""
+
+    name = "subscribers"
+    fine = "none behind"
+
+    def __init__(self, node: StatusNode) -> None:
+        self._node = node
+
+    def problems(self, since: float, thresholds: Thresholds) -> Iterator[Problem]:
+        """List the recent losses, and then the subscribers with old unread messages."""
+        subscriptions = self._node.topic.subscriptions
+        for seen in subscriptions.losses:
+            topic, name, cause = seen.kind
+            if seen.at >= since and not _is_command_line(name):
+                what = f"{_subscriber(topic, name)} lost {counted(seen.count, 'message')}"
+                yield Problem(what, _LOSSES[cause], at=seen.at, harmless=True, command=self._command(topic))
+        for subscription in subscriptions:
+            if (oldest := subscription.oldest) is None or _is_command_line(subscription.name):
+                continue
+            age, unread, limit = wall_time() - oldest.sent_at, subscription.unread, subscription.limit
+            if age > thresholds.subscriber or (age > _BURST and unread > max(1, limit // 2)):
+                what = f"{_subscriber(subscription.topic, subscription.name)} is {span(age)} behind"
+                why = counted(unread, "unread message") + ("" if subscription.keeps_packed else f", of at most {limit}")
+                yield Problem(what, why, harmless=True, command=self._command(subscription.topic))
+
+    def _command(self, topic: str) -> tuple[str, ...]:
+        only = () if "\0" in topic else positional(topic)  # no argument of a program can contain a NUL
+        return "-d", self._node.kernel.id.name, "topics", *only
+
+
+def _subscriber(topic: str, name: str | None) -> str:
+    return f"subscriber {name[:64]!r} of {topic[:128]!r}" if name else f"a subscriber of {topic[:128]!r}"
+
+
+def _is_command_line(name: str | None) -> bool:
+    return name == f"{CLIENT_PREFIX}subscribe"
+
+
+class UnsavedState:
+    """State that a restart would lose: replicas that are only in memory, and attributes that actors do not save."""
+
+    name = "persistence"
+    fine = "nothing is kept only in memory"
+
+    def __init__(self, node: StatusNode) -> None:
+        self._node = node
+
+    def problems(self, _since: float, _thresholds: Thresholds) -> Iterator[Problem]:
+        """List what this node would lose. A class with ``save="never"`` has chosen that, and is not listed."""
+        yield from self._of_replicas()
+        for server in self._node.ring.presence.meta:
+            process = _process(self._node, server) if server.startswith(SERVER_PREFIX) else None
+            if process is not None and isinstance(process.actor, ClassHolder):
+                name = server.removeprefix(SERVER_PREFIX)
+                for attribute in process.actor.unsaved_attributes:
+                    why = "annotate it in the class, or begin its name with _ if it is not state"
+                    command = ("actors", *positional(name))
+                    yield Problem(f"{name}.{attribute} is not saved", why, harmless=True, command=command)
+
+    def _of_replicas(self) -> Iterator[Problem]:
+        backend = self._node.store.backend
+        if not isinstance(backend, RingBackend) or (holding := backend.holding()) is None:
+            return
+        member = backend.service.member
+        if member.failure is not None:
+            what = "its state directory cannot be used, so it holds no replicas"
+            yield Problem(what, str(member.failure), harmless=True, command=("store", "status"))
+        elif holding.keys and not member.presence.is_durable:
+            what, why = "keys would not survive a full restart", "set state_dir or database"
+            yield Problem(what, why, harmless=True, command=("store", "export", "from-memory.backup"))
