@@ -13,7 +13,7 @@ from clusterkit.store.changes import KeyDeleted, KeyPut, StoreEvent
 from clusterkit.store.client.pages import KeyUpdate, Scope
 from clusterkit.store.client.places import key_places
 from clusterkit.store.client.status import StoreStatus
-from clusterkit.store.client.watch import RingWatch, Source
+from clusterkit.store.client.watch import RingWatch, SharedUpdate, Source
 from clusterkit.store.copies_check import CopiesCheck
 from clusterkit.store.counters import Receipt, add, check_amount
 from clusterkit.store.limits import check_keys, check_prefix, check_ttl, check_version, pack, pack_many, unpack
@@ -187,6 +187,8 @@ class Store:
         return await self._backend.watch(scope)
 
     def _event_of(self, update: KeyUpdate) -> StoreEvent:
+        if type(update) is SharedUpdate and self._unpack is unpack:
+            return update.event()
         key = update.key[len(self._prefix) :]
         if update.packed is None:
             return KeyDeleted(key, update.expired)

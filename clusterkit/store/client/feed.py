@@ -4,7 +4,7 @@ A feed keeps asking each member that holds replicas for the changes since its la
 each partition independently of the leader, so a new leader continues where the previous one stopped.
 
 A new watcher reads the initial state in pages. The feed receives all changes from then on, so it has every change that
-a page lacks.
+a page lacks. The feed itself begins at the positions of its first watcher's first page.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from clusterkit.errors import ClusterError
 from clusterkit.runtime import Tasks, now, until
 from clusterkit.store.client.news import Progress, covering, news_in
 from clusterkit.store.client.pages import KeyUpdate, Page, Position, Scope
-from clusterkit.store.client.watch import Watcher
+from clusterkit.store.client.watch import Watcher, deliver
 
 logger = logging.getLogger("clusterkit.store")
 _POLL = 10.0  # seconds that a member may wait for changes
@@ -37,8 +37,8 @@ class Members(Protocol):
     async def changes(self, name: str, seconds: float, copies: int, prefixes: list[str], stamps: Sequence[int]) -> Any:
         """Ask a member for the changes after some stamps, waiting up to ``seconds``. Raises `ClusterError`."""
 
-    async def page(self, scope: Scope, after: str | None) -> Page:
-        """Return the first keys after one, or only the positions if it is None. Raises `NoQuorum`."""
+    async def page(self, scope: Scope, after: str) -> Page:
+        """Return the first keys after one. Raises `NoQuorum`."""
 
 
 class Feed:
@@ -55,6 +55,7 @@ class Feed:
         self._watchers: dict[str, dict[Watcher, None]] = {}  # by prefix
         self._lengths: set[int] = set()  # of the prefixes
         self._wanted: tuple[str, ...] = ()  # the prefixes that members are asked for
+        self._is_outdated = False  # whether members are still being asked for former prefixes
         self.is_closed = False
 
     # -- watchers
@@ -67,15 +68,15 @@ class Feed:
         try:
             async with self._beginning:
                 if self._progress is None:
-                    page = await self._members.page(self._scope, None)
+                    page = await self._members.page(self._scope._replace(prefix=prefix), watcher.backlog.begin_page())
+                    watcher.backlog.end_page(page)
                     self._progress = Progress(page.positions)
                     self._tasks.spawn(self._follow_members(), "members")
         except BaseException:
             await self.leave(watcher)
             raise
         if not prefix.startswith(self._wanted):
-            self._wanted = covering(self._watchers)
-            self._ask_again()
+            self._wanted, self._is_outdated = covering(self._watchers), bool(self._polls)
         return watcher
 
     async def leave(self, watcher: Watcher) -> None:
@@ -98,7 +99,7 @@ class Feed:
     def _wake(self) -> None:
         for watchers in self._watchers.values():
             for watcher in watchers:
-                watcher.is_due.set()
+                watcher.wake()
 
     # -- changes
 
@@ -114,6 +115,7 @@ class Feed:
 
     def _ask_again(self) -> None:
         """Restart the polls of all members, because the prefixes have changed."""
+        self._is_outdated = False
         for poll in self._polls.values():
             poll.cancel()
         self._polls.clear()
@@ -147,10 +149,8 @@ class Feed:
 
     def _put(self, updates: Sequence[KeyUpdate]) -> None:
         for update in updates:
-            for length in self._lengths:
-                for watcher in self._watchers.get(update.key[:length], ()):
-                    watcher.backlog.put(update)
-                    watcher.is_due.set()
+            prefixes = (update.key[:length] for length in self._lengths if length <= len(update.key))
+            deliver(update, [watcher for prefix in prefixes for watcher in self._watchers.get(prefix, ())])
 
     def _lose(self) -> None:
         """Send the whole state again, because changes were missed."""
@@ -172,6 +172,8 @@ class Feed:
             logger.warning("a watch of %r waits for a majority: %s", watcher.prefix, error)
         finally:
             backlog.cancel_page()
+            if self._is_outdated and not self.is_closed:  # not earlier, so that the page does not wait behind the polls
+                self._ask_again()
 
     async def _reach(self, positions: Mapping[int, Position]) -> None:
         """Fetch all changes up to these positions."""

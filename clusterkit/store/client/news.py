@@ -6,7 +6,7 @@ permanently lost a majority of its replicas. It starts a new branch, in which ea
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from itertools import takewhile
+from itertools import chain, takewhile
 from typing import Any, NamedTuple
 
 from clusterkit.store.client.pages import KeyUpdate, Position, update_of, updates_in
@@ -50,16 +50,16 @@ class NewsBuilder:
 
     def __init__(self, prefixes: tuple[str, ...], stamps: Sequence[int], room: int) -> None:
         self.news: dict[int, StoreNews] = {}
+        self.stamps = dict(zip(stamps[::2], stamps[1::2], strict=True))
         self.is_urgent = False
         """Whether there are changes that the reader is waiting for, rather than only new positions."""
         self._prefixes = prefixes
-        self._stamps = dict(zip(stamps[::2], stamps[1::2], strict=True))
         self._room = room
         self._size = 0
 
     def add(self, part: int, replica: Replica, term: Term, settled: int, now: float) -> None:
         """Add the changes of a partition up to ``settled``, the last one that a majority has."""
-        since = self._stamps.get(part, 0)
+        since = self.stamps.get(part, 0)
         seen = self.news[part].position.stamp if part in self.news else since
         if settled <= seen:
             return
@@ -105,25 +105,31 @@ class Progress:
 
     def __init__(self, positions: Mapping[int, Position]) -> None:
         self._positions = dict(positions)
+        self._stamps = {part: position.stamp for part, position in positions.items()}  # every request carries them
         self.steps = 0
         """Counts how many times the reader has advanced."""
 
     @property
     def stamps(self) -> list[int]:
         """Each partition that the reader knows, with the stamp of the last change that it has seen."""
-        return [field for part, position in self._positions.items() for field in (part, position.stamp)]
+        return list(chain.from_iterable(self._stamps.items()))
 
     def has_reached(self, positions: Mapping[int, Position]) -> bool:
         """Return whether the reader has seen all changes up to these positions."""
-        mine = self._positions
-        return all(part in mine and mine[part].stamp >= position.stamp for part, position in positions.items())
+        mine = self._stamps
+        return positions == self._positions or all(mine.get(part, -1) >= at.stamp for part, at in positions.items())
 
     def enter_branches(self, positions: Mapping[int, Position]) -> bool:
         """Continue in later branches of partitions. Return whether there were any, so that changes may be missing."""
-        later = {part: position for part, position in positions.items() if self._is_later_branch(part, position)}
-        self._positions |= later
-        self.steps += len(later)
+        known = self._positions
+        later = [part for part, at in positions.items() if at != known.get(part) and self._is_later_branch(part, at)]
+        for part in later:
+            self._advance(part, positions[part])
         return bool(later)
+
+    def _advance(self, part: int, position: Position) -> None:
+        self._positions[part], self._stamps[part] = position, position.stamp
+        self.steps += 1
 
     def _is_later_branch(self, part: int, position: Position) -> bool:
         known = self._positions.get(part, position).term
@@ -139,6 +145,5 @@ class Progress:
             return []  # from another leader, or before it was outvoted
         if updates is None and since != known.stamp:
             return []  # another leader has reported them in the meantime
-        self._positions[part] = position
-        self.steps += 1
+        self._advance(part, position)
         return None if updates is None else [update for update in updates_in(updates) if update.stamp > known.stamp]

@@ -3,19 +3,27 @@
 Each member reads a page from the partitions that it leads: the first keys after the previous page. `Gathering` combines
 their pages into one, which ends where the shortest of them ends. It is complete when every existing partition has been
 read at its leader.
+
+A leader may have been replaced without knowing it. In a first attempt the reader checks that itself, which saves a round
+trip from each leader to its followers: every member reports its promises, and a leader's committed state counts if a
+quorum has promised no later term. These promises were read after the request began, so no later leader can have
+committed anything before that. For the remaining partitions the reader asks again, and their leaders confirm as for a read.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import merge
+from itertools import repeat
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from clusterkit.store.protocol.entries import StoreEntry, Term
+from clusterkit.store.protocol.entries import StoreEntry, Term, from_fields
 from clusterkit.store.protocol.operations import outcome_of
+from clusterkit.store.protocol.quorum import has_quorum, voters_of
 from clusterkit.store.protocol.replica import Replica
 
 PAGE_KEYS = 1_000  # of one member
 _UPDATE = 100  # bytes in addition to key and value
+_READ = 5  # fields of each partition in `MemberPage.read`
 
 
 class Scope(NamedTuple):
@@ -82,10 +90,16 @@ def page_of(
     They fit into ``room`` bytes, except for a single large value. The first key costs O(partitions), and each further
     key O(log partitions).
     """
-    start = max(prefix, after)
+    start = max(prefix, after + "\0") if after else prefix  # the first string that may be one of these keys
+    sources = [
+        zip(replica.entries.irange(start), repeat(part))
+        for part, replica in copies.items()
+        for first in [next(replica.entries.irange(start), None)]
+        if first is not None and first.startswith(prefix)
+    ]
     found: list[KeyUpdate] = []
     size = 0
-    for key, part in merge(*(_keys(part, replica, start, after) for part, replica in copies.items())):
+    for key, part in merge(*sources):
         if not key.startswith(prefix):
             break
         update = update_of(part, key, copies[part].entries[key], now)
@@ -96,9 +110,16 @@ def page_of(
     return found, ""
 
 
-def _keys(part: int, replica: Replica, start: str, after: str) -> Iterator[tuple[str, int]]:
-    for key in replica.entries.irange(start, inclusive=(start != after, True)):
-        yield key, part
+def promises_of(replicas: Mapping[int, Replica], parts: Iterable[int]) -> dict[str, list[int]]:
+    """Return `MemberPage.promises` for those of ``parts`` that have a replica."""
+    promises: dict[str, list[int]] = {}
+    for part in filter(replicas.__contains__, parts):
+        number, leader = replicas[part].promised
+        if leader in promises:
+            promises[leader] += part, number
+        else:
+            promises[leader] = [part, number]
+    return promises
 
 
 class MemberPage(NamedTuple):
@@ -112,6 +133,10 @@ class MemberPage(NamedTuple):
     fields: Sequence[Any]
     """Updates, flat."""
     last: str
+    unconfirmed: Sequence[Any] = ()
+    """Partitions that no quorum has confirmed, as pairs: a configuration, and those that have it in the form of ``read``."""
+    promises: Mapping[str, Sequence[int]] = {}
+    """By leader: the partitions in which this member's last promise is to that leader, each with the term's number."""
 
 
 class Page(NamedTuple):
@@ -129,20 +154,34 @@ class Gathering:
 
     def __init__(self, parts: Iterable[int]) -> None:
         self._missing = list(parts)
-        self._read: dict[int, tuple[Position, int]] = {}  # with the number of the page
+        self._positions: dict[int, Position] = {}
+        self._sources: dict[int, int] = {}  # the number of the page that counts for each partition
         self._pages: list[MemberPage] = []
 
     def add(self, pages: Iterable[MemberPage]) -> list[int]:
-        """Add pages, and return the partitions that are still missing."""
+        """Add the pages of one attempt, and return the partitions that are still missing."""
+        pages = list(pages)
+        promises = {page.holder: page.promises for page in pages}
         for page in pages:
-            for at in range(0, len(page.read), 5):
-                part, *term, stamp = page.read[at : at + 5]
-                position = Position(Term(*term), stamp)
-                if part not in self._read or position.term.ballot > self._read[part][0].term.ballot:
-                    self._read[part] = position, len(self._pages)
+            self._note(page.read)
+            for sets, read in page.unconfirmed:
+                if has_quorum(sets, _supporters(voters_of(sets), promises, page.holder, read)):
+                    self._note(read)
             self._pages.append(page)
-        self._missing = [part for part in self._missing if part not in self._read]
+        self._missing = [part for part in self._missing if part not in self._positions]
         return self._missing
+
+    def _note(self, read: Sequence[Any]) -> None:
+        """Take the positions of the page that is being added."""
+        parts, numbers, leaders, branches, stamps = (read[at::_READ] for at in range(_READ))
+        terms = map(from_fields, repeat(Term), zip(numbers, leaders, branches, strict=True))
+        positions: Any = map(from_fields, repeat(Position), zip(terms, stamps, strict=True))
+        found: dict[int, Position] = dict(zip(parts, positions, strict=True))
+        for part in found.keys() & self._positions.keys():
+            if found[part].term.ballot <= self._positions[part].term.ballot:
+                del found[part]
+        self._positions |= found
+        self._sources |= dict.fromkeys(found, len(self._pages))
 
     def page(self) -> Page:
         """Return the combined page. If a partition was read at two leaders, the later leader counts."""
@@ -151,7 +190,16 @@ class Gathering:
             update
             for number, page in enumerate(self._pages)
             for update in updates_in(page.fields)
-            if self._read[update.part][1] == number and (not last or update.key <= last)
+            if self._sources.get(update.part) == number and (not last or update.key <= last)
         ]
         updates.sort(key=itemgetter(1))  # the key
-        return Page(updates, {part: position for part, (position, _) in self._read.items()}, last)
+        return Page(updates, self._positions, last)
+
+
+def _supporters(
+    voters: Iterable[str], promises: Mapping[str, Mapping[str, Sequence[int]]], leader: str, read: Sequence[Any]
+) -> list[str]:
+    """Return the voters whose last promises, in all partitions of ``read``, are for the terms in which they were read."""
+    terms = set(zip(read[::_READ], read[1::_READ], strict=True))
+    given = {voter: promises.get(voter, {}).get(leader, ()) for voter in voters}
+    return [voter for voter, flat in given.items() if not terms.difference(zip(flat[::2], flat[1::2], strict=True))]

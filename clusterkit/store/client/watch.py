@@ -1,14 +1,18 @@
 """`RingWatch`: reads the changes of a `Store`."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+import marshal
+from collections.abc import Awaitable, Callable, Sequence
+from functools import cached_property
 from typing import Protocol, Self
 
 from clusterkit.errors import UsageError
 from clusterkit.runtime import uninterrupted
-from clusterkit.store.changes import Resynced, StoreEvent, Synced
-from clusterkit.store.client.backlog import RESYNCED, SYNCED, WatchBacklog
+from clusterkit.store.changes import KeyPut, Resynced, StoreEvent, Synced
+from clusterkit.store.client.backlog import SYNCED, WatchBacklog
 from clusterkit.store.client.pages import KeyUpdate
+from clusterkit.store.limits import MAX_VALUE, unpack
+from clusterkit.wire.payload_checks import SCALARS, is_plain
 
 
 class Source(Protocol):
@@ -39,9 +43,15 @@ class Watcher:
     def __init__(self, feed: WatchedFeed, prefix: str) -> None:
         self.prefix = prefix
         self.backlog = WatchBacklog()
-        self.is_due = asyncio.Event()
-        """Set when there may be something to read."""
         self._feed = feed
+        self._loop = asyncio.get_running_loop()
+        self._readers: list[asyncio.Future[None]] = []
+
+    def wake(self) -> None:
+        """Let the reader continue, because there may be something to read."""
+        for reader in self._readers:
+            if not reader.done():
+                reader.set_result(None)
 
     async def next(self) -> KeyUpdate | None:
         """Return the next update as soon as there is one, or None when the node closes."""
@@ -49,13 +59,46 @@ class Watcher:
             if self.backlog.needs_page:
                 await self._feed.read(self)
             else:
-                self.is_due.clear()
-                await self.is_due.wait()
+                self._readers.append(woken := self._loop.create_future())
+                try:
+                    await woken
+                finally:
+                    self._readers.remove(woken)
         return update
 
     async def aclose(self) -> None:
         """Leave the feed."""
         await self._feed.leave(self)
+
+
+class SharedUpdate(KeyUpdate):
+    """A new value for several watchers. Plain data is unpacked once, and no two watchers get the same mutable object."""
+
+    size = cached_property(KeyUpdate.size.fget)  # type: ignore[attr-defined]
+    _event: KeyPut | None = None
+    _copy = b""  # a list or dict in the form that is fastest to copy
+
+    def event(self) -> KeyPut:
+        """Return the event for one watcher. Raises `ValueUnreadable`."""
+        if self._event is not None:
+            return KeyPut(self._event.key, marshal.loads(self._copy), self.version) if self._copy else self._event  # noqa: S302 - our own bytes
+        assert self.packed is not None
+        key = self.key.partition("\0")[2]
+        event = KeyPut(key, unpack(self.packed, key), self.version)
+        if type(event.value) in SCALARS:
+            self._event = event
+        elif is_plain(event.value, MAX_VALUE):
+            self._event, self._copy = KeyPut(key, None, self.version), marshal.dumps(event.value)
+        return event
+
+
+def deliver(update: KeyUpdate, watchers: Sequence[Watcher]) -> None:
+    """Give a change to its watchers."""
+    if len(watchers) > 1 and update.packed is not None and not update.siblings:
+        update = SharedUpdate(*update)
+    for watcher in watchers:
+        watcher.backlog.put(update)
+        watcher.wake()
 
 
 class RingWatch:
@@ -95,6 +138,6 @@ class RingWatch:
         update = await self._source.next()
         if update is None:
             raise StopAsyncIteration
-        if update == SYNCED:
-            return Synced()
-        return Resynced() if update == RESYNCED else self._event_of(update)
+        if update.key:
+            return self._event_of(update)
+        return Synced() if update == SYNCED else Resynced()

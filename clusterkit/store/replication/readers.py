@@ -14,8 +14,8 @@ from clusterkit.store.client.feed import Feed
 from clusterkit.store.client.pages import Gathering, MemberPage, Page, Scope
 from clusterkit.store.client.status import Report, StoreStatus, health_of, status_of
 from clusterkit.store.client.watch import Watcher
-from clusterkit.store.protocol.catalog import losses_of, recorded_parts
-from clusterkit.store.protocol.placement import CATALOG, PARTITIONS, copies_of
+from clusterkit.store.protocol.catalog import losses_of, record_key, recorded_parts
+from clusterkit.store.protocol.placement import CATALOG, PARTITIONS, copies_of, parts_of
 from clusterkit.store.replication.server import StoreServer
 from clusterkit.store.replication.service import RingService
 from clusterkit.store.replication.views import CATALOG_ONLY, VIEWS, Views
@@ -56,8 +56,8 @@ class Readers:
 
     # -- keys
 
-    async def page(self, scope: Scope, after: str | None, timeout: float | None = None) -> Page:
-        """Return the first keys after one, with all writes that have returned by now; no keys if it is None.
+    async def page(self, scope: Scope, after: str, timeout: float | None = None) -> Page:
+        """Return the first keys after one, with all writes that have returned by now.
 
         Raises `NoQuorum` if a quorum of a partition, or of the catalog, does not answer in time.
         """
@@ -66,13 +66,14 @@ class Readers:
         missing = [CATALOG]
         try:
             gathering = Gathering(await until(deadline, self._existing(scope.copies, backoff)))
-            missing = []
+            missing, method = [], Views.page_with_promises
             while True:
                 seconds = max(0.001, min(deadline - now(), attempt_timeout))
                 attempt_timeout *= 2
-                replies = await until(deadline, self._ask_all(Views.page, seconds, seconds, *scope, after, *missing))
+                replies = await until(deadline, self._ask_all(method, seconds, seconds, *scope, after, *missing))
                 if not (missing := gathering.add(MemberPage(*reply) for reply in replies)):
                     return gathering.page()
+                method = Views.page  # earlier releases have only this
                 await until(deadline, self._service.router.find(missing))
                 await until(deadline, asyncio.sleep(backoff.next()))
         except TimeoutError:
@@ -85,14 +86,16 @@ class Readers:
 
     async def _existing(self, copies: int, backoff: Backoff) -> list[int]:
         """Return the partitions that may have keys. Only the catalog's leader can say that one does not exist."""
-        parts = [part for part in recorded_parts(self._member.catalog) if copies_of(part) == copies]
-        while len(parts) < PARTITIONS:
+        every, catalog = parts_of(copies), self._member.catalog
+        records = () if catalog is None else catalog.entries.irange(record_key(every[0]), record_key(every[-1]))
+        if len([*records]) == PARTITIONS:
+            return list(every)
+        while True:
             try:
                 parts = await self._service.locator.call_catalog(StoreServer.partitions, "")
-                break
+                return list(filter(every.__contains__, parts))
             except ClusterError:
                 await asyncio.sleep(backoff.next())
-        return [part for part in parts if copies_of(part) == copies]
 
     async def copies_in_use(self) -> list[int]:
         """Return the numbers of copies that have partitions. Without a quick answer, this member's own catalog tells."""

@@ -1,11 +1,12 @@
 """Read access to the partitions that a member leads: a page of their keys, their changes, and their health.
 
-A quorum confirms a page in the same way as a read, and changes are reported once they are committed. The caller of
-`changes` waits for the next ones, so it gets them without delay, and never more than it can take.
+A quorum confirms a page (see `clusterkit.store.client.pages`), and changes are reported once they are committed. The caller
+of `changes` waits for the next ones, so it gets them without delay, and never more than it can take.
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import chain
 from typing import Any
@@ -16,12 +17,13 @@ from clusterkit.errors import NodeDown
 from clusterkit.kernel.mailbox import Mailbox
 from clusterkit.runtime import now, until
 from clusterkit.store.client.news import NewsBuilder, pack_news
-from clusterkit.store.client.pages import KeyUpdate, page_of
+from clusterkit.store.client.pages import KeyUpdate, page_of, promises_of
+from clusterkit.store.protocol.entries import ReplicaSets
 from clusterkit.store.protocol.events import Committed
 from clusterkit.store.protocol.fencing import count_keys
 from clusterkit.store.protocol.leader import Leader
 from clusterkit.store.protocol.operations import OK, KeyOperation
-from clusterkit.store.protocol.placement import MAX_COPIES, copies_of
+from clusterkit.store.protocol.placement import MAX_COPIES, copies_of, parts_of
 from clusterkit.store.protocol.replica import Replica
 from clusterkit.store.replication.member import StoreMember
 
@@ -68,8 +70,9 @@ class Views(GenServer):
         self._is_closed = False
         member.on(Committed, self._committed)
 
-    def _leaders(self, copies: int) -> Iterator[Leader]:
-        return (leader for leader in self._member.leaders.values() if copies_of(leader.part) == copies)
+    def _leaders(self, copies: int) -> list[Leader]:
+        parts = parts_of(copies)
+        return [leader for part, leader in self._member.leaders.items() if part in parts]
 
     def _known(self, copies: int) -> list[int]:
         return [
@@ -87,17 +90,38 @@ class Views(GenServer):
     @call(concurrent=True, cancellable=True)
     async def page(self, seconds: float, copies: int, prefix: str, after: str | None, *parts: int) -> list[Any]:
         """Return a `MemberPage` of some partitions, all if none are given; without keys if ``after`` is None."""
-        stamps = {one: one.replica.last.stamp for one in self._leaders(copies) if not parts or one.part in parts}
-        updates: list[KeyUpdate] = []
-        last = ""
-        if after is not None:
-            replicas = {leader.part: leader.replica for leader in stamps}
-            updates, last = page_of(replicas, prefix, after, self._member.now(), self._room)
+        leaders = [leader for leader in self._leaders(copies) if not parts or leader.part in parts]
+        updates, last = ([], "") if after is None else self._keys(leaders, prefix, after)
         known = self._known(copies)
-        confirmed = {leader.part: leader for leader in await self._confirm(stamps, seconds)}
-        read = [field for part, leader in confirmed.items() for field in (part, *leader.term, stamps[leader])]
+        read = await self._read(leaders, seconds)
+        confirmed = set(read[::5])
         fields = list(chain.from_iterable(update for update in updates if update.part in confirmed))
         return [self._member.me, known, read, fields, last]
+
+    @call(concurrent=True, cancellable=True)
+    async def page_with_promises(self, seconds: float, copies: int, prefix: str, after: str) -> list[Any]:
+        """Return a `MemberPage` that leaves it to the reader to confirm the partitions without uncommitted changes."""
+        member, leaders = self._member, self._leaders(copies)
+        me, promises = member.me, promises_of(member.replicas, parts_of(copies))
+        updates, last = self._keys(leaders, prefix, after)
+        busy: list[Leader] = []
+        unconfirmed: defaultdict[ReplicaSets, list[Any]] = defaultdict(list)
+        for leader in leaders:
+            if leader.committed_index < leader.changed_index:
+                busy.append(leader)
+            else:
+                unconfirmed[leader.replica.sets] += leader.part, *leader.term, leader.committed_stamp
+        read = await self._read(busy, seconds) if busy else []
+        return [me, [], read, list(chain.from_iterable(updates)), last, list(unconfirmed.items()), promises]
+
+    def _keys(self, leaders: Iterable[Leader], prefix: str, after: str) -> tuple[list[KeyUpdate], str]:
+        replicas = {leader.part: leader.replica for leader in leaders}
+        return page_of(replicas, prefix, after, self._member.now(), self._room)
+
+    async def _read(self, leaders: Iterable[Leader], seconds: float) -> list[Any]:
+        """Return `MemberPage.read`: the current positions of the leaders that a quorum then confirms."""
+        stamps = {leader: leader.replica.last.stamp for leader in leaders}
+        return [field for one in await self._confirm(stamps, seconds) for field in (one.part, *one.term, stamps[one])]
 
     # -- changes
 
@@ -113,7 +137,8 @@ class Views(GenServer):
         try:
             while not self._is_closed:
                 for leader in self._leaders(copies):
-                    poll.touch(leader)
+                    if leader.committed_stamp > poll.answer.stamps.get(leader.part, 0):
+                        poll.touch(leader)
                 await self._look(poll, min(deadline, now() + _TICK))
                 if (news := poll.answer.news) or now() >= deadline:
                     return [field for partition in news.values() for field in pack_news(partition)]

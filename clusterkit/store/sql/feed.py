@@ -11,7 +11,7 @@ from contextlib import suppress
 from clusterkit.errors import NoQuorum, StoreError
 from clusterkit.runtime import now, until
 from clusterkit.store.client.pages import KeyUpdate, Page, Position
-from clusterkit.store.client.watch import Watcher
+from clusterkit.store.client.watch import Watcher, deliver
 from clusterkit.store.protocol.entries import Term
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.database import Database, key_range
@@ -126,15 +126,12 @@ class Feed:
         if not oldest - 1 <= position <= newest:  # changes were trimmed, or a backup was restored
             for watcher in self._watchers:
                 watcher.backlog.lose()
-                watcher.is_due.set()
+                watcher.wake()
             self._position = newest
             return False
         updates.sort(key=lambda update: update.stamp)
-        for watcher in self._watchers:
-            for update in updates:
-                if update.key.startswith(watcher.prefix):
-                    watcher.backlog.put(update)
-                    watcher.is_due.set()
+        for update in updates:
+            deliver(update, [watcher for watcher in self._watchers if update.key.startswith(watcher.prefix)])
         has_more = sql.is_full([update.packed for update in updates])
         self._position = updates[-1].stamp if has_more else newest
         return has_more
@@ -144,4 +141,4 @@ class Feed:
         self.is_closed = True
         self.news.set()
         for watcher in self._watchers:
-            watcher.is_due.set()
+            watcher.wake()
