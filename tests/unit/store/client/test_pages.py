@@ -2,8 +2,19 @@
 
 from typing import Any
 
+import pytest
+
 from clusterkit.store.client import pages
-from clusterkit.store.client.pages import Gathering, KeyUpdate, MemberPage, Position, page_of, update_of, updates_in
+from clusterkit.store.client.pages import (
+    Gathering,
+    KeyUpdate,
+    MemberPage,
+    Position,
+    page_of,
+    promises_of,
+    update_of,
+    updates_in,
+)
 from clusterkit.store.limits import unpack
 from clusterkit.store.protocol.entries import Term
 from tests.unit.store.copies import REIGN, copy_of, put
@@ -99,3 +110,42 @@ def test_a_partition_that_was_read_at_two_leaders_counts_at_the_later_one() -> N
 def test_updates_cross_as_one_list() -> None:
     updates = [KeyUpdate(7, "ada", b"x", "1"), KeyUpdate(8, "bob", None, stamp=5, expired=True)]
     assert list(updates_in([field for update in updates for field in update])) == updates
+
+
+def unconfirmed(sets, promises: dict[str, tuple[int, str]]) -> Gathering:
+    """Gather a page that a/1 has read in term 1 of the partitions 7 and 8. ``promises`` are those for partition 8."""
+    read = [7, *REIGN, 3, 8, *REIGN, 5]
+    found = []
+    for holder, promised in promises.items():
+        replicas = {7: copy_of(), 8: copy_of()}
+        replicas[8].promise(*promised)
+        led = ([*KeyUpdate(8, "ada", b"x")], "", [(sets, read)]) if holder == "a/1" else ([], "", [])
+        found.append(MemberPage(holder, [], [], *led, promises_of(replicas, range(10))))
+    gathering = Gathering((7, 8))
+    gathering.add(found)
+    return gathering
+
+
+@pytest.mark.parametrize("third", [{}, {"c/1": (2, "c/1")}])
+def test_the_promises_of_a_quorum_confirm_a_leader(third) -> None:
+    gathering = unconfirmed([HOLDERS], {"a/1": REIGN.ballot, "b/1": REIGN.ballot, **third})
+    assert gathering.add([]) == []
+    assert gathering.page().positions == {7: Position(REIGN, 3), 8: Position(REIGN, 5)}
+    assert keys(gathering.page().updates) == ["ada"]
+
+
+@pytest.mark.parametrize(
+    ("sets", "others"),
+    [
+        ([HOLDERS], {}),
+        ([HOLDERS], {"b/1": (2, "b/1")}),
+        ([HOLDERS], {"b/1": (1, "b/1")}),
+        ([HOLDERS], {"b/1": (2, "a/1")}),
+        ([HOLDERS], {"b/2": REIGN.ballot, "d/1": REIGN.ballot}),
+        ([HOLDERS, ("a/1", "d/1", "e/1")], {"b/1": REIGN.ballot, "c/1": REIGN.ballot}),
+    ],
+)
+def test_a_leader_that_may_have_been_replaced_does_not_count(sets, others) -> None:
+    gathering = unconfirmed(sets, {"a/1": REIGN.ballot, **others})
+    assert gathering.add([]) == [7, 8]
+    assert gathering.page().updates == []
