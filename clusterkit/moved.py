@@ -254,6 +254,7 @@ MOVED = {
     "testing.environment": "testing.loop",
     "topics.timeouts": "kernel.deadlines",
     "transport.crowd": "transport.inflow",
+    "transport.doorway": "transport.inflow",
     "transport.upward": "transport.link_interfaces",
     "web.json_values": "web.sse",
     "wire.form": "wire.codec",

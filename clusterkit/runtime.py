@@ -65,6 +65,10 @@ def _host(where: tuple[Any, ...]) -> str:
 class _System:
     """The real machine."""
 
+    def __init__(self) -> None:
+        self._random = random.Random()  # noqa: S311 - jitter, not secrets. Shared, because a generator takes 3 KiB
+        run_in_children(self._random.seed)
+
     def wall_time(self) -> float:
         return time.time()
 
@@ -72,7 +76,7 @@ class _System:
         return os.urandom(size)
 
     def rng(self, name: str) -> random.Random:  # noqa: ARG002 - the simulation's streams are named
-        return random.Random()  # noqa: S311 - jitter, not secrets
+        return self._random
 
     async def resolve(self, host: str, port: int) -> list[tuple[str, int]]:
         try:

@@ -41,8 +41,8 @@ class Stream(Protocol):
     async def proven(self) -> None:
         """Allow the stream to buffer incoming bytes, because the other end has proven that it knows the cookie.
 
-        Until then, an accepted stream reads only as many bytes from the network as `read` asks for. Raises `OSError`
-        if the connection was lost in the meantime.
+        Until then, an accepted stream reads no more than one handshake from the network, unless `read` asks for more.
+        Raises `OSError` if the connection was lost in the meantime.
         """
 
     async def read(self, size: int) -> bytes:

@@ -33,21 +33,14 @@ async def initiate(stream: Stream, machine: Initiator, me: Party, challenged: Ca
 
     ``challenged`` is called when the other end has answered our HELLO.
     """
-    effects = machine.start()
-    while True:
-        for effect in effects:
-            match effect:
-                case Write(data=data):
-                    stream.write(data)
-                case Challenged():
-                    challenged()
-                case Proven():
-                    return effect
-                case Rejected(status=status, responder=responder):
-                    raise refusal(status, responder, me)
-                case Failed(error=error):
-                    raise error
-        effects = _step(machine, await _next_event(stream, machine))
+    _carry_out(stream, machine.start())
+    outcome = await _exchange(stream, machine, challenged)
+    if isinstance(outcome, Failed):
+        raise outcome.error
+    if isinstance(outcome, Rejected):
+        raise refusal(outcome.status, outcome.responder, me)
+    assert isinstance(outcome, Proven)
+    return outcome
 
 
 async def respond(
@@ -61,22 +54,52 @@ async def respond(
     ``admit`` waits until the proof may be checked or another event occurs. ``judge`` decides whether the caller is
     accepted.
     """
-    effects: list[Effect] = []
-    while True:
-        answer: Event | None = None
-        for effect in effects:
-            match effect:
-                case Write(data=data):
-                    stream.write(data)
-                case Admit():
-                    answer = await admit(stream, machine)
-                case Judge(caller=caller):
-                    answer = await judge(caller)
-                case Proven():
-                    return effect
-                case Failed(error=error):
-                    raise error
-        effects = _step(machine, answer or await _next_event(stream, machine))
+    outcome: Effect | None = None
+    while not isinstance(outcome, Proven):
+        match outcome:
+            case Admit():
+                outcome = _carry_out(stream, _step(machine, await admit(stream, machine)))
+            case Judge(caller=caller):
+                outcome = _carry_out(stream, _step(machine, await judge(caller)))
+            case Failed(error=error):
+                raise error
+            case _:
+                outcome = await _exchange(stream, machine)
+    return outcome
+
+
+async def _exchange(
+    stream: Stream, machine: Initiator | Responder, challenged: Callable[[], None] = lambda: None
+) -> Effect | None:
+    """Read and write messages until the machine has an outcome or a question, and return that."""
+    event: Event
+    try:
+        async with asyncio.timeout_at(machine.next_deadline):
+            while data := await stream.read(machine.wants):
+                outcome = _carry_out(stream, _step(machine, Received(data)))
+                if isinstance(outcome, Challenged):
+                    challenged()
+                elif outcome is not None:
+                    return outcome
+        event = PeerClosed()
+    except TimeoutError:
+        event = HandshakeTick()
+    except OSError as error:
+        if isinstance(error, ssl.SSLError) and isinstance(machine, Initiator):
+            raise  # it carries the other end's reason, such as a rejected certificate
+        event = PeerClosed()
+    return _carry_out(stream, _step(machine, event))
+
+
+def _carry_out(stream: Stream, effects: list[Effect]) -> Effect | None:
+    """Write the bytes of one step, and return its other effect. A step has at most one."""
+    other = None
+    for effect in effects:
+        if isinstance(effect, Write):
+            stream.write(effect.data)
+        else:
+            other = effect
+    return other
 
 
 def _step(machine: Initiator | Responder, event: Event) -> list[Effect]:
@@ -95,18 +118,5 @@ async def until_admitted(stream: Stream, machine: Responder, wait: float) -> Eve
         # Compare the two times with each other, not with the clock.
         return Admitted() if admitted_at <= deadline else HandshakeTick()
     except OSError:
-        return PeerClosed()
-    return Received(data) if data else PeerClosed()
-
-
-async def _next_event(stream: Stream, machine: Initiator | Responder) -> Event:
-    try:
-        async with asyncio.timeout_at(machine.next_deadline):
-            data = await stream.read(machine.wants)
-    except TimeoutError:
-        return HandshakeTick()
-    except OSError as error:
-        if isinstance(error, ssl.SSLError) and isinstance(machine, Initiator):
-            raise  # it carries the other end's reason, such as a rejected certificate
         return PeerClosed()
     return Received(data) if data else PeerClosed()

@@ -1,105 +1,178 @@
-"""asyncio streams for an authenticated TCP connection that can also pass bytes to a callback as they arrive.
+"""The asyncio protocol of a TCP connection. It passes incoming bytes to a reading task, or directly to a callback.
 
-A reading task gets its bytes one loop iteration later. asyncio also allocates 256 KiB before each read, which takes
-longer than all the rest of a small message. `Inflow.pour` avoids both costs.
+asyncio's own streams are not used, for three reasons. They read up to 256 KiB ahead, so unauthenticated clients could
+exhaust the memory. They allocate that much before each read, which takes longer than all the rest of a small message.
+And a reading task gets its bytes one loop iteration later than the callback of `Inflow.pour`.
 """
 
 import asyncio
 import threading
 from collections.abc import Callable
-from typing import Any
+from typing import cast
 
-_ALL = 1 << 30  # bytes: more than a stream reads ahead
+from clusterkit.wire.proof import AUTH_LENGTHS, OPENING_SIZE
+
+_HANDSHAKE = OPENING_SIZE + 2 + AUTH_LENGTHS[-1]  # the most bytes that a caller sends until it is authenticated
 _BUFFER = 124 << 10  # bytes of one read: room for a piece of a large message
 
 
-class Inflow(asyncio.StreamReaderProtocol):
-    """The protocol of the connection. Its ``reader`` gets all bytes until `pour`."""
+class Inflow(asyncio.BufferedProtocol):
+    """The protocol of one connection. Until `trust`, it reads one handshake, and then only what `read` asks for."""
+
+    transport: asyncio.Transport
 
     def __init__(self) -> None:
-        loop = asyncio.get_running_loop()
-        self.reader = asyncio.StreamReader(loop=loop)
-        super().__init__(self.reader, loop=loop)
-        self._to: asyncio.Transport
+        self._loop = asyncio.get_running_loop()
+        self._is_trusted = False
+        self._allow(_HANDSHAKE)
+        self._unread = b""
+        self._take: Callable[[bytes], object] | None = None
+        self._reader: asyncio.Future[None] | None = None  # what `read` or `pour` waits for
+        self._writers: list[asyncio.Future[None]] = []  # what `drain` and `closed` wait for
+        self._is_full = False  # the transport's write buffer
+        self._has_ended = False  # no more bytes will arrive
+        self._is_lost = False
+        self._error: Exception | None = None
 
-    @classmethod
-    async def connect(cls, address: str, port: int, **options: Any) -> "tuple[Inflow, asyncio.StreamWriter]":
-        """Connect as `asyncio.open_connection` does."""
-        transport, inflow = await asyncio.get_running_loop().create_connection(cls, address, port, **options)
-        return inflow, inflow.writer(transport)
+    # -- called by the loop
 
-    def writer(self, transport: asyncio.Transport) -> asyncio.StreamWriter:
-        """Return the stream that writes to the connection."""
-        self._to = transport
-        return asyncio.StreamWriter(transport, self, self.reader, asyncio.get_running_loop())
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Store the transport."""
+        self.transport = cast("asyncio.Transport", transport)  # uvloop's has the methods, but not the base class
+
+    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - the size is our own limit
+        """Return room for the next bytes."""
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        """Pass the bytes that arrived to the callback, or keep them for the reader."""
+        data = self._buffer[:nbytes].tobytes()
+        reader = self._reader
+        if self._take is not None and reader is not None and not reader.done():
+            try:
+                self._take(data)
+            except Exception as error:  # noqa: BLE001 - `pour` raises it
+                if not reader.done():
+                    reader.set_exception(error)
+            return
+        self._unread += data
+        self._allow(self._allowed - nbytes)
+        if self._allowed <= 0:
+            self.pause()
+        _wake(reader)
+
+    def eof_received(self) -> bool:
+        """Wake the reader. The connection stays open for writing."""
+        self._has_ended = True
+        _wake(self._reader)
+        return True
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Wake everything that waits."""
+        self._is_lost, self._error = True, exc
+        self.eof_received()
+        self.resume_writing()
+
+    def pause_writing(self) -> None:
+        """Let `drain` wait."""
+        self._is_full = True
+
+    def resume_writing(self) -> None:
+        """Let `drain` return."""
+        self._is_full = False
+        for writer in self._writers:
+            _wake(writer)
+
+    # -- reading
+
+    def trust(self) -> None:
+        """Read ahead from now on. Raises `ConnectionError` if the connection was lost."""
+        if self.transport.is_closing():
+            raise ConnectionAbortedError("lost before it was used")
+        self._is_trusted = True
+        self._allow(_BUFFER)
+
+    def _allow(self, size: int) -> None:
+        """Set how many more bytes are read from the network before reading pauses."""
+        self._allowed = size
+        self._buffer = _buffers.of_thread[: max(size, 1)]  # a loop refuses an empty buffer
+
+    def pause(self) -> None:
+        """Stop reading from the network."""
+        if not self.transport.is_closing():
+            self.transport.pause_reading()
+
+    def resume(self) -> None:
+        """Read from the network again."""
+        if not (self._has_ended or self.transport.is_closing()):
+            self.transport.resume_reading()
+
+    async def read(self, size: int) -> bytes:
+        """Return at least one byte and at most ``size``; ``b""`` at the end. Raises `OSError` after a loss."""
+        if not self._unread:
+            self._allow(_BUFFER if self._is_trusted else max(size, self._allowed))
+            self.resume()
+            await self._wait_to_read()
+        data, self._unread = self._unread[:size], self._unread[size:]
+        if not data and self._error is not None:
+            raise self._error
+        return data
 
     async def pour(self, take: Callable[[bytes], object]) -> None:
         """Call ``take`` with each chunk of bytes as it arrives, until the end of the stream.
 
         Errors from ``take`` propagate. Raises `OSError` if the connection is lost.
         """
-        if data := await self.reader.read(_ALL):  # the first bytes, and all that came with them
+        self._allow(_BUFFER)
+        self.resume()
+        if data := self._unread:
+            self._unread = b""
             take(data)
-        if self.reader.at_eof():
-            return
-        if (error := self.reader.exception()) is not None:
-            raise error
-        pouring = _Pouring(self, take)
-        self._to.set_protocol(pouring)
-        try:
-            await pouring.end
-        finally:
-            pouring.finish(None)
-            self._to.set_protocol(self)
-
-
-class _Pouring(asyncio.BufferedProtocol):
-    """The protocol that is installed during `Inflow.pour`. It forwards write flow control to the streams."""
-
-    def __init__(self, streams: Inflow, take: Callable[[bytes], object]) -> None:
-        self.end: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._streams = streams
         self._take = take
-        self._buffer = _buffers.of_thread
-
-    def finish(self, error: BaseException | None) -> None:
-        """Stop passing on bytes, and complete `pour`."""
-        if not self.end.done():
-            self.end.set_result(None) if error is None else self.end.set_exception(error)
-
-    # -- called by the loop
-
-    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - it is large enough
-        """Return room for the next bytes."""
-        return self._buffer
-
-    def buffer_updated(self, nbytes: int) -> None:
-        """Pass bytes on."""
-        if self.end.done():
-            return
         try:
-            self._take(bytes(self._buffer[:nbytes]))
-        except Exception as error:  # noqa: BLE001 - `pour` raises it
-            self.finish(error)
+            await self._wait_to_read()
+        finally:
+            self._take = None
+        if self._error is not None:
+            raise self._error
 
-    def eof_received(self) -> bool:
-        """Complete `pour`. The connection stays open for writing."""
-        self._streams.eof_received()
-        self.finish(None)
-        return True
+    async def _wait_to_read(self) -> None:
+        if not self._has_ended:
+            self._reader = self._loop.create_future()
+            try:
+                await self._reader
+            finally:
+                self._reader = None
 
-    def connection_lost(self, exc: Exception | None) -> None:
-        """Complete `pour`, and wake everything that waits on the streams."""
-        self._streams.connection_lost(exc)
-        self.finish(exc)
+    # -- writing
 
-    def pause_writing(self) -> None:
-        """Let `drain` wait."""
-        self._streams.pause_writing()
+    async def drain(self) -> None:
+        """Wait until the transport's buffer is low. Raises `OSError` if the connection is lost."""
+        if self.transport.is_closing():
+            await asyncio.sleep(0)  # the loop reports the loss in its next iteration
+        if self._is_lost:
+            raise self._error or ConnectionResetError("the connection was lost")
+        if self._is_full:
+            await self._wait_to_write()
+        if self._error is not None:
+            raise self._error
 
-    def resume_writing(self) -> None:
-        """Let `drain` return."""
-        self._streams.resume_writing()
+    async def closed(self) -> None:
+        """Wait until the transport has closed its socket."""
+        while not self._is_lost:
+            await self._wait_to_write()
+
+    async def _wait_to_write(self) -> None:
+        self._writers.append(writer := self._loop.create_future())
+        try:
+            await writer
+        finally:
+            self._writers.remove(writer)
+
+
+def _wake(waiter: asyncio.Future[None] | None) -> None:
+    if waiter is not None and not waiter.done():
+        waiter.set_result(None)
 
 
 class _Buffers(threading.local):

@@ -248,13 +248,6 @@ class Link:
 
     async def carry(self, stream: Stream, proven: Proven, *, dialled: bool) -> None:
         """Run an authenticated connection until it closes. A dialled one is dropped if another opened first."""
-        self._carried += 1
-        try:
-            await self._carry(stream, proven, dialled=dialled)
-        finally:
-            self._carried -= 1
-
-    async def _carry(self, stream: Stream, proven: Proven, *, dialled: bool) -> None:
         says_goodbye = self.parting and self.connection is not None  # the peer ignores one on a replaced connection
         if self._forgotten or (dialled and (self.open or says_goodbye)):
             stream.abort()
@@ -269,10 +262,12 @@ class Link:
             self._meet(proven.peer.boot)
             connection.start(self.session)
             self._announced = self.session
-        self._opening.begin(connection)
+        self._opening.begin(connection, self._owner.config.handshake_timeout)
+        self._carried += 1
         try:
-            end = await self._run(connection)
+            end = await connection.run()
         finally:
+            self._carried -= 1
             self._opening.end(connection)
             self._changed.set()
         if end.forged:
@@ -288,31 +283,22 @@ class Link:
             initiator=dialled,
             limit=self._owner.config.message_limit,
             health=self._owner.health,
-            expects_reply=lambda: bool(self.waiting),
+            expects_reply=self._expects_reply,
         )
-        boot, openings = proven.peer.boot, self._openings
         return Connection(
             stream,
             channel,
             cookie=proven.cookie,
             dialled=dialled,
-            resumed=lambda which, theirs: self._resumed(which, theirs, boot, openings),
+            resumed=partial(self._resumed, proven.peer.boot, self._openings),
             deliver=partial(self._observer.delivered, self),
             progressed=self._made_room,
         )
 
-    async def _run(self, connection: Connection) -> Ended:
-        opening = asyncio.get_running_loop().call_later(self._owner.config.handshake_timeout, self._late, connection)
-        try:
-            return await connection.run()
-        finally:
-            opening.cancel()
+    def _expects_reply(self) -> bool:
+        return bool(self.waiting)
 
-    def _late(self, connection: Connection) -> None:
-        if connection in self._opening:
-            connection.cut("no RESUME in time")
-
-    def _resumed(self, connection: Connection, theirs: Resume, boot: int, openings: int) -> None:
+    def _resumed(self, boot: int, openings: int, connection: Connection, theirs: Resume) -> None:
         """Open a connection, and drop all others to this peer.
 
         ``openings`` is the number of connections that had opened when this one was proven.

@@ -1,5 +1,6 @@
 """A link's opening connections: those that are authenticated but have not yet exchanged RESUME."""
 
+import asyncio
 from collections.abc import Iterator
 
 from clusterkit.runtime import now
@@ -13,6 +14,7 @@ class Openings:
 
     def __init__(self) -> None:
         self._since: dict[Connection, float] = {}
+        self._timers: dict[Connection, asyncio.TimerHandle] = {}
 
     def __iter__(self) -> Iterator[Connection]:
         return iter(list(self._since))
@@ -20,16 +22,16 @@ class Openings:
     def __len__(self) -> int:
         return len(self._since)
 
-    def __contains__(self, connection: Connection) -> bool:
-        return connection in self._since
-
-    def begin(self, connection: Connection) -> None:
-        """Add a connection that was proven just now."""
+    def begin(self, connection: Connection, timeout: float) -> None:
+        """Add a connection that was proven just now. It is cut unless it opens within ``timeout`` seconds."""
         self._since[connection] = now()
+        self._timers[connection] = asyncio.get_running_loop().call_later(timeout, connection.cut, "no RESUME in time")
 
     def end(self, connection: Connection) -> None:
         """Remove a connection that opened or ended."""
-        self._since.pop(connection, None)
+        if connection in self._since:
+            del self._since[connection]
+            self._timers.pop(connection).cancel()
 
     def cut(self, why: str, *, but: Connection | None = None) -> None:
         """Cut all connections except ``but``."""

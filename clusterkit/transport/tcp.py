@@ -15,13 +15,12 @@ import logging
 import os
 import socket
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import ExitStack
-from typing import Any, cast
+from typing import Any
 
 from clusterkit import forks, runtime
 from clusterkit.transport.base import Listener, Stream
-from clusterkit.transport.doorway import Doorway
 from clusterkit.transport.inflow import Inflow
 from clusterkit.transport.racing import connect_first, interleaved
 from clusterkit.transport.tls import TLS, TlsStream
@@ -42,13 +41,11 @@ _PORTS_TRIED = 8  # random ports to try until one is free on every address of th
 class TcpStream:
     """A TCP connection: a dialled one, or an accepted socket that `established` registers with the loop.
 
-    An accepted connection reads through a `Doorway` until the other end is `proven`.
+    An accepted connection reads no further ahead than one handshake until the other end is `proven`.
     """
 
-    _reader: asyncio.StreamReader | Doorway
     _inflow: Inflow
-    _writer: asyncio.StreamWriter | None = None
-    _transport: asyncio.WriteTransport | None = None
+    _transport: asyncio.Transport | None = None
     _socket: socket.socket | None
 
     def __init__(self, remote: str, accepted: socket.socket | None = None) -> None:
@@ -69,18 +66,13 @@ class TcpStream:
         return accepted
 
     @classmethod
-    async def dial(cls, address: str, port: int) -> "TcpStream":
-        """Connect to an address; raises `OSError`."""
+    async def dial(cls, address: str, port: int, **options: Any) -> "TcpStream":
+        """Connect to an address; raises `OSError`. ``options`` are those of `asyncio.loop.create_connection`."""
         stream = cls(address)
-        stream._carry(*await Inflow.connect(address, port))
+        transport, stream._inflow = await asyncio.get_running_loop().create_connection(Inflow, address, port, **options)
+        stream._transport, stream._socket = transport, transport.get_extra_info("socket")
+        await stream.proven()
         return stream
-
-    def _carry(self, inflow: Inflow, writer: asyncio.StreamWriter) -> None:
-        self._inflow, self._reader = inflow, inflow.reader
-        self._writer, self._transport = writer, writer.transport
-        self._socket = writer.get_extra_info("socket")
-        _bound_unsent(self._socket)
-        _keep_alive(self._socket)
 
     @property
     def remote(self) -> str:
@@ -101,39 +93,40 @@ class TcpStream:
         """Register an accepted socket with the loop."""
         accepted, self._accepted = self._accepted, None
         if accepted is not None:
-            self._reader = await Doorway.of(accepted)
-            self._transport = self._reader.transport
+            self._transport, self._inflow = await asyncio.get_running_loop().connect_accepted_socket(Inflow, accepted)
         if self._aborted:
             self.abort()
             raise ConnectionAbortedError(errno.ECONNABORTED, "aborted before it was established")
 
     async def proven(self) -> None:
-        """Let asyncio read ahead from now on."""
-        if isinstance(self._reader, Doorway):
-            self._carry(*self._reader.enter())
+        """Read ahead from now on, and set the socket up for a long-lived connection."""
+        self._inflow.trust()
+        assert self._socket is not None
+        _bound_unsent(self._socket)
+        _keep_alive(self._socket)
 
-    async def read(self, size: int) -> bytes:
+    def read(self, size: int) -> Coroutine[Any, Any, bytes]:
         """Return at least one byte; ``b""`` at the end."""
-        return await self._reader.read(size)
+        return self._inflow.read(size)
 
-    async def pour(self, take: Callable[[bytes], object]) -> None:
+    def pour(self, take: Callable[[bytes], object]) -> Coroutine[Any, Any, None]:
         """Call ``take`` with each chunk of bytes as soon as it arrives, until the end of the stream."""
-        await self._inflow.pour(take)
+        return self._inflow.pour(take)
 
     def pause(self) -> None:
         """Stop reading from the network during `pour`, until `resume`."""
-        if self._transport is not None and not self._transport.is_closing():
-            cast("asyncio.Transport", self._transport).pause_reading()
+        if self._transport is not None:
+            self._inflow.pause()
 
     def resume(self) -> None:
         """Resume reading from the network."""
-        if self._transport is not None and not self._transport.is_closing():
-            cast("asyncio.Transport", self._transport).resume_reading()
+        if self._transport is not None:
+            self._inflow.resume()
 
     async def drain(self) -> None:
-        """Wait until the buffer is low. The few bytes that are written before the proof always fit."""
-        if self._writer is not None:
-            await self._writer.drain()
+        """Wait until the buffer is low."""
+        if self._transport is not None:
+            await self._inflow.drain()
 
     def write(self, data: bytes) -> None:
         """Send as many bytes as the system takes, and buffer the rest."""
@@ -156,15 +149,10 @@ class TcpStream:
         if self._transport is None:
             self.abort()
         if self._aborted or self._transport is None:
-            return  # asyncio shares one future: an earlier wait that was cancelled would cancel this one too
+            return
         try:
             self._transport.close()
-            if self._writer is not None:
-                await self._writer.wait_closed()
-            elif isinstance(self._reader, Doorway):
-                await asyncio.shield(self._reader.lost)
-        except OSError:
-            pass  # the connection was lost, so it is closed
+            await self._inflow.closed()
         except asyncio.CancelledError:
             self.abort()
             raise

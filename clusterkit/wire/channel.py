@@ -12,7 +12,6 @@ Rules (docs/wire.md, "Sessions" and "State machines"):
 - An idle channel sends nothing. A channel that expects an answer sends PING after 5 s of silence and is cut after 15 s.
 """
 
-from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import IntEnum
@@ -136,7 +135,7 @@ class Channel:
         self._resume = b""
         self._goodbye = b""
         self._ended = False  # our GOODBYE is written
-        self._pongs: deque[bytes] = deque(maxlen=_MAX_PONGS)
+        self._pongs: list[bytes] = []
         self._unreported = 0  # messages received and not acknowledged
         self._unreported_size = 0
         self.ack_at: float | None = None
@@ -218,6 +217,7 @@ class Channel:
     def _other(self, kind: int, body: bytes) -> Effect | None:
         if kind == Kind.PING:
             self._pongs.append(part(Kind.PONG, body))
+            del self._pongs[:-_MAX_PONGS]
             return None
         if kind == Kind.PONG:
             return Ponged(int.from_bytes(body, "big"))
@@ -258,7 +258,8 @@ class Channel:
         bodies = session.take(self._flush_size, session.peer_limit - OVERHEAD) if not self._goodbye else []
         urgent = self._urgent
         if self._pongs:
-            urgent += [self._pongs.popleft() for _ in range(min(len(self._pongs), _PONGS_PER_RECORD))]
+            urgent += self._pongs[:_PONGS_PER_RECORD]
+            del self._pongs[:_PONGS_PER_RECORD]
         if self._unreported and (
             bodies or urgent or self._goodbye or self._unreported >= _ACK_MESSAGES or self._unreported_size >= _ACK_SIZE
         ):

@@ -288,6 +288,7 @@ class Responder(_Handshake):
         self._auth_i = b""
         self._caller: Party | None = None
         self._key = b""
+        self._auth_key_r = b""
 
     def _step(self, event: Event, now: float) -> list[Effect]:
         if isinstance(event, Admitted) and self._auth_i and self._caller is None:
@@ -309,9 +310,9 @@ class Responder(_Handshake):
 
     def _check_caller(self, auth_i: bytes) -> Party:
         for key in self._keys:  # no early exit: the time must not reveal which key matched
-            key_i, _ = expand(key, b"clusterkit/1 auth", self._t1)
+            key_i, key_r = expand(key, b"clusterkit/1 auth", self._t1)
             if hmac.compare_digest(hmac.digest(key_i, auth_i[:-32], "sha256"), auth_i[-32:]):
-                self._key = key
+                self._key, self._auth_key_r = key, key_r
         if not self._key:
             raise InvalidChecksum("INVALID_CHECKSUM")
         caller, role = parse_proof(auth_i, 3)
@@ -321,8 +322,7 @@ class Responder(_Handshake):
         return Party(caller.name, caller.boot, caller.ring, Role(role), caller.version, caller.database)
 
     def _answer(self, caller: Party, verdict: Judged) -> list[Effect]:
-        key = self._key
-        _, key_r = expand(key, b"clusterkit/1 auth", self._t1)
+        key, key_r = self._key, self._auth_key_r
         database = self._me.database if caller.role is Role.NODE else ""  # a client sees the plain ring id
         me = Party(self._me.name, verdict.boot, self._me.ring, version=self._me.version, database=database)
         auth_r = proof(4, me, verdict.status, lambda body: hmac.digest(key_r, self._auth_i + body, "sha256"))

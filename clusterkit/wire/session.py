@@ -13,7 +13,6 @@ sessions bound the memory instead. The receiver does not filter duplicates by nu
 and such a filter would hide a wrong count.
 """
 
-from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import IntEnum
@@ -146,9 +145,10 @@ class Session:
         self._held = 0
         self._withdrawn = 0  # withdrawn messages that are still in the lanes
         self._control_size = 0
-        self._lanes: tuple[deque[Outgoing], ...] = tuple(deque() for _ in Lane)
-        self._unacked: deque[Written] = deque()
-        self._again: deque[Outgoing] = deque()  # written on an earlier link; sent before new messages
+        # Lists, because an empty deque takes 760 bytes. Elements are removed once per record, not one by one.
+        self._lanes: tuple[list[Outgoing], ...] = ([], [], [], [])  # by `Lane`
+        self._unacked: list[Written] = []
+        self._again: list[Outgoing] = []  # written on an earlier link; sent before new messages
 
     # -- sending
 
@@ -222,9 +222,7 @@ class Session:
     def _sweep(self) -> None:
         self._withdrawn = 0
         for lane in self._lanes:
-            kept = [message for message in lane if message.fate != _WITHDRAWN]
-            lane.clear()
-            lane.extend(kept)
+            lane[:] = [message for message in lane if message.fate != _WITHDRAWN]
 
     def withdraw_over(self, limit: int) -> list[Outgoing]:
         """Take back and return the queued messages of more than ``limit`` bytes, which the peer would refuse."""
@@ -270,8 +268,10 @@ class Session:
         messages: list[Outgoing] = []
         size = 0
         for lane in (self._again, *self._lanes):
-            while lane and size < soft and len(messages) < _MAX_ELEMENTS:
-                message = lane[0]
+            removed = 0
+            for message in lane:
+                if size >= soft or len(messages) >= _MAX_ELEMENTS:
+                    break
                 if message.fate <= _WRITTEN:
                     size += len(message.body)
                     if size > hard and messages:
@@ -283,23 +283,27 @@ class Session:
                     self._release(message)
                 else:
                     self._withdrawn -= 1
-                lane.popleft()
+                removed += 1
+            del lane[:removed]
         return messages
 
     def acknowledge(self, received: int) -> None:
         """Forget the messages that the peer has received; raises `ProtocolError` for an impossible number."""
         if not self.acked <= received <= self.written:
             raise ProtocolError(f"ACK {received} outside {self.acked}..{self.written}", proven=True)
-        left = received - self.acked
+        left, unacked, finished = received - self.acked, self._unacked, 0
         while left:
-            record = self._unacked.popleft()
+            record = unacked[finished]
             if len(record.messages) > left:
-                self._unacked.appendleft(Written.of(record.messages[left:]))
+                unacked[finished] = Written.of(record.messages[left:])
                 record = Written.of(record.messages[:left])
+            else:
+                finished += 1
             left -= len(record.messages)
             self._held -= record.held
             self.size -= record.size
             self._control_size -= record.control_size
+        del unacked[:finished]
         self.acked = received
 
     def _release(self, message: Outgoing) -> None:
@@ -341,7 +345,7 @@ class Session:
     def _resend_from(self, received: int) -> None:
         self.acknowledge(received)
         # The last connection may have broken while messages were being sent again.
-        self._again = deque([*_messages_of(self._unacked), *self._again])
+        self._again = [*_messages_of(self._unacked), *self._again]
         self._unacked.clear()
         self.written = received
 

@@ -13,7 +13,6 @@ from clusterkit.config import Config
 from clusterkit.runtime import now
 from clusterkit.testing.network import World
 from clusterkit.transport.base import Network, Stream
-from clusterkit.transport.inflow import Inflow
 from clusterkit.transport.tcp import TcpNetwork, TcpStream
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 
@@ -31,9 +30,7 @@ class From(TcpNetwork):
         self._source = source
 
     async def connect(self, host: str, port: int) -> Stream:
-        stream = TcpStream(host)
-        stream._carry(*await Inflow.connect(host, port, local_addr=(self._source, 0)))
-        return stream
+        return await TcpStream.dial(host, port, local_addr=(self._source, 0))
 
 
 async def prove(node: Node, source: Network, cookie: str = COOKIE) -> float:

@@ -126,9 +126,9 @@ def given_up_and_writes_on(monkeypatch: pytest.MonkeyPatch) -> None:
     """Fault: a connection that was given up for another takes messages from the session, when the other is open."""
     resumed = Link._resumed
 
-    def resumed_and_written_on(self: Link, connection: Connection, theirs: Resume, boot: int, openings: int) -> None:
+    def resumed_and_written_on(self: Link, boot: int, openings: int, connection: Connection, theirs: Resume) -> None:
         earlier = self.connection
-        resumed(self, connection, theirs, boot, openings)
+        resumed(self, boot, openings, connection, theirs)
         if earlier is not None and earlier.channel.opened:
             earlier.channel.next_record(now())
 

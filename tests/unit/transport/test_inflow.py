@@ -110,3 +110,30 @@ async def test_a_cancelled_one_takes_nothing_more() -> None:
         near.write(b"y")
         assert await far.read(1) == b"y"
         assert seen == b"x"
+
+
+async def test_an_authenticated_stream_that_nobody_reads_holds_up_its_writer() -> None:
+    async with connected() as (near, far):
+        await far.proven()
+        near.write(bytes(20 << 20))
+        draining = [asyncio.create_task(near.drain()) for _ in range(2)]
+        await eventually(lambda: not far._transport.is_reading())
+        assert len(far._inflow._unread) == 124 << 10
+        assert not any(task.done() for task in draining)
+        draining[0].cancel()
+        size = 0
+        while size < 20 << 20:
+            size += len(await far.read(1 << 20))
+        await draining[1]
+
+
+async def test_a_writer_that_waits_learns_of_a_lost_connection() -> None:
+    async with connected() as (near, far):
+        near.write(bytes(20 << 20))
+        draining = asyncio.create_task(near.drain())
+        await asyncio.sleep(0)
+        far.abort()
+        with pytest.raises(ConnectionError):
+            await draining
+        with pytest.raises(ConnectionError):
+            await near.drain()

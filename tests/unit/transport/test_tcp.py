@@ -15,7 +15,6 @@ import pytest
 
 from clusterkit.core.identity import parse_host_port
 from clusterkit.transport.base import Stream
-from clusterkit.transport.doorway import Doorway
 from clusterkit.transport.tcp import TcpListener, TcpNetwork, TcpStream
 from tests.certificates import Authority
 from tests.conftest import eventually
@@ -351,7 +350,7 @@ async def test_over_tcp_there_are_no_names_to_check() -> None:
 
 
 async def test_a_stranger_fills_no_memory_and_nothing_is_lost_on_the_way_in() -> None:
-    """Until the other end is proven no more is taken than is asked for; the rest comes afterwards."""
+    """Until the other end is proven one handshake is taken, or what is asked for; the rest comes afterwards."""
     taken: asyncio.Queue[Stream] = asyncio.Queue()
     listener = await TcpNetwork().listen("127.0.0.1", 0, taken.put_nowait)
     near = await TcpStream.dial("127.0.0.1", listener.port)
@@ -360,13 +359,18 @@ async def test_a_stranger_fills_no_memory_and_nothing_is_lost_on_the_way_in() ->
     async with asyncio.timeout(DEADLINE):
         far = await taken.get()
         await far.established()
+        assert isinstance(far, TcpStream)
+        await eventually(lambda: far._inflow._unread)
         seen = b""
-        for size in (1, 37, 5, 1_000):
+        for size in (1, 37, 5):
             seen += (part := await far.read(size))
             assert 0 < len(part) <= size
-        assert isinstance(far, TcpStream)
-        assert isinstance(far._reader, Doorway)
-        assert len(far._reader._came) <= 64
+        for _ in range(10):
+            await asyncio.sleep(0)
+        assert len(seen) + len(far._inflow._unread) == 37 + 2 + 173
+        seen += await far.read(1_000)
+        seen += await far.read(1)
+        assert far._inflow._unread == b""
         await far.proven()
         while len(seen) < len(data):
             seen += await far.read(1 << 18)
@@ -429,8 +433,8 @@ async def test_the_system_takes_little_that_it_cannot_send() -> None:
     listener = await TcpNetwork().listen("127.0.0.1", 0, accepted.append)
     stream = await TcpStream.dial("127.0.0.1", listener.port)
     try:
-        assert stream._writer is not None
-        sock = stream._writer.get_extra_info("socket")
+        assert stream._transport is not None
+        sock = stream._transport.get_extra_info("socket")
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT) == 128 << 10
     finally:
         stream.abort()
