@@ -31,6 +31,7 @@ MOVED = {
     "cli.certificate": "cli.run.certificate",
     "cli.commands": "cli.table",
     "cli.commands.keyed": "cli.commands.actors",
+    "cli.commands.status_reports": "admin.health",
     "cli.commands_actors": "cli.commands.actors",
     "cli.commands_cache": "cli.commands.cache",
     "cli.commands_change": "cli.commands.change",

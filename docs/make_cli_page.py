@@ -17,8 +17,8 @@ from typing import Any
 
 import click
 
+from clusterkit.admin.health import ask_status
 from clusterkit.cli.commands.check import ask_check
-from clusterkit.cli.commands.status_reports import ask_status
 from clusterkit.cli.table import TABLE, load
 from docs.cli_transcripts import ROOT, Cluster, Prompt, Same
 

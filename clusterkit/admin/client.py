@@ -8,7 +8,7 @@ from typing import Any, Self
 
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import ConfigError, UsageError
+from clusterkit.errors import ConfigError, NoSuchMethod, RemoteError, UsageError
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.events import LinkUp
 from clusterkit.kernel.inbound import COMMAND_SERVER
@@ -97,3 +97,10 @@ class Client:
         if self._kernel is None:
             raise UsageError("a Client must be used inside `async with`")
         return await self._kernel.call(Address(self.peer, COMMAND_SERVER), command, args, {}, timeout)
+
+
+def is_unknown_request(error: BaseException) -> bool:
+    """Check whether a node refused a request, without running it, because it is from an earlier release."""
+    if isinstance(error, RemoteError):  # it was forwarded, or its arguments do not fit a generic request
+        return error.type_name == "NoSuchMethod" or (error.type_name == "TypeError" and "no handler is" in error.text)
+    return isinstance(error, NoSuchMethod)

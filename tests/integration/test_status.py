@@ -12,6 +12,7 @@ import pytest
 from clusterkit import Client, GenServer, Node, NoSuchMethod, call, cast, connect
 from clusterkit.admin import status
 from clusterkit.admin import views as command_views
+from clusterkit.admin.health import ask_status
 from clusterkit.admin.problems import Thresholds
 from clusterkit.admin.server import CommandServer
 from clusterkit.admin.status import Problem
@@ -20,7 +21,6 @@ from clusterkit.admin.status_warnings import HeldLocks, UnsavedState
 from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.request import NodeSession, Target
 from clusterkit.cli.commands.status import show_status
-from clusterkit.cli.commands.status_reports import ask_status
 from clusterkit.runtime import now
 from tests.conftest import COOKIE, QUICK, NodeFactory, eventually
 

@@ -10,6 +10,7 @@ from decimal import Decimal
 import pytest
 
 from clusterkit import ClusterError, ConfigError, JobCancelled, JobFailed, UnknownJob, current_job, job
+from clusterkit.admin.health import job_problems
 from clusterkit.admin.jobs import answer_jobs, measure_jobs
 from clusterkit.cli.commands import jobs as command
 from clusterkit.jobs.records import JOB, JobRecord, load
@@ -59,7 +60,7 @@ async def test_order_types_ids_and_expiry():
         handles = [await jobs.enqueue(price, day, number, **chosen) for number, chosen in enumerate(options)]
         counts = await answer_jobs(sim["b"], "counts", {})
         assert "waiting for a worker" in command.show_counts(counts)
-        assert [problem["node"] for problem in command.status_problems(counts["jobs"], 300)] == ["price"]
+        assert [problem["node"] for problem in job_problems(counts["jobs"], 300)] == ["price"]
         sim["b"].jobs.work(price, concurrency=1)
         assert [await handle.result() for handle in handles] == [Decimal(7)] * 5
         assert started == [3, 1, 2, 0]

@@ -6,12 +6,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from clusterkit.admin.client import Client
+from clusterkit.admin.client import Client, is_unknown_request
 from clusterkit.cli.ask.failure import Failure, no_answer, not_found, not_in_ring, of_answer, of_request, older_release
 from clusterkit.cli.ask.interrupts import run_work
 from clusterkit.config import Config
 from clusterkit.core.identity import format_host_port
-from clusterkit.errors import ClusterError, NoSuchMethod, RemoteError, UnknownNode, UsageError
+from clusterkit.errors import ClusterError, RemoteError, UnknownNode, UsageError
 from clusterkit.runtime import Tasks, now, until
 from clusterkit.transport.tls import TLS
 
@@ -124,13 +124,6 @@ class NodeSession:
         with suppress(TimeoutError, OSError, ClusterError):
             return await until(now() + self.left * _HINT_SHARE, answer)
         return None
-
-
-def is_unknown_request(error: BaseException) -> bool:
-    """Check whether a node refused a request, without running it, because it is from an earlier release."""
-    if isinstance(error, RemoteError):  # it was forwarded, or its arguments do not fit a generic request
-        return error.type_name == "NoSuchMethod" or (error.type_name == "TypeError" and "no handler is" in error.text)
-    return isinstance(error, NoSuchMethod)
 
 
 @contextmanager

@@ -3,7 +3,7 @@
 import shlex
 import sys
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -232,16 +232,3 @@ def show_schedules(data: Fields) -> str:
 
 def _time(moment: float | None) -> str:
     return "-" if moment is None else f"{datetime.fromtimestamp(moment, UTC):%Y-%m-%d %H:%M:%S} UTC"
-
-
-def status_problems(counts: Sequence[Fields], threshold: float) -> list[dict[str, Any]]:
-    """List the queues without a worker, and those whose oldest job has waited for ``threshold`` seconds."""
-    problems = []
-    for row in counts:
-        if row["waiting"] and (not row["workers"] or row["oldest_age"] >= threshold):
-            what = f"{counted(row['waiting'], 'job')} waiting{'' if row['workers'] else ' for a worker'}"
-            oldest = f"the oldest ({row['oldest_id']}) for {span(row['oldest_age'])}"
-            why = "add workers, or raise their concurrency" if row["workers"] else "no member calls work() for it"
-            command = ["jobs", "list", "--state=waiting", f"--name={row['name']}"]
-            problems.append({"node": row["name"], "what": f"{what}, {oldest}", "why": why, "command": command})
-    return problems

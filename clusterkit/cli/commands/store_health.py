@@ -2,10 +2,11 @@
 
 import sys
 from collections.abc import Mapping
-from typing import Any, Literal
+from typing import Any
 
 import click
 
+from clusterkit.admin.store_health import describe_losses, describe_replication
 from clusterkit.cli.ask.failure import ExitCode
 from clusterkit.cli.ask.output import print_answer, wants_json
 from clusterkit.cli.ask.session import answer, target_of
@@ -40,7 +41,7 @@ def show_status(data: Mapping[str, Any]) -> str:
     """
     where = "available" if data["unavailable"] else f"in {counted(data['partitions'], 'partition')}"
     lines = [f"{counted(data['keys'], 'key')} {where}"]
-    lines += filter(None, (_losses(data), _replication(data)[1]))
+    lines += filter(None, (describe_losses(data), describe_replication(data)[1]))
     survives = data.get("survives_machine_loss")  # release 0.1 does not report it
     if data["partitions"] and not data["unavailable"] and survives is not None:
         lines.append(
@@ -49,38 +50,6 @@ def show_status(data: Mapping[str, Any]) -> str:
             else "the loss of one machine could make keys unavailable"
         )
     return "\n".join(lines)
-
-
-def judge_copies(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"], str]:
-    """Return the state and the text of the stores' row in ``clusterkit status``."""
-    state, text = _replication(data)
-    if losses := _losses(data):
-        return "fail", f"{text}; {losses}" if state == "fail" else losses
-    return state, text
-
-
-def _losses(data: Mapping[str, Any]) -> str:
-    if not (losses := data.get("losses")):
-        return ""
-    members = ", ".join(sorted({name for loss in losses for name in loss["members"]}))
-    return (
-        f"acknowledged writes may be lost: {counted(sum(loss['partitions'] for loss in losses), 'partition')} continued"
-        f" without {members}; `clusterkit store recover --acknowledge` clears this"
-    )
-
-
-def _replication(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"], str]:
-    if unavailable := data["unavailable"]:
-        text = f"{counted(unavailable, 'partition')} without a quorum: their keys can be neither read nor written"
-        if waiting_for := data.get("waiting_for"):
-            text += f"; start {', '.join(sorted(waiting_for))}, or see `clusterkit store recover`"
-        return "fail", text
-    if data["can_stop"]:
-        return "ok", "any one member may be stopped"
-    if not (missing := data["under_replicated"]) and not data["moving"]:
-        return "warn", "with fewer than 3 replicas, keys are unavailable while a member is stopped"
-    partitions = f"{missing or data['moving']} of {counted(data['partitions'], 'partition')}"
-    return "warn", f"not safe to stop a member: {partitions} {'under-replicated' if missing else 'still moving'}"
 
 
 @click.command()

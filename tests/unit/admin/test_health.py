@@ -6,8 +6,8 @@ from typing import Any
 import click
 import pytest
 
+from clusterkit.admin.health import ask_status, judge
 from clusterkit.cli.commands.status import show_status
-from clusterkit.cli.commands.status_reports import ask_status, judge
 from clusterkit.errors import CallTimeout, NodeDown, NoSuchMethod
 from clusterkit.runtime import now
 from clusterkit.testing import simulate

@@ -1,4 +1,4 @@
-"""Collect the reports of all members for ``clusterkit status``, and merge them row by row.
+"""Collect the reports of all members for ``clusterkit status`` and the dashboard, and merge them row by row.
 
 All members are asked concurrently, via the addressed node, for their rows (see `clusterkit.admin.status`). Members that
 do not respond in time are listed. Rows added by a later release are printed as they are.
@@ -7,19 +7,14 @@ do not respond in time are listed. Rows added by a later release are printed as 
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal, Protocol
 
 from clusterkit.admin.problems import Thresholds, command_line
-from clusterkit.cli.ask.failure import Failure
-from clusterkit.cli.ask.tables import counted, span
-from clusterkit.cli.commands.jobs import status_problems
-from clusterkit.cli.commands.ring import addressed
-from clusterkit.cli.commands.store_health import judge_copies
-from clusterkit.errors import ClusterError, NoSuchMethod, RemoteError
+from clusterkit.admin.store_health import judge_copies
+from clusterkit.core.identity import format_host_port
+from clusterkit.core.text import counted, span
+from clusterkit.errors import NoSuchMethod, RemoteError
 from clusterkit.runtime import now, until
-
-if TYPE_CHECKING:
-    from clusterkit.cli.ask.request import NodeSession
 
 Fields = dict[str, Any]
 State = Literal["ok", "part", "warn", "fail"]
@@ -35,11 +30,32 @@ _MAX_NAMED = 8  # members listed per version
 _CONCURRENCY = 100  # members asked concurrently; a node allows 128 pending calls per client
 
 
+class Session(Protocol):
+    """A connection to one node, with a deadline."""
+
+    @property
+    def name(self) -> str:
+        """The node that answers."""
+
+    @property
+    def left(self) -> float:
+        """Seconds until the deadline."""
+
+    async def call(self, command: str, *args: Any) -> Any:
+        """Send a request to the node."""
+
+    async def call_newer(self, command: str, *args: Any) -> Any:
+        """Send a request to the node, or to another member if the node's release does not know it."""
+
+    async def member(self, name: str, command: str, *args: Any, timeout: float) -> Any:
+        """Send a request to any member."""
+
+
 # -- asking the members
 
 
 async def ask_status(
-    session: "NodeSession", period: float, thresholds: Mapping[str, float] | None = None, options: Sequence[str] = ()
+    session: Session, period: float, thresholds: Mapping[str, float] | None = None, options: Sequence[str] = ()
 ) -> Fields:
     """List the members, then ask each for its rows.
 
@@ -60,18 +76,31 @@ async def ask_status(
     return judge(ring, session.name, answered, copies, jobs, options)
 
 
-async def _jobs(session: "NodeSession", threshold: float) -> Fields | None:
+async def _jobs(session: Session, threshold: float) -> Fields | None:
     """Return the row about background jobs, or None if there are none. If the store is silent, its own row says so."""
     try:
         counts = (await until(now() + min(_ALL, session.left * _PART), session.call_newer("jobs", "counts")))["jobs"]
-    except (ClusterError, TimeoutError, Failure):  # also a ring of an older release
+    except Exception:  # noqa: BLE001 - also a ring of an older release
         return None
-    problems = [_problem("", "") | problem | {"harmless": True} for problem in status_problems(counts, threshold)]
+    problems = [_problem("", "") | problem | {"harmless": True} for problem in job_problems(counts, threshold)]
     text = ", ".join(f"{sum(row[state] for row in counts)} {state}" for state in ("running", "waiting", "failed"))
     return _row("jobs", "warn" if problems else "ok", text, problems) if counts else None
 
 
-async def _copies(session: "NodeSession") -> Fields | None:
+def job_problems(counts: Sequence[Fields], threshold: float) -> list[dict[str, Any]]:
+    """List the queues without a worker, and those whose oldest job has waited for ``threshold`` seconds."""
+    problems = []
+    for row in counts:
+        if row["waiting"] and (not row["workers"] or row["oldest_age"] >= threshold):
+            what = f"{counted(row['waiting'], 'job')} waiting{'' if row['workers'] else ' for a worker'}"
+            oldest = f"the oldest ({row['oldest_id']}) for {span(row['oldest_age'])}"
+            why = "add workers, or raise their concurrency" if row["workers"] else "no member calls work() for it"
+            command = ["jobs", "list", "--state=waiting", f"--name={row['name']}"]
+            problems.append({"node": row["name"], "what": f"{what}, {oldest}", "why": why, "command": command})
+    return problems
+
+
+async def _copies(session: Session) -> Fields | None:
     """Return the state of the stores, or ``silent`` with a reason, or None if the ring uses no store."""
     within = min(_ALL, session.left * _PART)
     try:
@@ -85,7 +114,7 @@ async def _copies(session: "NodeSession") -> Fields | None:
     return copies if copies["used"] else None
 
 
-async def _report(session: "NodeSession", name: str, period: float, thresholds: Fields) -> Fields:
+async def _report(session: Session, name: str, period: float, thresholds: Fields) -> Fields:
     """Return the report of a member, or ``silent`` with the reason."""
     within = min(_MEMBER_TIMEOUT, session.left * _PART)
     try:
@@ -102,7 +131,7 @@ async def _report(session: "NodeSession", name: str, period: float, thresholds: 
         return {"silent": "it sent an invalid reply"}
 
 
-async def _ask_member(session: "NodeSession", name: str, period: float, thresholds: Fields, within: float) -> Any:
+async def _ask_member(session: Session, name: str, period: float, thresholds: Fields, within: float) -> Any:
     if thresholds:
         try:
             return await session.member(name, "status", period, thresholds, timeout=within)
@@ -112,7 +141,7 @@ async def _ask_member(session: "NodeSession", name: str, period: float, threshol
     return await session.member(name, "status", period, timeout=within)
 
 
-async def _report_of_old(session: "NodeSession", name: str, within: float) -> Fields:
+async def _report_of_old(session: Session, name: str, within: float) -> Fields:
     """Return the version and the counters of a member of an older release."""
     try:
         who, stats = await asyncio.gather(
@@ -172,7 +201,7 @@ def judge(
     listed = [
         {
             "name": member["name"],
-            "address": addressed(member)["address"],
+            "address": format_host_port(member["host"], member["port"]),
             "state": member["state"],
             "since": member["since"],
             "ready": member["ready"],

@@ -1,0 +1,40 @@
+"""Evaluate the answer to the request ``store status``."""
+
+from collections.abc import Mapping
+from typing import Any, Literal
+
+from clusterkit.core.text import counted
+
+
+def judge_copies(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"], str]:
+    """Return the state and the text of the stores' row in ``clusterkit status``."""
+    state, text = describe_replication(data)
+    if losses := describe_losses(data):
+        return "fail", f"{text}; {losses}" if state == "fail" else losses
+    return state, text
+
+
+def describe_losses(data: Mapping[str, Any]) -> str:
+    """Describe the partitions that continued without a quorum, or return an empty string."""
+    if not (losses := data.get("losses")):
+        return ""
+    members = ", ".join(sorted({name for loss in losses for name in loss["members"]}))
+    return (
+        f"acknowledged writes may be lost: {counted(sum(loss['partitions'] for loss in losses), 'partition')} continued"
+        f" without {members}; `clusterkit store recover --acknowledge` clears this"
+    )
+
+
+def describe_replication(data: Mapping[str, Any]) -> tuple[Literal["ok", "warn", "fail"], str]:
+    """Return the state of the replicas, and a sentence that explains it."""
+    if unavailable := data["unavailable"]:
+        text = f"{counted(unavailable, 'partition')} without a quorum: their keys can be neither read nor written"
+        if waiting_for := data.get("waiting_for"):
+            text += f"; start {', '.join(sorted(waiting_for))}, or see `clusterkit store recover`"
+        return "fail", text
+    if data["can_stop"]:
+        return "ok", "any one member may be stopped"
+    if not (missing := data["under_replicated"]) and not data["moving"]:
+        return "warn", "with fewer than 3 replicas, keys are unavailable while a member is stopped"
+    partitions = f"{missing or data['moving']} of {counted(data['partitions'], 'partition')}"
+    return "warn", f"not safe to stop a member: {partitions} {'under-replicated' if missing else 'still moving'}"
