@@ -21,7 +21,7 @@ from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.kernel.events import StoreConflict
 from clusterkit.runtime import Tasks, clock, entropy, environment, in_thread, now, task_of, uninterrupted
 from clusterkit.store.client.pages import Page, Scope
-from clusterkit.store.client.pending import OnOutcome, PendingOperation, report_to
+from clusterkit.store.client.pending import OnOutcome, OutcomeWaiter, PendingOperation, report_to
 from clusterkit.store.client.places import key_places
 from clusterkit.store.client.status import Holding, StoreStatus, is_under_replicated
 from clusterkit.store.client.watch import Source
@@ -208,9 +208,10 @@ class RingBackend:
         deadline = self._now() + (self._kernel.config.call_timeout if timeout is None else timeout)
         if not self._is_open or get_ident() != self._kernel.home.thread or task_of(self._kernel.loop) is None:
             await self._ready(timeout)
-        sent = self._kernel.loop.create_future()
-        outcome: Outcome | None = await sent if self.service.router.send(operation, deadline, sent) else None
-        if outcome is None or outcome[0] >= MOVED:
+        if not self.service.router.send(operation, deadline, sent := OutcomeWaiter(self._kernel.loop)):
+            return await self._try_again(operation, deadline, None)
+        await sent
+        if (outcome := sent.outcome)[0] >= MOVED:
             return await self._try_again(operation, deadline, outcome)
         self.operations[operation.kind, outcome[0]] += 1
         return outcome

@@ -7,7 +7,9 @@ from functools import partial
 from typing import Any, Protocol, TypeAlias
 
 from clusterkit.kernel.deadlines import Deadlines
+from clusterkit.kernel.waiter import Waiter, resume
 from clusterkit.runtime import Tasks, clock
+from clusterkit.store.client.pending import OutcomeWaiter
 from clusterkit.store.protocol.operations import MOVED, SILENT, KeyOperation, Outcome
 
 _MAX_BATCH = 1_000  # operations in one message
@@ -41,10 +43,14 @@ class Batcher:
     """The operations for one member. Operations that arrive while a message is in flight share the next one.
 
     It does not wait long for a reply, because a partition without a quorum must not delay the others.
+
+    If the member ``is_remote``, waiting tasks resume as soon as its reply arrives, as the callers of an actor do. This node's
+    own outcomes arrive in the middle of a step of the protocol, where no code of the program may run.
     """
 
-    def __init__(self, work: Work, tasks: Tasks, limit: int) -> None:
+    def __init__(self, work: Work, tasks: Tasks, limit: int, *, is_remote: bool) -> None:
         self._work = work
+        self._is_remote = is_remote
         self._context = tasks.context.copy()  # callbacks must not inherit the deadline of one caller
         self._limit = limit
         self._loop = asyncio.get_running_loop()
@@ -101,12 +107,23 @@ class Batcher:
             self._loop.call_soon(self._answered, number, outcomes, context=self._context)
             return
         batch = self._sent.pop(number)
+        woken: list[Waiter] = []
         for (_, _, done, slot), outcome in zip(batch, outcomes or [NOBODY] * len(batch), strict=True):
             slot.pop(done, None)
-            if not done.done():
+            if done.done():
+                continue
+            if self._is_remote and type(done) is OutcomeWaiter:
+                done.outcome, done.is_done = outcome, True
+                woken.append(done)
+            else:
                 done.set_result(outcome)
-        if number == self._number:  # the callers continue first, so that their next operations share the next message
-            self._loop.call_soon(self._send, context=self._context)
+        if number == self._number:
+            if self._waiting:  # the callers continue first, so that their next operations share the next message
+                self._loop.call_soon(self._send, context=self._context)
+            else:
+                self._is_busy = False
+        if woken:
+            resume(self._loop, woken)
 
     def _take(self) -> list[_Waiting]:
         batch: list[_Waiting] = []

@@ -1,12 +1,29 @@
-"""Operations that report to a callback, for callers that would otherwise need a task for each write."""
+"""The recipients of outcomes: a task that waits, or a callback for callers that would otherwise need a task for each write."""
 
 import asyncio
 from collections.abc import Callable
 
 from clusterkit.errors import UsageError
+from clusterkit.kernel.waiter import Waiter
 from clusterkit.store.protocol.operations import KeyOperation, Outcome
 
 OnOutcome = Callable[[Outcome | BaseException], object]
+
+
+class OutcomeWaiter(Waiter):
+    """The `Recipient` that a task awaits. Afterwards ``outcome`` is set."""
+
+    __slots__ = ("_asyncio_future_blocking", "_context", "_loop", "_step", "is_done", "outcome")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._step = None
+        self.is_done = False
+
+    def set_result(self, outcome: Outcome) -> None:
+        """Resume the task in the next loop iteration."""
+        self.outcome = outcome
+        self.wake()
 
 
 class PendingOperation:

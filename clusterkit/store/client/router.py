@@ -51,7 +51,8 @@ class StoreRouter:
         if (name := self._leaders.get(operation.part)) is None:
             return False
         if (batcher := self._batchers.get(name)) is None:
-            batcher = self._batchers[name] = Batcher(partial(self._work, name), self._tasks, self._limit)
+            batcher = Batcher(partial(self._work, name), self._tasks, self._limit, is_remote=name != self._me)
+            self._batchers[name] = batcher
         batcher.do(operation, deadline, recipient)
         return True
 

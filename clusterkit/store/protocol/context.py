@@ -5,7 +5,7 @@ from math import inf
 from typing import Any
 
 from clusterkit.store.protocol.catalog import catalog_copies
-from clusterkit.store.protocol.entries import LogPosition, ReplicaSets, StoreEntry
+from clusterkit.store.protocol.entries import LogPosition, ReplicaSets, StoreEntry, from_fields
 from clusterkit.store.protocol.events import Effect, Header, Save, Send
 from clusterkit.store.protocol.messages import Request
 from clusterkit.store.protocol.placement import CATALOG, View, copies_of
@@ -53,7 +53,8 @@ class Context:
 
     def wake_at(self, at: float) -> None:
         """Ask for a `Tick` at that time or earlier. Every `Tick` clears these requests."""
-        self.next_deadline = min(self.next_deadline, at)
+        if at < self.next_deadline:  # noqa: PLR1730 - `min` is four times as slow
+            self.next_deadline = at
 
     # -- messages
 
@@ -104,8 +105,8 @@ class Context:
 
     def _header(self, part: int) -> Header:
         replica = self.replicas[part]
-        before = self._saved_at.get(part, replica.oldest)
+        before = self._saved_at.get(part) or replica.oldest
         if (changes := replica.since(before)) is None:
             before, changes = replica.oldest, list(replica.log)
         self._saved_at[part] = replica.last
-        return Header(replica.promised, replica.status, before, tuple(changes))
+        return from_fields(Header, (replica.promised, replica.status, before, tuple(changes)))

@@ -101,6 +101,8 @@ class Elections:
 
     def flush(self) -> None:
         """Send the requests of this step, one to each replica."""
+        if not self._unsent:
+            return
         unsent, self._unsent = self._unsent, defaultdict(list)
         for (voter, insist), batch in unsent.items():
             request = Prepare(self._context.me, [(candidate.part, candidate.number) for candidate in batch], insist)

@@ -139,25 +139,32 @@ class Leadership:
             return
         self._rounds[round_] = None
         context.wake_at(round_.deadline)
-        sender = event.sender if len(outcomes) < _BUSY else ""
+        preferred = self._preferred(event.sender if len(outcomes) < _BUSY else "")
         for leader, index in list(uncommitted.items()):
             leader.waiting.append((index, leader.replica.last.stamp, round_))
-            self._hurry(leader, sender)
+            self._hurry(leader, preferred)
             if len(leader.replica.sets[0]) == 1:  # the leader alone may be the quorum
                 self._commit(leader)
 
-    def _hurry(self, leader: Leader, sender: str) -> None:
-        """Make as many streams urgent as a quorum needs, preferring the fastest ones.
+    def _preferred(self, sender: str) -> list[Stream]:
+        """Return the streams that this step has queued something for, the fastest first.
 
         The member that has sent the operations comes first: it is waiting anyway, and its stale reads then see its own writes.
         """
-        voters, streams = leader.voters, self.streams
-        needed = [streams[progress.follower] for progress in leader.replicating if progress.follower in voters]
-        if len(leader.replica.sets) == 1 and self._context.me in voters:
-            needed.sort(key=lambda stream: inf if stream.member == sender else stream.needed_at, reverse=True)
-            del needed[len(voters) // 2 :]
-        for stream in needed:
-            stream.is_urgent = True
+        streams = map(self.streams.__getitem__, self._unflushed)
+        return sorted(streams, key=lambda stream: -inf if stream.member == sender else -stream.needed_at)
+
+    def _hurry(self, leader: Leader, preferred: list[Stream]) -> None:
+        """Make as many streams urgent as a quorum of a partition needs."""
+        voters = leader.voters
+        is_simple = len(leader.replica.sets) == 1 and self._context.me in voters
+        needed = len(voters) // 2 if is_simple else len(voters)
+        for stream in preferred:
+            if not needed:
+                return
+            if stream.follower in voters and leader.progress.get(stream.follower) in leader.replicating:
+                stream.is_urgent = True
+                needed -= 1
 
     def write(self, leader: Leader, key: str, entry: StoreEntry | None, *, expired: bool = False) -> None:
         """Make a change that no client waits for."""
@@ -229,13 +236,14 @@ class Leadership:
                 self._finish(round_, leader)
 
     def _finish(self, round_: Round, leader: Leader) -> None:
+        context = self._context
         del round_.uncommitted[leader]
         if not round_.uncommitted:
             del self._rounds[round_]
-            self._context.effects.append(Decided(round_.token, round_.outcomes))
-        else:
-            round_.deadline = min(round_.deadline, self._context.now + _HOLD_UP)
-            self._context.wake_at(round_.deadline)
+            context.effects.append(Decided(round_.token, round_.outcomes))
+        elif round_.deadline > context.now + _HOLD_UP:
+            round_.deadline = context.now + _HOLD_UP
+            context.wake_at(round_.deadline)
 
     def _give_up(self, round_: Round, leader: Leader) -> None:
         """Replace the outcomes of a partition by the names of the members that have not acknowledged them."""

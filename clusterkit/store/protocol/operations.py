@@ -61,6 +61,8 @@ def limited(outcomes: list[Outcome], limit: int) -> list[Outcome]:
     >>> limited([(OK, b"a", "1", None, None), (OK, b"bcd", "2", None, None), (OK, None, "3", None, None)], limit=3)
     [(3, None, '', None, None), (0, b'bcd', '2', None, None), (0, None, '3', None, None)]
     """
+    if len(outcomes) == 1:
+        return outcomes
     sizes = {
         place: len(packed) + sum(len(sibling[0]) for sibling in siblings or ())
         for place, (_, packed, _, _, siblings) in enumerate(outcomes)

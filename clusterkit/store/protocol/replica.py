@@ -37,14 +37,14 @@ _MAX_EXPIRED = 100  # values of a partition that expire in one step
 MAX_LOG = 1_000  # changes
 _MAX_BYTES = 256 << 10
 _MIN_LOG = 4  # changes, however large they are
-_WIDTH = 7  # size, term, stamp, key, expiry, request; and the value of a plain put, or else the whole change
 
 
 class ChangeLog:
     """Changes in order. ``oldest`` is the last one before them.
 
     A member remembers a quarter of a million changes. As objects they would make the garbage collector block the loop
-    repeatedly, so their fields are stored in one flat queue and become objects only when they are read.
+    repeatedly, so their fields are stored in one flat queue and become objects only when they are read. The
+    seven fields are size, term, stamp, key, expiry, request, and the value of a plain put or else the whole change.
     """
 
     def __init__(self, oldest: LogPosition) -> None:
@@ -59,36 +59,45 @@ class ChangeLog:
         return reversed([*reversed(self)])
 
     def __reversed__(self) -> Iterator[Change]:
-        for value, request, expires, key, stamp, term, _ in zip(*[reversed(self._fields)] * _WIDTH, strict=True):
+        for value, request, expires, key, stamp, term, _ in zip(*[reversed(self._fields)] * 7, strict=True):
             yield value if type(value) is Change else written(key, value, term, stamp, expires, None, request)
+
+    def after(self, position: LogPosition) -> list[Change] | None:
+        """Return the changes after a position; None if the log does not have it.
+
+        Every save asks for the last one or two, for which `reversed` would take twice as long.
+        """
+        changes: list[Change] = []
+        f = reversed(self._fields)
+        for value, request, expires, key, stamp, term, _ in zip(f, f, f, f, f, f, f):  # noqa: B905 - `strict` is slow
+            if stamp == position.stamp and term == position.term:
+                break
+            changes.append(value if type(value) is Change else written(key, value, term, stamp, expires, None, request))
+        else:
+            if position != self.oldest:
+                return None
+        changes.reverse()
+        return changes
 
     def append(self, change: Change) -> None:
         """Add a change, and forget the oldest ones if there are too many."""
         key, entry, term, stamp, request, _, _, _ = change
         if entry is not None and entry.stamp == stamp and entry.term is term and not (entry.siblings or entry.base):
-            self.put(key, entry, request)
+            self.add((RECORD + len(key) + len(entry.packed), term, stamp, key, entry.expires, request, entry.packed))
         else:
-            self._add((size_of(change), term, stamp, key, None, request, change))
+            self.add((size_of(change), term, stamp, key, None, request, change))
 
-    def put(self, key: str, entry: StoreEntry, request: bytes) -> None:
-        """Add the change that wrote an entry without siblings or base."""
-        packed, term, stamp, expires, _, _ = entry
-        self._add((RECORD + len(key) + len(packed), term, stamp, key, expires, request, packed))
-
-    def _add(self, fields: tuple[Any, ...]) -> None:
+    def add(self, fields: tuple[int, Term, int, str, float | None, bytes, bytes | Change]) -> None:
+        """Do what `append` does, for the fields of a change."""
         self._fields.extend(fields)
         self._count += 1
         self._bytes += fields[0]
         while self._count > MAX_LOG or (self._bytes > _MAX_BYTES and self._count > _MIN_LOG):
-            self._forget_oldest()
-
-    def _forget_oldest(self) -> None:
-        take = self._fields.popleft
-        self._count -= 1
-        self._bytes -= take()
-        self.oldest = LogPosition(take(), take())
-        for _ in range(_WIDTH - 3):
-            take()
+            take = self._fields.popleft
+            self._count -= 1
+            self._bytes -= take()
+            self.oldest = from_fields(LogPosition, (take(), take()))
+            take(), take(), take(), take()
 
 
 class Replica:
@@ -156,10 +165,9 @@ class Replica:
     def put(self, key: str, packed: bytes, stamp: int, expires: float | None, request: bytes) -> None:
         """Do what `apply` does for a plain put of the current term, without making a change object."""
         term = self.term
-        entry = from_fields(StoreEntry, (packed, term, stamp, expires, (), None))
-        self._set(key, entry)
+        self._set(key, from_fields(StoreEntry, (packed, term, stamp, expires, (), None)))
         self.last = from_fields(LogPosition, (term, stamp))
-        self.log.put(key, entry, request)
+        self.log.add((RECORD + len(key) + len(packed), term, stamp, key, expires, request, packed))
         self._remember(request, term, stamp)
 
     def _set(self, key: str, entry: StoreEntry | None) -> None:
@@ -198,18 +206,7 @@ class Replica:
 
     def since(self, last: LogPosition) -> list[Change] | None:
         """Return the changes after a position; None if the log does not have it."""
-        if last == self.last:
-            return []
-        missing: list[Change] = []
-        for change in reversed(self.log):
-            if (change.term, change.stamp) == last:
-                missing.reverse()
-                return missing
-            missing.append(change)
-        if last != self.oldest:
-            return None
-        missing.reverse()
-        return missing
+        return [] if last == self.last else self.log.after(last)
 
     def expired(self, now: float) -> list[str]:
         """Return keys whose values have expired, the first ones first."""
@@ -264,7 +261,7 @@ class Replica:
     @property
     def status(self) -> "ReplicaStatus":
         """Its term, last position, configuration and clock."""
-        return ReplicaStatus(self.term, self.last, self.sets, self.clock)
+        return from_fields(ReplicaStatus, (self.term, self.last, self.sets, self.clock))
 
 
 class ReplicaStatus(NamedTuple):

@@ -244,14 +244,11 @@ class ReplicaFile:
         log = self._pack_log(entries, headers)
         self._last += 1
         self._size += len(log)
-        moves = list(self._move(2 * len(entries)))
-        return partial(
-            self._database.write,
-            (_ADD_TERM, [_checked(number, *term) for term, number in islice(self._numbers.items(), known, None)]),
-            (_ADD_LOG, [_checked(self._last, log)]),
-            *moves,
-            commit=self._last,
-        )
+        statements = [(_ADD_LOG, [_checked(self._last, log)]), *self._move(2 * len(entries))]
+        if len(self._numbers) > known:
+            terms = islice(self._numbers.items(), known, None)
+            statements.append((_ADD_TERM, [_checked(number, *term) for term, number in terms]))
+        return partial(self._database.write, *statements, commit=self._last)
 
     def _pack_log(self, entries: dict[tuple[int, str], StoreEntry | None], headers: dict[int, Header]) -> bytes:
         """Pack a row of the log.
@@ -263,20 +260,21 @@ class ReplicaFile:
         stamps: list[int] = []
         whole, records, changed = [], [], dict[tuple[int, str], StoreEntry | None]()
         for part, header in headers.items():
+            promised, status, before, changes = header
             if part in self._logged and _has_moved_on(self._heads[part], header):
-                stamps += part, header.status.last.stamp
+                stamps += part, status.last.stamp
             else:
-                whole.append([part, pack_position(header.before), *_pack_head(header.promised, header.status)])
-            self._heads[part] = header.promised, header.status
-            self._logged.setdefault(part, {})
-            for change in header.changes:
-                records += record_of(part, 0, change, header.status.term, 0.0)
+                whole.append([part, pack_position(before), *_pack_head(promised, status)])
+                self._logged.setdefault(part, {})
+            self._heads[part] = promised, status
+            for change in changes:
+                records += record_of(part, 0, change, status.term, 0.0)
                 changed[part, change.key] = change.entry
         fields: list[Any] = []
         for place, entry in entries.items():
             part, key = place
             self._logged[part][key] = entry
-            if place in changed and changed[place] == entry:
+            if changed.get(place, False) == entry:
                 continue
             if entry is None:
                 fields += part, key, None, 0, 0, None, None
@@ -342,16 +340,10 @@ def _checked(*row: Any) -> tuple[Any, ...]:
 
 def _has_moved_on(before: _Head, now: Header) -> bool:
     """Return whether a replica differs from before only in the stamp of its last change."""
-    promised, its = before
+    promised, (term, last, sets, clock) = before
     own = now.status
-    if promised != now.promised:
-        return False
-    return now.before == its.last and (its.term, its.last.term, its.sets, its.clock) == (
-        own.term,
-        own.last.term,
-        own.sets,
-        own.clock,
-    )
+    was = promised, last, term, last.term, sets, clock
+    return was == (now.promised, now.before, own.term, own.last.term, own.sets, own.clock)
 
 
 def _pack_head(promised: tuple[int, str], status: ReplicaStatus) -> list[Any]:

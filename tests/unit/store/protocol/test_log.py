@@ -25,6 +25,8 @@ def test_each_kind_of_change_is_read_as_it_was_added() -> None:
         log.append(change)
     assert list(log) == changes
     assert list(reversed(log)) == changes[::-1]
+    assert log.after(LogPosition(REIGN, 3)) == changes[3:]
+    assert log.after(LogPosition(OTHER.term, 3)) is None
 
 
 def test_puts_leave_nothing_for_the_garbage_collector() -> None:
