@@ -176,7 +176,7 @@ async def in_thread(work: Callable[[], T]) -> T:
 
 
 _Outcome: TypeAlias = tuple[T, None] | tuple[None, BaseException]
-_Work: TypeAlias = tuple[asyncio.Future[Any], Callable[[], Any]]
+_Work: TypeAlias = Callable[[], object]
 
 
 class Threads:
@@ -208,7 +208,7 @@ class Threads:
         If the caller is cancelled, it stops waiting immediately, but work that has started runs to completion.
         """
         done: asyncio.Future[_Outcome[T]] = asyncio.get_running_loop().create_future()
-        self._put((done, partial(contextvars.copy_context().run, work)))
+        self.start(partial(_do, done, partial(contextvars.copy_context().run, work)))
         value, error = await done
         if error is None:
             return cast("T", value)
@@ -217,7 +217,8 @@ class Threads:
         finally:
             del error, done  # they refer to this frame: a reference cycle
 
-    def _put(self, work: _Work) -> None:
+    def start(self, work: _Work) -> None:
+        """Run work in a real thread, without waiting for it. It must report its own end, and must not raise."""
         with self._condition:
             self._waiting.append(work)
             if self._idle >= len(self._waiting) or len(self._threads) == self._limit:
@@ -235,11 +236,11 @@ class Threads:
                 self._waiting.remove(work)
             if "interpreter shutdown" not in str(error):
                 raise
-            _do(*work)  # Python 3.12 starts no thread in `atexit` functions, where nodes of `clusterkit.sync` close
+            work()  # Python 3.12 starts no thread in `atexit` functions, where nodes of `clusterkit.sync` close
 
     def _serve(self) -> None:
         while (work := self._next()) is not None:
-            _do(*work)
+            work()
             del work  # so that an idle thread keeps no reference to it
 
     def _next(self) -> _Work | None:

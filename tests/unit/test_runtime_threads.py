@@ -91,7 +91,7 @@ async def test_without_a_thread_the_work_fails_and_the_next_runs(monkeypatch: py
 
 
 async def test_a_numeric_address_needs_no_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(runtime._LOOK_UPS, "_put", lambda _: pytest.fail("a thread was asked"))
+    monkeypatch.setattr(runtime._LOOK_UPS, "start", lambda _: pytest.fail("a thread was asked"))
     assert await runtime.resolve("127.0.0.1", 80) == [("127.0.0.1", 80)]
     assert await runtime.resolve("::1", 80) == [("::1", 80)]
 

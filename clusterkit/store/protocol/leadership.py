@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from math import inf
 
 from clusterkit.clocks.hybrid import HybridClock
 from clusterkit.clocks.vector import VectorClock
@@ -21,6 +20,7 @@ from clusterkit.wire.messages import pack
 
 _HOLD_UP = 0.5  # seconds for which a partition without a quorum may delay the finished operations of its round
 _EXPIRY_INTERVAL = 0.5  # seconds
+_SENDER_BONUS = 4
 _BUSY = 8  # operations in a round, from which its sender is not preferred: with several senders, no stream would rest
 _NOT_LED: Outcome = (MOVED, None, "", None, None)
 
@@ -149,10 +149,11 @@ class Leadership:
     def _preferred(self, sender: str) -> list[Stream]:
         """Return the streams that this step has queued something for, the fastest first.
 
-        The member that has sent the operations comes first: it is waiting anyway, and its stale reads then see its own writes.
+        The member that has sent the operations comes first unless it is much slower. It is waiting anyway, its connection is
+        already in use, and its stale reads then see its own writes.
         """
         streams = map(self.streams.__getitem__, self._unflushed)
-        return sorted(streams, key=lambda stream: -inf if stream.member == sender else -stream.needed_at)
+        return sorted(streams, key=lambda s: (s.latency / _SENDER_BONUS, 0) if s.member == sender else (s.latency, 1))
 
     def _hurry(self, leader: Leader, preferred: list[Stream]) -> None:
         """Make as many streams urgent as a quorum of a partition needs."""

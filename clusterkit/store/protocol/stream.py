@@ -53,8 +53,7 @@ class Stream:
         self.member = context.view.member_of(follower)
         self.is_urgent = False
         """Whether a commit needs something in the queue."""
-        self.needed_at = -inf
-        """When an acknowledgement last arrived before its commit. The latest such follower is probably the fastest."""
+        self._round_trip = self._sent_at = 0.0
         self._retry_at = self._rest_until = -inf
         self._context = context
         self._hooks = hooks
@@ -65,6 +64,11 @@ class Stream:
         self._downloads = 0
         self._is_preparing = self._is_sending = self._has_appended = False
         self._retry_after = _FIRST_RETRY
+
+    @property
+    def latency(self) -> float:
+        """The seconds that this follower has recently taken to acknowledge, or that it is already taking if that is longer."""
+        return max(self._round_trip, self._context.now - self._sent_at) if self._is_sending else self._round_trip
 
     # -- partitions
 
@@ -111,7 +115,7 @@ class Stream:
     def _fail(self, failed: Sequence[Progress]) -> None:
         for progress in failed:
             self.reconnect(progress)
-        self._retry_at, self.needed_at = self._context.now + self._retry_after, -inf
+        self._retry_at = self._context.now + self._retry_after
         self._retry_after = min(2 * self._retry_after, _LAST_RETRY)
 
     # -- sending
@@ -186,7 +190,7 @@ class Stream:
         if batch:
             for progress, _ in batch:
                 progress.leader.replicating.append(progress)
-            self._is_sending, self._has_appended = True, False
+            self._is_sending, self._has_appended, self._sent_at = True, False, context.now
             self.is_urgent = True  # commits may be waiting for a backlog
             context.send(self.follower, Adopt(context.me, suffixes), partial(self._sent, dict(batch)))
 
@@ -229,7 +233,7 @@ class Stream:
             queue.popleft()
         self.is_urgent = bool(queue)  # with full messages, resting would only let the follower fall behind
         if indexes:
-            self._is_sending = self._has_appended = True
+            self._is_sending, self._has_appended, self._sent_at = True, True, context.now
             self._rest_until = min(max(self._rest_until, context.now - BURST * REST), context.now) + REST
             request = Append(context.me, join_rows([pack(confirmed), *records]))
             context.send(self.follower, request, partial(self._sent, indexes))
@@ -237,6 +241,7 @@ class Stream:
     def _sent(self, indexes: dict[Progress, int], refused: Sequence[int] | None) -> None:
         """Count the reply to an `Adopt` or `Append`."""
         self._is_sending = False
+        self._round_trip += (self._context.now - self._sent_at - self._round_trip) / 4  # a moving average
         if refused is None:
             self._fail(list(indexes))
             self.flush()
@@ -251,6 +256,5 @@ class Stream:
                     self._context.to_review[leader.part] = None
                 leader.acknowledged[follower] = index
                 if leader.waiting and leader.waiting[0][0] <= index:
-                    self.needed_at = self._context.now
                     self._hooks.acknowledged(leader)
         self.flush()

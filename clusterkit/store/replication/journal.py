@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
 from clusterkit.errors import StoreError
-from clusterkit.runtime import Tasks, Threads, clock
+from clusterkit.runtime import Tasks, Threads, clock, in_thread, is_simulated, until
 from clusterkit.store.protocol.entries import StoreEntry
 from clusterkit.store.protocol.events import Header, Save
 from clusterkit.store.protocol.replica import Replica
@@ -55,36 +56,65 @@ class Journal:
         self._on_saved = on_saved
         self._threads = Threads(1, "clusterkit/store", idle=_IDLE)
         self._now = clock()
-        self._next: Save | None = None
-        self._writer: asyncio.Task[None] | None = None
+        self._loop = asyncio.get_running_loop()
+        self._context = tasks.context.copy()
+        self._is_simulated = is_simulated()
+        self._idle = asyncio.Event()
+        self._idle.set()
 
     def save(self, save: Save) -> None:
-        """Begin a transaction. The previous one must have been reported."""
-        self._next = save
-        if self._writer is None:
-            self._writer = self._tasks.spawn(self._write_all(), "disk")
+        """Begin a transaction. The previous one must have been reported, and this one is reported later."""
+        self._idle.clear()
+        if self._is_simulated:
+            self._tasks.spawn(self._simulate(save), "disk")
+        elif save.follows_messages:
+            self._loop.call_soon(self._start, save, context=self._context)
+        else:
+            self._start(save)
 
-    async def _write_all(self) -> None:
-        disk = self._disk
+    def _pack(self, save: Save) -> Callable[[], object]:
+        written = save.entries, save.headers, self._now() + self.offset
+        return partial(self._disk.write, *written) if len(save.entries) > _MANY else self._disk.pack(*written)
+
+    def _start(self, save: Save) -> None:
+        """Hand a transaction to the thread. A task that awaited it would add two loop iterations to every write."""
         try:
-            while (save := self._next) is not None:
-                self._next = None
-                written = save.entries, save.headers, self._now() + self.offset
-                try:
-                    is_long = len(save.entries) > _MANY
-                    await self._threads.run(partial(disk.write, *written) if is_long else disk.pack(*written))
-                except StoreError as error:
-                    self._on_saved(error)
-                except Exception as error:  # noqa: BLE001 - whatever it is, these changes are not on disk
-                    self._on_saved(StoreError(f"the replicas of this node cannot be written: {error!r}"))
-                else:
-                    self._on_saved(None)
-        finally:
-            self._writer = None
+            self._threads.start(partial(self._write, self._pack(save)))
+        except Exception as error:  # noqa: BLE001 - whatever it is, these changes are not on disk
+            self._loop.call_soon(self._ended, error, context=self._context)
+
+    def _write(self, transaction: Callable[[], object]) -> None:
+        """Run in the thread."""
+        error = _error_of(transaction)
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._ended, error, context=self._context)
+
+    async def _simulate(self, save: Save) -> None:
+        transaction = partial(self._disk.write, save.entries, save.headers, self._now() + self.offset)
+        self._ended(await in_thread(partial(_error_of, transaction)))
+
+    def _ended(self, error: Exception | None) -> None:
+        self._idle.set()
+        if error is not None and not isinstance(error, StoreError):
+            error = StoreError(f"the replicas of this node cannot be written: {error!r}")
+        self._on_saved(error)
 
     async def aclose(self) -> None:
         """Finish writing, and release the disk."""
-        if self._writer is not None:
-            await asyncio.wait({self._writer}, timeout=_CLOSE_TIMEOUT)
+        deadline = self._now() + _CLOSE_TIMEOUT
+        try:
+            with suppress(TimeoutError):
+                while not self._idle.is_set():  # reporting one transaction may have begun the next
+                    await until(deadline, self._idle.wait())
+        finally:
+            self._on_saved = lambda _: None  # a transaction that is still running must not begin another one
         await self._threads.run(self._disk.close)
         self._threads.close()
+
+
+def _error_of(work: Callable[[], object]) -> Exception | None:
+    try:
+        work()
+    except Exception as error:  # noqa: BLE001 - whatever it is, these changes are not on disk
+        return error
+    return None

@@ -7,6 +7,7 @@ from typing import Any
 
 from clusterkit.actors.host import Host
 from clusterkit.errors import StoreError
+from clusterkit.kernel.turns import current_turn
 from clusterkit.runtime import Tasks
 from clusterkit.store.client.batcher import OnOutcomes
 from clusterkit.store.client.router import StoreRouter
@@ -66,7 +67,8 @@ class RingService:
 
     def _work_at(self, name: str, operations: Sequence[KeyOperation], timeout: float, done: OnOutcomes) -> None:
         if name == self._name:
-            self.member.submit(operations, timeout, done)
+            turn = current_turn()  # a handler that writes, such as that of an actor by key, does so for its caller
+            self.member.submit(operations, timeout, done, "" if turn is None else turn.peer.name)
         else:
             context = self.member.machine.context
             packed = pack_rows(*[confirm_read(context, operation) for operation in operations])

@@ -196,13 +196,11 @@ def test_many_partitions_catch_up_in_several_messages_and_few_downloads_at_a_tim
 
 
 def busy(*members):
-    """Return a cluster whose streams have used up their first burst, and in which C is the slowest follower."""
+    """Return a cluster whose streams have used up their first burst, and whose followers are equally fast."""
     cluster = Cluster(*members).create(*members[:3])
     cluster.run(1.0)
     for number in range(2 * stream.BURST):
-        cluster.hold(to=C)
         cluster.put(f"key {number}")
-        cluster.resume()
     cluster.sent.clear()
     return cluster
 
