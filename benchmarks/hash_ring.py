@@ -78,7 +78,7 @@ def main() -> None:
     rivals = servers.require("uhashring")
     by_size = [asyncio.run(compare(size, options.rounds)) for size in SIZES]
     rows = [row for operation in zip(*by_size, strict=True) for row in operation]
-    table = report.markdown(["per second", "clusterkit", "uhashring", "ratio"], rows)
+    table = report.markdown(["per second, or memory", "clusterkit", "uhashring", "ratio"], rows)
     report.publish("hash-ring", table, options, rivals)
 
 

@@ -1,29 +1,32 @@
-"""Empty background jobs on clusterkit, arq and Celery: ``python -m benchmarks.jobs``. It needs redis-server.
+"""Empty background jobs on clusterkit, arq and Celery: ``python -m benchmarks.jobs``.
 
-Each system has four worker processes and one producer, and stores results. "memory" is a ring without disks against a Redis
-without a file; "disk" is SQLite against ``appendfsync always``. The rate runs from the first enqueue to the last result.
-``--depth`` instead compares the rate of the first 5,000 jobs with 10,000 and 100,000 waiting.
+Each system has four worker processes and one producer, and stores results. "on disk" is SQLite against Redis with
+``appendfsync always``, and "in memory" is a ring without disks against a Redis without a file. In a turn, 64 callers enqueue
+256 jobs; Celery's client blocks, so its callers cannot overlap. The rate counts from the first enqueue until the last job runs.
+arq polls every 5 ms instead of its default 500 ms, and its workers are paused between its turns so that this slows nobody else.
 """
 
 import argparse
 import asyncio
 import gc
+import logging
 import os
-import statistics
-import subprocess
+import signal
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
-from pathlib import Path
-from typing import Any
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack
+from functools import partial
+from statistics import median
+from typing import Any, NamedTuple
 
+from benchmarks import report, servers
+from benchmarks.side_by_side import take_turns
 from clusterkit import Node, job
 
-WORKERS, SLOTS, CALLERS, SAMPLES = 4, 64, 64, 50
-Enqueue = Callable[[], Awaitable[Any]]
-Result = Callable[[Any], Awaitable[float]]
+WORKERS, SLOTS, CALLERS = 4, 64, 64
+JOBS, SAMPLES = 256, 5  # in one turn: for the rate, and for the delay
 
 
 @job
@@ -39,142 +42,144 @@ def celery_empty() -> float:
     return time.time()
 
 
-def celery_app(socket: str) -> tuple[Any, Any]:
-    from celery import Celery  # noqa: PLC0415 - only its own workers load it
-
-    app = Celery(broker=f"redis+socket://{socket}", backend=f"redis+socket://{socket}")
+def celery_task(url: str) -> Any:
+    app = servers.library("celery").Celery(broker=url, backend=url)
     app.conf.task_acks_late = True
-    return app, app.task(name="empty")(celery_empty)
+    return app.task(name="empty", shared=False)(celery_empty)
 
 
-def arq_settings(socket: str) -> Any:
-    from arq.connections import RedisSettings  # noqa: PLC0415 - as above
-
-    return RedisSettings(unix_socket_path=socket)
+def arq_settings(url: str) -> Any:
+    return servers.library("arq.connections").RedisSettings.from_dsn(url)
 
 
 async def clusterkit_worker(database: str) -> None:
     async with Node("bench", database=database) as node:
         node.jobs.work(empty, concurrency=SLOTS)
+        print("ready", flush=True)
         await node.run_until_signal()
 
 
-def serve(system: str, where: str) -> None:
+def serve(system: str, url: str) -> None:
+    """Be one worker, and print a line when it is ready."""
     if system == "clusterkit":
-        asyncio.run(clusterkit_worker(where))
+        asyncio.run(clusterkit_worker(url))
     elif system == "arq":
-        from arq import Worker  # noqa: PLC0415 - as above
-
-        Worker([arq_empty], redis_settings=arq_settings(where), max_jobs=SLOTS, poll_delay=0.005).run()
+        options = {"redis_settings": arq_settings(url), "max_jobs": SLOTS, "poll_delay": 0.005}
+        worker = servers.library("arq").Worker([arq_empty], **options)
+        print("ready", flush=True)
+        worker.run()
     else:
-        celery_app(where)[0].worker_main(["-q", "worker", "-P", "solo", "--without-mingle", "--without-gossip"])
+        ready = servers.library("celery.signals").worker_ready
+        ready.connect(lambda **_: print("ready", file=sys.__stdout__, flush=True), weak=False)
+        celery_task(url).app.worker_main(["-q", "worker", "-P", "solo", "--without-mingle", "--without-gossip"])
 
 
-@contextmanager
-def running(command: list[str], count: int = 1) -> Iterator[None]:
-    children = [subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) for _ in range(count)]
-    try:
-        yield
-    finally:
-        for child in children:
-            child.kill()
-            child.wait()
+async def start_workers(stack: AsyncExitStack, system: str, url: str) -> list[asyncio.subprocess.Process]:
+    command = sys.executable, "-m", "benchmarks.jobs", "--serve", system, url
+    options = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.DEVNULL}
+    workers = [await stack.enter_async_context(servers.process(*command, **options)) for _ in range(WORKERS)]
+    for worker in workers:
+        await servers.read_line(worker)
+    return workers
 
 
-def workers(system: str, where: str) -> Any:
-    return running([sys.executable, "-m", "benchmarks.jobs", "--serve", system, where], WORKERS)
+class Contestant(NamedTuple):
+    """How to enqueue a job, and how to get the time at which it ran."""
+
+    enqueue: Callable[[], Awaitable[Any]]
+    result: Callable[[Any], Awaitable[float]]
+    paused: Sequence[asyncio.subprocess.Process] = ()
+
+    async def jobs_per_second(self, jobs: int) -> float:
+        """Enqueue some jobs, and wait until all have run."""
+        start = time.time()
+        handles: list[Any] = []
+        while len(handles) < jobs:
+            handles += await asyncio.gather(*(self.enqueue() for _ in range(CALLERS)))
+        return len(handles) / (max([await self.result(handle) for handle in reversed(handles)]) - start)
+
+    async def delay(self) -> float:
+        """Return the milliseconds from the enqueue of a single job to its start."""
+        await asyncio.sleep(0.01)
+        start = time.time()
+        handle = await self.enqueue()
+        await asyncio.sleep(0.01)
+        return (await self.result(handle) - start) * 1e3
+
+    async def take_turn(self) -> dict[str, float]:
+        """Measure both."""
+        for worker in self.paused:
+            worker.send_signal(signal.SIGCONT)
+        async with asyncio.timeout(servers.START_TIMEOUT):
+            rate = await self.jobs_per_second(JOBS)
+            delay = median([await self.delay() for _ in range(SAMPLES)])
+        for worker in self.paused:
+            worker.send_signal(signal.SIGSTOP)
+        return {"rate": rate, "delay": delay}
 
 
-async def enqueue_many(enqueue: Enqueue, count: int) -> list[Any]:
-    handles: list[Any] = []
-    while len(handles) < count:
-        handles += await asyncio.gather(*(enqueue() for _ in range(min(CALLERS, count - len(handles)))))
-    return handles
+async def on_clusterkit(stack: AsyncExitStack, database: str) -> Contestant:
+    node = await stack.enter_async_context(Node("bench", database=database))
+    await start_workers(stack, "clusterkit", database)
+    contestant = Contestant(lambda: node.jobs.enqueue(empty), lambda handle: handle.result())
+    if not database:  # a new ring creates its partitions on first use, and spreads them after five seconds
+        await contestant.jobs_per_second(1_500)
+        await asyncio.sleep(6)
+    return contestant
 
 
-async def measure(enqueue: Enqueue, result: Result, count: int) -> str:
-    await asyncio.sleep(2)  # for the workers to start
-    for handle in await enqueue_many(enqueue, count // 5):
-        await result(handle)
-    await asyncio.sleep(0.5)
-    delays = []
-    for _ in range(SAMPLES):
-        began = time.time()
-        handle = await enqueue()
-        await asyncio.sleep(0.03)
-        delays.append(await result(handle) - began)
-    began = time.time()
-    for handle in (await enqueue_many(enqueue, count))[::-1][:CALLERS]:
-        await result(handle)
-    return f"{count / (time.time() - began):8,.0f} jobs/s  {statistics.median(delays) * 1000:6.1f} ms to start"
+async def on_arq(stack: AsyncExitStack, url: str) -> Contestant:
+    pool = await servers.library("arq").create_pool(arq_settings(url))
+    stack.push_async_callback(pool.aclose)
+    workers = await start_workers(stack, "arq", url)
+    return Contestant(lambda: pool.enqueue_job("arq_empty"), lambda sent: sent.result(poll_delay=0.01), workers)
 
 
-async def on_clusterkit(database: str, count: int) -> str:
-    with workers("clusterkit", database):
-        async with Node("bench", database=database) as node:
-            while len(node.ring) <= WORKERS:
-                await asyncio.sleep(0.05)
-            if not database:  # a new ring creates its partitions on first use, and spreads them after five seconds
-                await (await enqueue_many(lambda: node.jobs.enqueue(empty), 1_500))[-1].result()
-                await asyncio.sleep(6)
-            return await measure(lambda: node.jobs.enqueue(empty), lambda handle: handle.result(), count)
-
-
-async def on_arq(socket: str, count: int) -> str:
-    from arq import create_pool  # noqa: PLC0415 - as above
-
-    with workers("arq", socket):
-        pool = await create_pool(arq_settings(socket))
-        return await measure(lambda: pool.enqueue_job("arq_empty"), lambda sent: sent.result(poll_delay=0.01), count)
-
-
-async def on_celery(socket: str, count: int) -> str:
-    task = celery_app(socket)[1]
+async def on_celery(stack: AsyncExitStack, url: str) -> Contestant:
+    task = celery_task(url)
+    stack.callback(gc.collect)  # results talk to Redis when they are freed
+    stack.callback(task.backend.result_consumer.stop)
+    await start_workers(stack, "Celery", url)
 
     async def enqueue() -> Any:
         return task.delay()
 
     async def result(sent: Any) -> float:
-        return float(sent.get(interval=0.01))
+        return float(sent.get(servers.START_TIMEOUT, interval=0.01))
 
-    with workers("celery", socket):
-        figures = await measure(enqueue, result, count)
-    task.backend.result_consumer.stop()
-    return figures
+    return Contestant(enqueue, result)
 
 
-async def with_depth(database: str, depth: int) -> str:
-    async with Node("bench", database=database) as node:
-        handles = await enqueue_many(lambda: node.jobs.enqueue(empty), depth)
-        with workers("clusterkit", database):
-            first, last = await handles[1_000].result(), await handles[6_000].result()
-    return f"{5_000 / (last - first):8,.0f} jobs/s with {depth:,} waiting"
+async def compare(rounds: int, *, durable: bool) -> list[list[str]]:
+    """Return the rows for one kind of storage."""
+    async with AsyncExitStack() as stack:
+        folder = stack.enter_context(tempfile.TemporaryDirectory())
+        os.environ["CLUSTERKIT_LOCAL_DIR"] = f"{folder}/local"
+        redis = f"redis://127.0.0.1:{(await stack.enter_async_context(servers.redis(durable=durable))).port}"
+        ours = await on_clusterkit(stack, f"sqlite:///{folder}/jobs.db" if durable else "")
+        celery = await on_celery(stack, redis)
+        contestants = {"arq": await on_arq(stack, redis), "clusterkit": ours, "Celery": celery}
+        turns = await take_turns({name: each.take_turn for name, each in contestants.items()}, rounds)
+        if not durable:
+            logging.disable()  # the workers are about to be killed, and their replicas are lost
+    rows = []
+    for label, field, unit in (("jobs per second", "rate", ""), ("time from enqueue to start", "delay", "ms")):
+        cells = partial(turns.of(field).cells, "clusterkit", unit=unit, is_time=field == "delay")
+        rows.append([f"{'on disk' if durable else 'in memory'}: {label}", *cells("arq"), *cells("Celery")[1:]])
+    return rows
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--jobs", type=int, default=3_000)
-    parser.add_argument("--depth", action="store_true")
+    parser = report.parser(__doc__, rounds=15)
     parser.add_argument("--serve", nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.serve:
         serve(*options.serve)
         return
-    for mode in (10_000, 100_000) if options.depth else ("disk", "memory"):
-        with tempfile.TemporaryDirectory() as folder:
-            os.environ["CLUSTERKIT_LOCAL_DIR"] = str(Path(folder) / "local")
-            database, socket = "" if mode == "memory" else f"sqlite:///{folder}/jobs.db", f"{folder}/redis"
-            if isinstance(mode, int):
-                print(asyncio.run(with_depth(database, mode)), flush=True)
-                continue
-            print(f"{mode:6} clusterkit", asyncio.run(on_clusterkit(database, options.jobs)), flush=True)
-            durable = ["--appendonly", "yes", "--appendfsync", "always"] if database else []
-            with running(
-                ["redis-server", "--port", "0", "--unixsocket", socket, "--dir", folder, "--save", "", *durable]
-            ):
-                for name, rival in (("arq", on_arq), ("Celery", on_celery)):
-                    print(f"{mode:6} {name:10}", asyncio.run(rival(socket, options.jobs)), flush=True)
-                gc.collect()  # Celery's results talk to Redis when they are freed
+    rivals = servers.require("arq", "celery", "redis-server", "redis", "hiredis")
+    rows = [row for durable in (True, False) for row in asyncio.run(compare(options.rounds, durable=durable))]
+    table = report.markdown(["", "clusterkit", "arq", "ratio to arq", "Celery", "ratio to Celery"], rows)
+    report.publish("jobs", table, options, rivals)
 
 
 if __name__ == "__main__":

@@ -1,14 +1,9 @@
-"""Locks beside etcd's own and Redis' ``SET NX``: without contention, and handed over with 16 waiting, in one run.
+"""Locks compared with etcd's lock service and Redis's ``SET NX``: ``python -m benchmarks.locks``.
 
-    python -m benchmarks.locks                  # a minute; needs etcd and redis-server, and pip install aetcd redis
-
-Everything runs on this machine. clusterkit runs twice: with its file of one machine, for which two nodes ask, and with three
-voters, each a process with its own file. etcd runs once with one member and once with three; its lock service is called over gRPC
-with a lease for each caller. Redis is one server without a disk, and its waiting callers try again every 5 ms. Rounds alternate; the figures are
-medians of all rounds, in milliseconds.
-
-A hand-over is measured twice. After a block of 5 ms all 16 others wait. After an empty block the former holder is still asking
-again, and that is part of the time.
+clusterkit runs twice: with the lock file of one machine, which two nodes use, and with three voters, each a process with its
+own file. etcd runs with one member and with three; its leader is called over gRPC, with a lease for each caller. Redis is
+one server that keeps nothing on disk, and its waiting callers try again every 5 ms. For a handover, each holder keeps the
+lock for 5 ms while 16 others wait. Set ``TMPDIR`` to measure another disk.
 """
 
 import argparse
@@ -19,17 +14,20 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from functools import partial
+from itertools import cycle
 from pathlib import Path
 from statistics import median
 from typing import Any
 
-from benchmarks.servers import COOKIE, etcd_client, process, redis_client
-from benchmarks.side_by_side import machine
+from benchmarks import report
+from benchmarks.servers import COOKIE, etcd_client, library, process, read_line, redis_client, require
+from benchmarks.side_by_side import take_turns
 from clusterkit import Config, Node
 
 WAITING = 16
 HELD = 0.005  # seconds
-NAMES = 200
+FREE_NAMES = cycle([f"free-{number}" for number in range(20)])
 TTL = 10_000  # milliseconds
 VOTERS = ["m0", "m1", "m2"]
 Locked = Callable[[str, int], AbstractAsyncContextManager[Any]]
@@ -63,19 +61,16 @@ async def voters(folder: Path) -> AsyncIterator[Locked]:
         for name in VOTERS[1:]:
             command = [sys.executable, "-m", "benchmarks.locks", "--voter", name, node.id.address, str(folder / name)]
             running = await stack.enter_async_context(process(*command, stdout=asyncio.subprocess.PIPE))
-            assert running.stdout is not None
-            await running.stdout.readline()
+            await read_line(running)
         yield lambda name, _: node.lock(name)
 
 
 @asynccontextmanager
 async def etcd(folder: Path, members: int) -> AsyncIterator[Locked]:
     """The lock service of etcd: https://etcd.io/docs/v3.5/dev-guide/api_concurrency_reference_v3/."""
-    import grpc  # type: ignore[import-untyped,import-not-found,unused-ignore]  # noqa: PLC0415 - comes with aetcd
-
     async with (
         etcd_client(folder, members) as (client, port),
-        grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel,
+        library("grpc").aio.insecure_channel(f"127.0.0.1:{port}") as channel,
     ):
         leases = [await client.lease(3_600) for _ in range(WAITING + 1)]  # callers with one lease are one holder
         ask = {
@@ -139,19 +134,19 @@ async def redis() -> AsyncIterator[Locked]:
         yield locked
 
 
-async def alone(locked: Locked, seconds: float) -> list[float]:
-    """Lock and unlock free names; return how long each pair took."""
+async def alone(locked: Locked, seconds: float) -> float:
+    """Lock and unlock free names, and return the median milliseconds of a pair."""
     taken: list[float] = []
     end = time.perf_counter() + seconds
     while (start := time.perf_counter()) < end:
-        async with locked(f"free-{len(taken) % NAMES}", 0):
+        async with locked(next(FREE_NAMES), 0):
             pass
         taken.append(time.perf_counter() - start)
-    return taken
+    return median(taken) * 1e3
 
 
-async def handed_over(locked: Locked, seconds: float, held: float) -> list[float]:
-    """Let callers wait for one name; return the times from the end of a block to the beginning of the next one."""
+async def handed_over(locked: Locked, seconds: float) -> float:
+    """Let callers wait for one name, and return the median milliseconds from the end of a block to the next one."""
     taken: list[float] = []
     left_at: list[float] = []
     end = time.perf_counter() + seconds
@@ -161,11 +156,11 @@ async def handed_over(locked: Locked, seconds: float, held: float) -> list[float
             async with locked("busy", caller):
                 if left_at:
                     taken.append(time.perf_counter() - left_at.pop())
-                await asyncio.sleep(held)
+                await asyncio.sleep(HELD)
                 left_at[:] = [time.perf_counter()]
 
     await asyncio.gather(*(use(caller) for caller in range(WAITING + 1)))
-    return taken
+    return median(taken) * 1e3
 
 
 async def check_exclusion(name: str, locked: Locked) -> None:
@@ -183,45 +178,46 @@ async def check_exclusion(name: str, locked: Locked) -> None:
     await asyncio.gather(use(0), use(1))
 
 
-async def main(folder: Path, rounds: int, seconds: float) -> None:
-    """Measure all in turn, and print the medians."""
+async def compare(folder: Path, rounds: int, seconds: float) -> str:
+    """Return one table for each rival."""
     async with AsyncExitStack() as stack:
         for name in ("machine", "voters", "etcd1", "etcd3"):
             (folder / name).mkdir(mode=0o700)
-        contestants = {
-            "clusterkit, one machine": await stack.enter_async_context(one_machine(folder / "machine")),
-            "clusterkit, 3 voters": await stack.enter_async_context(voters(folder / "voters")),
-            "etcd, 1 member": await stack.enter_async_context(etcd(folder / "etcd1", 1)),
-            "etcd, 3 members": await stack.enter_async_context(etcd(folder / "etcd3", 3)),
-            "redis, SET NX": await stack.enter_async_context(redis()),
+        systems = {
+            "Redis": await stack.enter_async_context(redis()),
+            "one machine": await stack.enter_async_context(one_machine(folder / "machine")),
+            "etcd, one member": await stack.enter_async_context(etcd(folder / "etcd1", 1)),
+            "three voters": await stack.enter_async_context(voters(folder / "voters")),
+            "etcd, three members": await stack.enter_async_context(etcd(folder / "etcd3", 3)),
         }
-        results: dict[str, list[list[float]]] = {name: [[], [], []] for name in contestants}
-        for name, locked in contestants.items():
+        for name, locked in systems.items():
             await check_exclusion(name, locked)
-            await alone(locked, 0.3)
-        for _ in range(rounds):
-            for name, locked in contestants.items():
-                results[name][0].extend(await alone(locked, seconds))
-                results[name][1].extend(await handed_over(locked, seconds, HELD))
-                results[name][2].extend(await handed_over(locked, seconds, 0.0))
-    print(machine())
-    print(f"{'':26}", *(f"{title:>16}" for title in ("lock and unlock", "hand over", "empty blocks")))
-    for name, columns in results.items():
-        print(f"{name:26}", *(f"{median(each) * 1000:13.2f} ms" for each in columns))
-    for ours, theirs in (("one machine", "1 member"), ("3 voters", "3 members")):
-        pairs = zip(results[f"clusterkit, {ours}"], results[f"etcd, {theirs}"], strict=True)
-        print(f"{ours + ' / etcd':26}", *(f"{median(one) / median(other):16.2f}" for one, other in pairs))
+        ways = {"lock and unlock": alone, "from one holder to the next": handed_over}
+        contestants = {(way, name): partial(ways[way], systems[name], seconds) for way in ways for name in systems}
+        turns = await take_turns(contestants, rounds)
+
+    def rows(ours: str, theirs: str) -> list[list[str]]:
+        return [[f"{ours}: {way}", *turns.cells((way, ours), (way, theirs), "ms", is_time=True)] for way in ways]
+
+    tables = {
+        "etcd": rows("one machine", "etcd, one member") + rows("three voters", "etcd, three members"),
+        "Redis": rows("one machine", "Redis"),
+    }
+    return "\n\n".join(report.markdown(["time", "clusterkit", rival, "ratio"], tables[rival]) for rival in tables)
 
 
-if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+def main() -> None:
+    parser = report.parser(__doc__, rounds=25, seconds=0.08)
     parser.add_argument("--voter", nargs=3, help=argparse.SUPPRESS)
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=1.0, help="of each measurement")
-    parser.add_argument("--folder", type=Path, help="where the files are, for another disk")
     options = parser.parse_args()
     if options.voter:
         asyncio.run(voter(*options.voter))
-    else:
-        with tempfile.TemporaryDirectory(dir=options.folder) as folder:
-            asyncio.run(main(Path(folder), options.rounds, options.seconds))
+        return
+    rivals = require("etcd", "aetcd", "redis-server", "redis", "hiredis")
+    with tempfile.TemporaryDirectory() as folder:
+        tables = asyncio.run(compare(Path(folder), options.rounds, options.seconds))
+    report.publish("locks", tables, options, rivals)
+
+
+if __name__ == "__main__":
+    main()

@@ -52,7 +52,10 @@ def how_to_install(name: str) -> str:
     """Return the message for a missing program or distribution."""
     if name in PROGRAMS:
         return f"{name} is not installed. On Debian or Ubuntu, run: apt-get install {PROGRAMS[name].debian_package}"
-    return f"{name} is not installed for {sys.executable}. In the checkout, run: pip install -e '.[bench]'"
+    python = "with Python 3.12 or later" if name == "casty" else "with that Python"
+    return (
+        f"{name} is not installed for {sys.executable}. Run this in the checkout, {python}: pip install -e '.[bench]'"
+    )
 
 
 def installed(*names: str) -> list[str]:

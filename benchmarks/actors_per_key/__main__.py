@@ -1,28 +1,25 @@
-"""Actors by key beside casty's: warm calls without and with a change, first calls, and the time after ``kill -9``.
+"""Actors by key compared with casty's: ``python -m benchmarks.actors_per_key``. casty needs Python 3.12 or later.
 
-    python -m benchmarks.actors_per_key            # a minute; casty needs Python 3.12: pip install casty
-
-Each system runs three members on this machine with its default settings, and keeps three copies of each state in memory.
-One member calls, and only keys that run on the other two. The plain actors to compare with are as many as the keys.
-Rounds alternate; the figures are their medians.
+Each system runs three members on this machine with its default settings, and keeps three replicas of each state in memory.
+One member makes the calls, and only to keys that run on the other two.
 """
 
 import argparse
 import asyncio
 import logging
+import math
 import sys
 import time
-from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from importlib import import_module
-from importlib.util import find_spec
-from itertools import count
-from statistics import median
+from itertools import count, cycle, repeat
 from typing import Any
 
+from benchmarks import report, servers
 from benchmarks.servers import COOKIE, process
-from benchmarks.side_by_side import machine
+from benchmarks.side_by_side import Turn, rate, take_turns
 from clusterkit import GenServer, Node, call
 
 Call = Callable[[str], Awaitable[int]]
@@ -52,7 +49,6 @@ class Member:
 
     def __init__(self, node: Node) -> None:
         self.address = node.id.address
-        self.node = node
         tallies = self._tallies = node.actors(Tally)
         self.add: Call = lambda key: tallies[key].add()
         self.read: Call = lambda key: tallies[key].read()
@@ -66,8 +62,6 @@ class Member:
 async def member(name: str, seeds: Sequence[str]) -> AsyncIterator[Member]:
     async with Node(f"{name}@127.0.0.1:0", cookie=COOKIE) as node:
         await node.ring.join("benchmark", seeds)
-        for number in range(64):
-            await node.start(Tally(), name=f"plain-{number}")
         yield Member(node)
         await node.aclose(drain=False)
 
@@ -90,12 +84,11 @@ async def cluster(system: str) -> AsyncIterator[tuple[Any, dict[str, asyncio.sub
         for name in ("m1", "m2"):
             command = sys.executable, "-m", "benchmarks.actors_per_key", "--member", system, name, own.address
             running = await stack.enter_async_context(process(*command, stdout=asyncio.subprocess.PIPE))
-            assert running.stdout is not None
-            others[(await running.stdout.readline()).decode().strip()] = running
+            others[await servers.read_line(running)] = running
         async with asyncio.timeout(GIVE_UP):  # until each member owns keys
             while len({await own.owner(f"probe-{number}") for number in range(100)}) <= len(others):
                 await asyncio.sleep(0.1)
-        await first_calls(own.add, await remote_keys(own, 1_000), 64)
+        await first_calls(own, 1_000, 64)
         yield own, others
 
 
@@ -107,44 +100,30 @@ async def remote_keys(own: Any, wanted: int) -> list[str]:
     return keys
 
 
-async def first_calls(send: Call, keys: Sequence[str], callers: int) -> float:
-    """Call each key once; return the calls per second."""
-    left, began = iter(keys), time.perf_counter()
-
-    async def caller() -> None:
-        for key in left:
-            await send(key)
-
-    await asyncio.gather(*(caller() for _ in range(callers)))
-    return len(keys) / (time.perf_counter() - began)
+async def first_calls(own: Any, keys: int, callers: int) -> float:
+    """Change some new keys once each, and return the calls per second."""
+    return await rate(own.add, await remote_keys(own, keys), GIVE_UP, callers=callers)
 
 
 async def warm_calls(send: Call, keys: Sequence[str], seconds: float) -> float:
-    """Call each key from a caller of its own; return the calls per second."""
-    began = time.perf_counter()
-
-    async def caller(key: str) -> int:
-        calls = 0
-        while time.perf_counter() < began + seconds:
-            await send(key)
-            calls += 1
-        return calls
-
-    return sum(await asyncio.gather(*map(caller, keys))) / (time.perf_counter() - began)
+    """Run one caller for each key, and return the calls per second."""
+    return sum(await asyncio.gather(*(rate(send, repeat(key), seconds) for key in keys)))
 
 
-async def one_round(own: Any, seconds: float) -> dict[str, float]:
-    keys, rates = await remote_keys(own, 64), {}
-    await first_calls(own.add, keys, 64)
-    for callers in (1, 64):
-        rates[f"no change, {callers} at once"] = await warm_calls(own.read, keys[:callers], seconds)
-        if isinstance(own, Member):
-            plain = {key: own.node.ref(Tally, f"plain-{at}", on=f"m{1 + at % 2}").proxy for at, key in enumerate(keys)}
-            rates[f"plain {callers}"] = await warm_calls(lambda key: plain[key].read(), keys[:callers], seconds)  # noqa: B023
-        rates[f"a change, {callers} at once"] = await warm_calls(own.add, keys[:callers], seconds)
-        rates[f"first call, {callers} at once"] = await first_calls(own.add, await remote_keys(own, 500), callers)
-    rates["a change, 64 at once, one key"] = await warm_calls(own.add, keys[:1] * 64, seconds)
-    return rates
+async def turns_of(own: Any, seconds: float) -> dict[str, Turn]:
+    """Return the turns of one system, by the label of their row."""
+    keys = await remote_keys(own, 64)
+    await rate(own.add, keys, GIVE_UP)
+    one_key = cycle(keys)  # another one in each turn, because the members that hold its replicas affect the time
+    return {
+        "no change, one caller": lambda: warm_calls(own.read, [next(one_key)], seconds),
+        "no change, 64 callers": partial(warm_calls, own.read, keys, seconds),
+        "a saved change, one caller": lambda: warm_calls(own.add, [next(one_key)], seconds),
+        "a saved change, 64 callers": partial(warm_calls, own.add, keys, seconds),
+        "a saved change, 64 callers of one key": lambda: warm_calls(own.add, [next(one_key)] * 64, seconds),
+        "first call to a key, one caller": partial(first_calls, own, 80, 1),
+        "first call to a key, 64 callers": partial(first_calls, own, 512, 64),
+    }
 
 
 async def recovery(own: Any, others: dict[str, asyncio.subprocess.Process]) -> float:
@@ -161,36 +140,33 @@ async def recovery(own: Any, others: dict[str, asyncio.subprocess.Process]) -> f
     return time.perf_counter() - began
 
 
-async def compare(rounds: int, seconds: float) -> None:
-    systems = ["clusterkit", *(["casty"] if find_spec("casty") else [])]
-    found: dict[str, defaultdict[str, list[float]]] = {system: defaultdict(list) for system in systems}
+async def compare(systems: list[str], rounds: int, seconds: float) -> str:
+    """Return the table."""
     async with AsyncExitStack() as stack:
         clusters = {system: await stack.enter_async_context(cluster(system)) for system in systems}
-        for system in systems * rounds:
-            for row, rate in (await one_round(clusters[system][0], seconds)).items():
-                found[system][row].append(rate)
-        ours, *rivals = ({row: median(rates) for row, rates in each.items()} for each in found.values())
-        print(machine())
-        print(f"{'calls per second':32}{'clusterkit':>11}", *(f"{'casty':>9}{'ratio':>7}" for _ in rivals))
-        for row in sorted(row for row in ours if not row.startswith("plain")):
-            print(f"{row:32}{ours[row]:11,.0f}", *(f"{each[row]:9,.0f}{ours[row] / each[row]:7.2f}" for each in rivals))
-        for callers in (1, 64):
-            cost = ours[f"plain {callers}"] / ours[f"no change, {callers} at once"]
-            print(f"a call without a change costs {cost:.2f} plain calls, {callers} at once")
-        for system in systems:
-            print(f"{system} answers {await recovery(*clusters[system]):.3f} s after kill -9", flush=True)
-    if not rivals:
-        print("to compare, with Python 3.12 or later: pip install casty")
+        by_system = {system: await turns_of(own, seconds) for system, (own, _) in clusters.items()}
+        labels = list(by_system["clusterkit"])
+        turns = await take_turns(
+            {(row, system): by_system[system][row] for row in labels for system in systems}, rounds
+        )
+        recoveries = {system: await recovery(*clusters[system]) for system in systems}
+    rows = [[label, *turns.cells((label, "clusterkit"), (label, "casty"))] for label in labels]
+    waits = [report.figure(recoveries.get(system, math.nan), "s") for system in ("clusterkit", "casty")]
+    rows.append(["time until a key answers after `kill -9`, measured once", *waits, ""])
+    return report.markdown(["per second", "clusterkit", "casty", "ratio"], rows)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=0.5, help="of each row in each round")
+    parser = report.parser(__doc__, rounds=31, seconds=0.1)
     parser.add_argument("--member", nargs=3, help=argparse.SUPPRESS)
     options = parser.parse_args()
     logging.basicConfig(level=logging.ERROR)
-    asyncio.run(serve(*options.member) if options.member else compare(options.rounds, options.seconds))
+    if options.member:
+        asyncio.run(serve(*options.member))
+        return
+    casty = servers.installed("casty")
+    table = asyncio.run(compare(["clusterkit", *(["casty"] if casty else [])], options.rounds, options.seconds))
+    report.publish("actors-by-key", table, options, casty)
 
 
 if __name__ == "__main__":

@@ -105,9 +105,6 @@ class System(Protocol):
     def pulse(self) -> float:
         """Seconds within which a member that stands still is noticed, generously."""
 
-    def missing(self) -> str | None:
-        """Why it cannot run here, or None."""
-
     def calls(self, name: str, address: str) -> str:
         """The name by which members call this one."""
 

@@ -15,10 +15,6 @@ class Clusterkit:
     moves = True
     pulse = 20.0
 
-    def missing(self) -> str | None:
-        """It is here."""
-        return None
-
     def calls(self, name: str, address: str) -> str:  # noqa: ARG002
         """Its name."""
         return name

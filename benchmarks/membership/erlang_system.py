@@ -6,7 +6,6 @@ known port of its own address, which spares a join one round trip. A node's addr
 a part of its name, so a name cannot come back elsewhere.
 """
 
-import shutil
 import subprocess
 import tempfile
 from collections.abc import Sequence
@@ -51,10 +50,6 @@ class Erlang:
 
     def __init__(self) -> None:
         self._folder: tempfile.TemporaryDirectory[str] | None = None
-
-    def missing(self) -> str | None:
-        """Name the packages."""
-        return None if shutil.which("erlc") else "no `erl` on this machine: apt-get install erlang-base"
 
     def calls(self, name: str, address: str) -> str:
         """A node's full name."""

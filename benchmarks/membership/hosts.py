@@ -40,6 +40,15 @@ class Loopback:
         return ()
 
 
+class Subset:
+    """The hosts of one cluster, among those of several."""
+
+    def __init__(self, hosts: Hosts, names: Sequence[str]) -> None:
+        self.names = list(names)
+        self.address = hosts.address
+        self.within = hosts.within
+
+
 @contextlib.asynccontextmanager
 async def hosts_of(names: Sequence[str]) -> AsyncIterator[Hosts]:
     """Namespaces where there are any, the loopback elsewhere."""

@@ -57,10 +57,6 @@ class Serf:
     moves = True
     pulse = 40.0
 
-    def missing(self) -> str | None:
-        """Name the package."""
-        return None if shutil.which("serf") else "no `serf` on this machine: apt-get install serf"
-
     def calls(self, name: str, address: str) -> str:  # noqa: ARG002
         """Its name."""
         return name

@@ -1,6 +1,6 @@
 """How one change spreads over N members, simulated with the machines of the product, beside memberlist's rules.
 
-    python -m benchmarks.membership.spread [--quick] [--plot docs/images/membership-spread.svg]
+    python -m benchmarks.membership.spread [--quick] [--plot FILE]
 
 Virtual time, messages of 0.2 to 1.2 ms, no loss: what is compared are the rules, not two programs. The
 same change is counted with the same size on both sides, without headers. Members that hang keep

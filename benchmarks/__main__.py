@@ -1,0 +1,144 @@
+"""Measure the tables of docs/benchmarks.md.
+
+    python -m benchmarks                                # all tables, apart from those that run only when named
+    python -m benchmarks store locks --write            # some tables, and put them on the page
+    python -m benchmarks rivals > first.md              # a group of tables
+    python -m benchmarks --compare first.md second.md   # how well the ratios of two runs agree
+
+Tables go to stdout and progress to stderr. A benchmark that fails or hangs does not stop the others. To change a
+benchmark's settings, run its own command, which takes --help.
+"""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from benchmarks import headlines, ratios, report
+
+RIVALS, OTHERS, WHEN_NAMED = "rivals", "others", "only when named"
+TIMEOUT_FACTOR = 5  # a benchmark is stopped after this many times its usual duration
+
+
+class Benchmark(NamedTuple):
+    """What follows ``python -m benchmarks.``, the group, and the usual duration on two idle cores."""
+
+    command: str
+    group: str
+    seconds: int
+    needs_python312: bool = False
+
+
+BENCHMARKS = {
+    "jobs": Benchmark("jobs", RIVALS, 100),
+    "back-ends": Benchmark("redis_backends", RIVALS, 55),
+    "cache": Benchmark("cache", RIVALS, 35),
+    "topics": Benchmark("topics", RIVALS, 60),
+    "calls": Benchmark("message_path calls", RIVALS, 60),
+    "growth": Benchmark("message_path ring", RIVALS, 40),
+    "actors-by-key": Benchmark("actors_per_key", RIVALS, 65, needs_python312=True),
+    "store": Benchmark("store", RIVALS, 70),
+    "databases": Benchmark("store.databases", RIVALS, 45),
+    "local-store": Benchmark("store.local", RIVALS, 20),
+    "locks": Benchmark("locks", RIVALS, 45),
+    "portal": Benchmark("portal", RIVALS, 20),
+    "hash-ring": Benchmark("hash_ring", RIVALS, 15),
+    "clocks": Benchmark("vector_clock", RIVALS, 10),
+    "membership": Benchmark("membership", OTHERS, 280),
+    "many-keys": Benchmark("store.many_keys", OTHERS, 130),
+    "large-values": Benchmark("message_path large", OTHERS, 45),
+    "actor-memory": Benchmark("message_path actors", OTHERS, 25),
+}
+
+
+def say(line: str) -> None:
+    print(line, file=sys.stderr, flush=True)
+
+
+def run(benchmark: Benchmark, python: str, *, write: bool) -> str | None:
+    """Run one benchmark, and end all processes that it started. Return why it failed, if it did."""
+    command = [python, "-m", *f"benchmarks.{benchmark.command}".split(), *(["--write"] if write else [])]
+    # Without cached bytecode, every process would compile clusterkit, and that would be counted in its start.
+    environment = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
+    timeout = 60 + TIMEOUT_FACTOR * benchmark.seconds
+    try:
+        child = subprocess.Popen(command, cwd=report.ROOT, env=environment, stdin=subprocess.DEVNULL, process_group=0)
+    except OSError as error:
+        return str(error)
+    try:
+        return f"exit status {child.returncode}" if child.wait(timeout) else None
+    except subprocess.TimeoutExpired:
+        return f"no result after {timeout} s"
+    finally:
+        child.send_signal(signal.SIGINT)  # so that it removes its servers, files and namespaces
+        with suppress(subprocess.TimeoutExpired):
+            child.wait(20)
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(child.pid, signal.SIGKILL)
+
+
+def run_all(names: list[str], python312: str, *, write: bool) -> list[str]:
+    """Run the benchmarks one after another, and return the names of those that failed."""
+    say(f"This takes about {sum(BENCHMARKS[name].seconds for name in names) / 60:.1f} minutes on an idle machine.")
+    failed = []
+    for name in names:
+        benchmark, start = BENCHMARKS[name], time.monotonic()
+        failure = run(benchmark, python312 if benchmark.needs_python312 else sys.executable, write=write)
+        say(f"{name}: {f'FAILED ({failure})' if failure else 'done'} after {time.monotonic() - start:.0f} s")
+        if failure:
+            failed.append(name)
+    return failed
+
+
+def redraw() -> None:
+    try:
+        for path, text in headlines.derived_files().items():
+            path.write_text(text, encoding="utf-8")
+    except ValueError as error:
+        sys.exit(str(error))
+
+
+def main() -> None:
+    parser = report.parser(__doc__)
+    parser.epilog = "\n".join(
+        ["tables, with their commands, groups and usual durations:"]
+        + [
+            f"  {name:15}benchmarks.{each.command:22}{each.group:17}{each.seconds:4} s"
+            for name, each in BENCHMARKS.items()
+        ]
+    )
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"a table, or one of the groups {RIVALS} and {OTHERS}")
+    parser.add_argument(
+        "--compare", nargs=2, type=Path, metavar="FILE", help="compare two outputs; one may be the page"
+    )
+    parser.add_argument("--redraw", action="store_true", help="only update the charts and the README, as --write does")
+    parser.add_argument("--python312", metavar="PYTHON", default=sys.executable, help="an interpreter that has casty")
+    options = parser.parse_args()
+    if unknown := [name for name in options.names if name not in (*BENCHMARKS, RIVALS, OTHERS)]:
+        parser.error(f"unknown table {unknown[0]!r}; the tables are {', '.join(BENCHMARKS)}")
+    if not (python312 := shutil.which(options.python312)):
+        parser.error(f"--python312: {options.python312} is not a program")
+    if options.compare:
+        try:
+            text, agree = ratios.compare(*(path.read_text(encoding="utf-8") for path in options.compare))
+        except (OSError, ValueError) as error:
+            parser.error(f"--compare: {error}")
+        print(text)
+        sys.exit(0 if agree else 1)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    wanted = options.names or [RIVALS, OTHERS]
+    names = [name for name, each in BENCHMARKS.items() if name in wanted or each.group in wanted]
+    failed = [] if options.redraw else run_all(names, str(Path(python312).absolute()), write=options.write)
+    if options.write or options.redraw:
+        redraw()
+    if failed:
+        sys.exit(f"These benchmarks failed: {' '.join(failed)}")
+
+
+if __name__ == "__main__":
+    main()

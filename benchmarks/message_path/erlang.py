@@ -1,0 +1,68 @@
+"""The rival for calls and casts: a gen_server on one Erlang node, and its callers on another."""
+
+import asyncio
+import os
+import subprocess
+import tempfile
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from benchmarks.servers import free_port, process, read_line
+
+PROGRAM = r"""
+-module(rival).
+-behaviour(gen_server).
+-export([init/1, handle_call/3, handle_cast/2, server/0, client/0]).
+init(_) -> {ok, 0}.
+handle_call(counted, _, N) -> {reply, N, N};
+handle_call(Data, _, N) -> {reply, Data, N}.
+handle_cast(_, N) -> {noreply, N + 1}.
+server() -> {ok, _} = gen_server:start({local, echo}, ?MODULE, [], []), io:format("ready~n"), io:get_line(""), halt(0).
+now_us() -> erlang:monotonic_time(microsecond).
+client() ->
+    Remote = rpc:call('server@127.0.0.1', erlang, whereis, [echo]), {ok, Local} = gen_server:start(?MODULE, [], []),
+    drive(Remote, Local).
+drive(Remote, Local) ->
+    case io:fread("", "~d ~d ~d") of
+        {ok, [Size, -1, Ms]} -> turn(Local, 1, Size, Ms), drive(Remote, Local);
+        {ok, [Size, Callers, Ms]} -> turn(Remote, Callers, Size, Ms), drive(Remote, Local);
+        _ -> halt(0) end.
+turn(Server, Callers, Size, Ms) ->
+    garbage_collect(), Before = gen_server:call(Server, counted), Data = rand:bytes(Size), Me = self(),
+    Start = now_us(), End = Start + Ms * 1000,
+    N = case Callers of
+        0 -> Sent = casts(Server, Data, End, 0), wait(Server, Before + Sent), Sent;
+        _ -> [spawn_link(fun() -> Me ! {done, calls(Server, Data, End, 0)} end) || _ <- lists:seq(1, Callers)],
+             lists:sum([receive {done, Done} -> Done end || _ <- lists:seq(1, Callers)])
+    end,
+    io:format("~p~n", [N * 1000000 / (now_us() - Start)]).
+calls(Server, Data, End, N) ->
+    case now_us() >= End of
+        true -> N;
+        false -> gen_server:call(Server, Data, 60000), calls(Server, Data, End, N + 1) end.
+casts(Server, Data, End, N) ->
+    case now_us() >= End of
+        true -> N;
+        false -> [gen_server:cast(Server, Data) || _ <- lists:seq(1, 200)], casts(Server, Data, End, N + 200) end.
+wait(Server, N) -> case gen_server:call(Server, counted, 60000) of N -> ok; _ -> timer:sleep(1), wait(Server, N) end.
+"""
+
+
+@asynccontextmanager
+async def erlang() -> AsyncIterator[asyncio.subprocess.Process]:
+    """Run both nodes, and yield the calling one, which does what `benchmarks.message_path.calls.drive` does."""
+    with tempfile.TemporaryDirectory() as folder:
+        (Path(folder) / "rival.erl").write_text(PROGRAM)
+        await asyncio.to_thread(subprocess.run, ["erlc", "rival.erl"], cwd=folder, check=True)
+        common = [
+            *("erl", "-noshell", "-pa", folder, "-setcookie", os.urandom(16).hex()),
+            *("-start_epmd", "false", "-erl_epmd_port", str(free_port())),  # no daemon stays behind
+            *("-kernel", "inet_dist_use_interface", "{127,0,0,1}"),
+        ]
+        serving = [*common, "-name", "server@127.0.0.1", "-run", "rival", "server"]
+        calling = [*common, "-name", "client@127.0.0.1", "-dist_listen", "false", "-run", "rival", "client"]
+        async with process(*serving, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server:
+            await read_line(server)
+            async with process(*calling, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as caller:
+                yield caller
