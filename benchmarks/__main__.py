@@ -43,6 +43,7 @@ BENCHMARKS = {
     "growth": Benchmark("message_path ring", RIVALS, 40),
     "actors-by-key": Benchmark("actors_per_key", RIVALS, 65, needs_python312=True),
     "store": Benchmark("store", RIVALS, 70),
+    "watches": Benchmark("store.watches", RIVALS, 45),
     "databases": Benchmark("store.databases", RIVALS, 45),
     "local-store": Benchmark("store.local", RIVALS, 20),
     "locks": Benchmark("locks", RIVALS, 45),

@@ -1,6 +1,6 @@
 """Watches of the ring's store beside etcd's: opening one, and the time from a put until all its watchers have it.
 
-    python -m benchmarks.store.watches    # needs etcd, and pip install aetcd
+    python -m benchmarks.store.watches
 
 Each system runs three members as processes on this machine, with 2,000 keys. etcd keeps them on disk, and clusterkit runs
 both in memory and on disk. The writer and all watchers are in this process. A watch is open when it has delivered the
@@ -20,7 +20,7 @@ from typing import Any
 
 from benchmarks import report, servers
 from benchmarks.side_by_side import Turn, rate, take_turns
-from benchmarks.store.__main__ import cluster
+from benchmarks.store.ring import cluster
 from clusterkit import KeyPut, Store, Synced
 
 KEYS = [f"key-{number:04}" for number in range(2_000)]
