@@ -16,10 +16,10 @@ from clusterkit.kernel.address import Address
 from clusterkit.locks.one_machine import OneMachine
 from clusterkit.locks.registers import Registers, Versioned
 from clusterkit.locks.voter import SERVER as VOTER
-from clusterkit.locks.voter import Voter, answer_of
+from clusterkit.locks.voter import Voter
 from clusterkit.locks.voter_names import VoterNames
 from clusterkit.locks.voters import Vote, VoterRegisters
-from clusterkit.locks.voting import Ballot
+from clusterkit.locks.voting import Ballot, parse_vote
 from clusterkit.runtime import Threads, in_thread
 
 if TYPE_CHECKING:
@@ -143,7 +143,7 @@ class LockPlace:
         return await kernel.call(Address(node, VOTER), handler, arguments, {}, kernel.config.call_timeout)
 
     async def _vote(self, voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> Vote:
-        return Vote(*answer_of(await self._ask_voter(voter, "vote", kind, key, ballot, *seen)))
+        return Vote(*parse_vote(await self._ask_voter(voter, "vote", kind, key, ballot, *seen)))
 
     async def _keys(self, voter: str, prefix: str, limit: int) -> list[str]:
         found: list[str] = await self._ask_voter(voter, "keys", prefix, limit)

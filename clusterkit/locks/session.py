@@ -129,6 +129,8 @@ class LockSession:
         self._sent = self._used = sent = now()
         began = self._clock()
         _, self._seen = await until(sent + self._lease * HOLD, self._change(self._value))
+        if self._seen.value is None:  # the backend has just deleted the free register, which changes its version
+            _, self._seen = await until(sent + self._lease * HOLD, self._change(self._value))
         if self._seen.value != self._value:
             raise ClusterError(f"the register of the new session {self.id} was changed by another node")
         self._deadline = began + self._lease * HOLD

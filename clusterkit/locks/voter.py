@@ -25,6 +25,7 @@ from clusterkit.errors import ClusterError, NoQuorum, StateError
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.locks.registers import Versioned
 from clusterkit.locks.session import FAILURES
+from clusterkit.locks.sweeper import Sweeper
 from clusterkit.locks.voter_file import FILE, Row, VoterFile
 from clusterkit.locks.voting import Ballot, Slot
 from clusterkit.runtime import Threads, entropy
@@ -32,11 +33,14 @@ from clusterkit.runtime import Threads, entropy
 T = TypeVar("T")
 SERVER = "clusterkit.voter"
 _AGAIN = 0.2  # seconds until the other voters are asked again
+_MIN_FREE = 500  # free registers that are worth a sweep; a voter counts them after this many votes
+_MAX_FREE = 20_000  # in one sweep
+_FREE_FOR = 10.0  # seconds for which a register must be unused before it is deleted
 logger = logging.getLogger("clusterkit.locks")
 
 Introduction = tuple[str, int, Mapping[str, str]]  # a file's id, its epoch, and the ids of all files in that epoch
 AskVoter = Callable[..., Awaitable[Any]]
-"""``ask(voter, handler, *arguments)`` calls the actor of another voter."""
+"""``ask(voter, handler, *arguments)`` calls the actor of a voter."""
 
 
 class Voter(GenServer):
@@ -66,6 +70,9 @@ class Voter(GenServer):
         self._why = f"voter {name} has not met the others yet"  # why it does not vote
         self._is_elsewhere = False  # whether another worker holds the directory
         self._is_opened = asyncio.Event()
+        self._sweeper = Sweeper(name, voters, ask)
+        self._vote_count = 0
+        self._should_sweep = asyncio.Event()
 
     async def init(self) -> None:
         """Open the file, and meet the others. Raises `StateError`."""
@@ -73,6 +80,7 @@ class Voter(GenServer):
             self._use(await self._open() if self._directory.keeps else None)
             self._directory.users.append(self)
         self.create_task(self._meet_after_each_opening())
+        self.create_task(self._keep_sweeping())
 
     def _use(self, file: VoterFile | None) -> None:
         self._votes, self._is_elsewhere = False, file is None
@@ -203,8 +211,10 @@ class Voter(GenServer):
     @call(concurrent=True)
     async def vote(self, kind: str, key: str, ballot: list[Any], version: int, value: bytes | None) -> list[Any]:
         """Answer a request from `VoterRegisters`."""
-        if not self._votes:
-            raise StateError(self._why)
+        self._check_votes()
+        self._vote_count += 1
+        if not self._vote_count % _MIN_FREE:
+            self._should_sweep.set()
         agrees, slot = await self._run(
             partial(self._file.answer, kind, key, Ballot(*ballot), Versioned(version, value))
         )
@@ -215,6 +225,41 @@ class Voter(GenServer):
         """List registers that have a value."""
         self._check_file()
         return await self._run(partial(self._file.keys, prefix, limit))
+
+    def _check_votes(self) -> None:
+        if not self._votes:
+            raise StateError(self._why)
+
+    # -- deleting free registers
+
+    async def _keep_sweeping(self) -> None:
+        while await self._should_sweep.wait():
+            self._should_sweep.clear()
+            try:
+                if len(before := await self._free()) >= _MIN_FREE:
+                    await asyncio.sleep(_FREE_FOR)
+                    free = await self._free()
+                    await self._sweeper.sweep({key: slot for key, slot in free.items() if before.get(key) == slot})
+            except FAILURES as error:
+                logger.debug("voter %s could not delete free registers: %s", self._name, error)
+
+    async def _free(self) -> dict[str, Slot]:
+        self._check_votes()
+        return await self._run(partial(self._file.free, _MAX_FREE))
+
+    @call(concurrent=True)
+    async def vote_many(self, kind: str, ballot: list[Any], changes: list[Any]) -> list[Any]:
+        """Answer a request from a `Sweeper`. Each change has a key, a version and a value."""
+        self._check_votes()
+        states = [(key, Versioned(version, value)) for key, version, value in changes]
+        answers = await self._run(partial(self._file.answer_many, kind, Ballot(*ballot), states))
+        return [[agrees, *slot] for agrees, slot in answers]
+
+    @call(concurrent=True)
+    async def forget(self, keys: list[str], ballot: list[Any]) -> None:
+        """Delete the free registers among those that all voters have accepted under a ballot."""
+        self._check_votes()
+        await self._run(partial(self._file.forget, keys, Ballot(*ballot)))
 
     # -- a new file
 
@@ -272,9 +317,3 @@ class Voter(GenServer):
         self._has_ended = True
         await self.let_go()
         self._threads.close()
-
-
-def answer_of(packed: Sequence[Any]) -> tuple[bool, Slot]:
-    """Parse the result of `Voter.vote`."""
-    agrees, promised, accepted, seen = packed
-    return agrees, Slot(Ballot(*promised), Ballot(*accepted), Versioned(*seen))

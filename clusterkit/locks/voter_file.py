@@ -6,28 +6,34 @@ Rules:
 - The file has an id, and records the ids of all voters' files. The others therefore recognise a voter that has lost its
   file; see `clusterkit.locks.voter`.
 
+Format 2 adds a row with the voter's `Floor`. A file gets that format only when it gets the row, because an earlier release
+would ignore it and give out fencing tokens again.
+
 All functions block. Any thread may call them, one at a time.
 """
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
 
 from clusterkit.disk.sqlite import FileKind, SqliteFile, transaction
 from clusterkit.errors import StateError
 from clusterkit.locks.registers import Versioned
-from clusterkit.locks.voting import Ballot, Slot, accept, promise
+from clusterkit.locks.voting import Ballot, Floor, Slot, accept, promise
 
 FILE = "locks-voter.sqlite"
 KIND = FileKind(
     name="the file of a voter",
     application=0x636B766F,  # "ckvo"
-    format=1,
+    format=2,
     schema="CREATE TABLE slot (key TEXT PRIMARY KEY, promised TEXT NOT NULL, accepted TEXT NOT NULL,"
     " version INTEGER NOT NULL, value BLOB) WITHOUT ROWID;"
     "CREATE TABLE voter (id TEXT NOT NULL, opened INTEGER NOT NULL, epoch INTEGER NOT NULL, files TEXT NOT NULL);",
 )
+_NEW = replace(KIND, format=1)
+_FLOOR = "\U0010ffff"  # the last key, so that `rows` returns it after the keys that were deleted in the meantime
 _FIRST = "INSERT INTO voter VALUES (?, 0, 0, '{}')"
 _PAGE = 256 << 10  # approximate bytes in a page of `rows`
 Row = tuple[str, str, str, int, bytes | None]
@@ -55,28 +61,48 @@ class VoterFile:
         """Open the file of a state directory, or create it. Raises `StateError`."""
         path = folder / FILE
         with KIND.explained(path):
-            file = SqliteFile.open_shared(path, KIND, (_FIRST, (new_id,)))
+            if not path.exists():
+                _NEW.create(path, (_FIRST, (new_id,)))
+            file = SqliteFile.open_shared(path, KIND)
             file.db.execute("UPDATE voter SET opened = opened + 1")
             return cls(file)
 
     def answer(self, kind: str, key: str, ballot: Ballot, seen: Versioned) -> tuple[bool, Slot]:
         """Peek at a register, promise a ballot or accept a state. Return whether the voter agrees, and its slot."""
+        return self.answer_many(kind, ballot, [(key, seen)])[0]
+
+    def answer_many(
+        self, kind: str, ballot: Ballot, states: Sequence[tuple[str, Versioned]]
+    ) -> list[tuple[bool, Slot]]:
+        """Do what `answer` does for several registers, in one transaction."""
         with KIND.explained(self.path):
             self._check()
             if kind == "peek":
-                return True, self._load(key)
+                return [(True, self._load(key)) for key, _ in states]
             with transaction(self._db):
-                slot = self._load(key)
-                changed = promise(slot, ballot) if kind == "promise" else accept(slot, ballot, seen)
-                if changed is None:
-                    return False, slot
-                self._db.execute("INSERT OR REPLACE INTO slot VALUES (?, ?, ?, ?, ?)", row_of(key, changed))
-                return True, changed
+                return [self._vote(kind, key, ballot, seen) for key, seen in states]
+
+    def _vote(self, kind: str, key: str, ballot: Ballot, seen: Versioned) -> tuple[bool, Slot]:
+        slot = self._load(key)
+        changed = promise(slot, ballot) if kind == "promise" else accept(slot, ballot, seen)
+        if changed is None:
+            return False, slot
+        is_from_floor = not changed.accepted.number  # only real states are saved, since other files may merge them
+        self._save(key, Slot(changed.promised) if is_from_floor else changed)
+        return True, changed
 
     def _load(self, key: str) -> Slot:
-        row = self._db.execute("SELECT * FROM slot WHERE key = ?", (key,)).fetchone()
-        slot = slot_of(row) if row else Slot()
+        slot = self._find(key)
+        if slot is None or slot.accepted == Ballot():
+            slot = self._floor().fill(slot, self.id)
         return slot._replace(promised=max(slot.promised, Ballot(self.epoch)))
+
+    def _find(self, key: str) -> Slot | None:
+        row = self._db.execute("SELECT * FROM slot WHERE key = ?", (key,)).fetchone()
+        return slot_of(row) if row else None
+
+    def _save(self, key: str, slot: Slot) -> None:
+        self._db.execute("INSERT OR REPLACE INTO slot VALUES (?, ?, ?, ?, ?)", row_of(key, slot))
 
     def keys(self, prefix: str, limit: int) -> list[str]:
         """List the registers that have a value."""
@@ -84,6 +110,35 @@ class VoterFile:
         with KIND.explained(self.path):
             self._check()
             return [key for (key,) in self._db.execute(query, (prefix, f"{prefix}\U0010ffff", limit))]
+
+    # -- deleting free registers
+
+    def free(self, limit: int) -> dict[str, Slot]:
+        """Return registers that have no value. O(registers)."""
+        query = "SELECT * FROM slot WHERE value IS NULL AND key < ? LIMIT ?"
+        with KIND.explained(self.path):
+            self._check()
+            return {row[0]: slot_of(row) for row in self._db.execute(query, (_FLOOR, limit))}
+
+    def forget(self, keys: Iterable[str], ballot: Ballot) -> None:
+        """Delete those registers that are free, and whose state was accepted under this ballot."""
+        with KIND.explained(self.path):
+            self._check()
+            with transaction(self._db):
+                for key in keys:
+                    if (slot := self._find(key)) is not None and slot.accepted == ballot and slot.seen.value is None:
+                        self._raise_floor(slot)
+                        self._db.execute("DELETE FROM slot WHERE key = ?", (key,))
+
+    def _floor(self) -> Floor:
+        return Floor().covering(self._find(_FLOOR) or Slot())
+
+    def _raise_floor(self, slot: Slot) -> None:
+        before = self._floor()
+        if before == Floor():
+            self._db.execute(f"PRAGMA user_version = {KIND.format}")
+        if (floor := before.covering(slot)) != before:
+            self._save(_FLOOR, Slot(floor.promised, seen=Versioned(floor.version, None)))
 
     # -- voters
 
@@ -98,9 +153,11 @@ class VoterFile:
         with KIND.explained(self.path), transaction(self._db):
             self._check()
             for row in rows:
-                known = self._db.execute("SELECT * FROM slot WHERE key = ?", (row[0],)).fetchone()
-                if known is None or slot_of(known).accepted < slot_of(row).accepted:
-                    self._db.execute("INSERT OR REPLACE INTO slot VALUES (?, ?, ?, ?, ?)", row)
+                key, slot = row[0], slot_of(row)
+                if key == _FLOOR:
+                    self._raise_floor(slot)
+                elif (known := self._find(key)) is None or known.accepted < slot.accepted:
+                    self._save(key, slot)
             self._db.execute("UPDATE voter SET epoch = ?, files = ?", (epoch, json.dumps(dict(files))))
         self.epoch, self.files = epoch, dict(files)
 

@@ -12,12 +12,13 @@ Rules:
 - A voter writes its slot to disk before it answers.
 - A ballot is used only by its owner, and for only one value.
 - A ballot begins with the epoch of the voters, so every proposal to an earlier set of voters ranks below all new ones.
+- A free register is deleted only when every voter has accepted that it is free (`clusterkit.locks.sweeper`).
 
 Reference: Rystsov, "CASPaxos: Replicated State Machines without logs" (2018).
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple, Self
+from typing import Any, NamedTuple, Self
 
 from clusterkit.locks.registers import Versioned
 
@@ -44,6 +45,49 @@ class Slot(NamedTuple):
     promised: Ballot = Ballot()
     accepted: Ballot = Ballot()
     seen: Versioned = Versioned(0, None)
+
+
+class Floor(NamedTuple):
+    """What a voter keeps of all the free registers that it has deleted: their highest promise and version.
+
+    The promise refuses late proposals for those registers, and the version keeps their fencing tokens growing.
+    """
+
+    promised: Ballot = Ballot()
+    version: int = 0
+
+    def covering(self, slot: Slot) -> Self:
+        """Return the floor after a slot has been deleted.
+
+        >>> Floor(Ballot(1, 9, "a"), 3).covering(Slot(Ballot(1, 2, "b"), Ballot(1, 1, "b"), Versioned(4, None)))
+        Floor(promised=Ballot(epoch=1, number=9, proposer='a'), version=4)
+        """
+        return self._replace(promised=max(self.promised, slot.promised), version=max(self.version, slot.seen.version))
+
+    def fill(self, slot: Slot | None, voter: str) -> Slot:
+        """Return the state of a register, which may be missing or have only a promise.
+
+        Voters have different floors. Each therefore claims to have accepted its floor under a ballot of its own, below
+        all real ones, so that a reader has to get one version chosen before it returns it.
+
+        >>> slots = [Floor(Ballot(1, 9, "a"), 3).fill(None, voter) for voter in "xy"]
+        >>> slots[0].seen, is_chosen(slots), Floor().fill(None, "x") == Slot()
+        (Versioned(version=3, value=None), False, True)
+        """
+        slot = slot or Slot(self.promised)
+        if slot.accepted != Ballot() or self == Floor():
+            return slot
+        return Slot(slot.promised, Ballot(0, 0, voter), Versioned(self.version, None))
+
+
+def parse_vote(packed: Sequence[Any]) -> tuple[bool, Slot]:
+    """Parse a voter's answer: whether it agrees, and its slot.
+
+    >>> parse_vote([True, [0, 0, ""], [0, 0, ""], [0, None]]) == (True, Slot())
+    True
+    """
+    agrees, promised, accepted, seen = packed
+    return agrees, Slot(Ballot(*promised), Ballot(*accepted), Versioned(*seen))
 
 
 def promise(slot: Slot, ballot: Ballot) -> Slot | None:

@@ -2,8 +2,10 @@
 
 import asyncio
 import shutil
+import sqlite3
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -125,3 +127,24 @@ async def test_a_member_that_keeps_its_locks_elsewhere_is_refused(
         with pytest.raises(ConfigError, match="give all members the same Config"):
             async with other.lock("report"):
                 pass
+
+
+async def test_the_voters_delete_names_that_are_no_longer_used(voters: Voters, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("clusterkit.locks.voter._MIN_FREE", 5)
+    monkeypatch.setattr("clusterkit.locks.voter._FREE_FOR", 0.01)
+
+    def is_kept(name: str) -> bool:
+        with closing(sqlite3.connect(voters.folder / name / "locks-voter.sqlite")) as db:
+            return bool(db.execute("SELECT 1 FROM slot WHERE key LIKE '%/report'").fetchall())
+
+    first, numbers = await voters.use("a"), count()
+    async with asyncio.timeout(HUNG), voters.nodes["a"].lock("held"):
+        while any(map(is_kept, "abc")):
+            async with voters.nodes["a"].lock(f"invoice:{next(numbers)}"):
+                pass
+        with pytest.raises(LockTimeout):
+            async with voters.nodes["b"].lock("held", wait=0):
+                pass
+    await voters.stop("a", "b", "c")
+    await voters.start("a", "b", "c")
+    assert await voters.use("c") > first

@@ -15,10 +15,10 @@ from clusterkit.errors import ClusterError, NodeDown
 from clusterkit.gossip.state_directory import StateDirectory
 from clusterkit.locks import voter_file
 from clusterkit.locks.registers import Registers, Versioned
-from clusterkit.locks.voter import Voter, answer_of
+from clusterkit.locks.voter import Voter
 from clusterkit.locks.voter_file import VoterFile
 from clusterkit.locks.voters import Vote, VoterRegisters
-from clusterkit.locks.voting import Ballot
+from clusterkit.locks.voting import Ballot, parse_vote
 from tests.simulation.lock_histories import LEASE, Channel, DriftingLoop, World
 from tests.support.lock_checker import Recorded
 
@@ -82,7 +82,7 @@ class Voters:
     def registers(self, node: str, channel: Channel, _dead: set[str], order: Sequence[str] = NAMES) -> Registers:
         async def vote(voter: str, kind: str, key: str, ballot: Ballot, seen: Versioned) -> Vote:
             packed = await channel.send(partial(self._serve, voter, "vote", kind, key, list(ballot), *seen))
-            return Vote(*answer_of(packed))
+            return Vote(*parse_vote(packed))
 
         async def keys(voter: str, prefix: str, most: int) -> list[str]:
             return cast("list[str]", await channel.send(partial(self._serve, voter, "keys", prefix, most)))

@@ -150,7 +150,19 @@ class GrowingRegister:
         return after if access.version > access.expected else IMPOSSIBLE
 
 
-def find_unexplained(accesses: Iterable[Access]) -> Iterator[str]:
+class DeletableRegister(GrowingRegister):
+    """A register whose version may also grow by itself while it is free, because the backend has deleted it."""
+
+    def step(self, state: Any, operation: Operation) -> Hashable:
+        lowest, _, value = state
+        access: Access = operation.argument
+        if value is None:
+            version = max(lowest, access.version if access.what == "read" else access.expected)
+            state = version, version, None
+        return super().step(state, operation)
+
+
+def find_unexplained(accesses: Iterable[Access], *, deletes: bool = False) -> Iterator[str]:
     """Yield the registers whose histories are not linearizable."""
     by_key: defaultdict[str, dict[str, Operation]] = defaultdict(dict)
     for each in accesses:
@@ -158,5 +170,5 @@ def find_unexplained(accesses: Iterable[Access]) -> Iterator[str]:
             each.id, each.what, each, each.called, each.returned, outcome="ok" if each.returned < inf else "unknown"
         )
     for key, operations in by_key.items():
-        if not linearizable(operations.values(), GrowingRegister()):
+        if not linearizable(operations.values(), DeletableRegister() if deletes else GrowingRegister()):
             yield f"{key} is not linearizable"

@@ -71,3 +71,25 @@ def test_todays_format_can_be_read(tmp_path: Path) -> None:
         Slot(Ballot(1, 3, "a/1"), Ballot(1, 2, "a/1"), Versioned(4, b"sample")),
     )
     file.close()
+
+
+def test_a_file_gets_format_2_only_when_it_deletes_a_register(tmp_path: Path) -> None:
+    file, ballot = VoterFile.open(tmp_path, "5a"), Ballot(1, 5, "a")
+    file.answer_many("accept", ballot, [("free", Versioned(7, None)), ("held", Versioned(9, b"x"))])
+    file.forget(["free"], Ballot(1, 4, "a"))
+    assert (list(file.free(9)), file._file.check_header()) == (["free"], 1)
+    file.forget(["free", "held", "unknown"], ballot)
+    assert (file.free(9), file.keys("", 9), file._file.check_header()) == ({}, ["held"], 2)
+    file.close()
+
+
+def test_a_deleted_register_keeps_its_version_and_its_promise(tmp_path: Path) -> None:
+    shutil.copy(SAMPLE.with_name("locks-voter-2.sqlite"), tmp_path / "locks-voter.sqlite")  # as the last test leaves it
+    (tmp_path / "new").mkdir()
+    file, admitted = VoterFile.open(tmp_path, "unused"), VoterFile.open(tmp_path / "new", "5b")
+    admitted.enter(1, {}, file.rows(""))
+    for voter in (file, admitted):
+        assert not voter.answer("accept", "free", Ballot(1, 5, "a"), Versioned(6, b"late"))[0]
+        assert voter.answer("promise", "free", Ballot(1, 9, "a"), FREE)[1].seen == Versioned(7, None)
+        assert voter.answer("peek", "held", Ballot(), FREE)[1].seen == Versioned(9, b"x")
+        voter.close()

@@ -1,0 +1,61 @@
+"""`Sweeper`: deletes free registers from the voters' files, so that lock names that are used once take no space for good.
+
+A voter cannot simply delete a free register: another voter may still have an older state, which would come back. So a
+sweep runs one proposal for a batch of registers, and needs every voter instead of a majority:
+
+1. All voters promise a new ballot.
+2. All voters accept the newest state of each register under that ballot. No older state is left anywhere.
+3. Each voter deletes the registers that are still free under that ballot, and raises its `clusterkit.locks.voting.Floor`.
+
+A sweep may stop at any point, and several may run concurrently. While a voter is down, or runs a release without sweeps,
+nothing is deleted.
+
+Reference: Rystsov, "CASPaxos: Replicated State Machines without logs" (2018), section 3.1.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from itertools import count
+from typing import Any
+
+from clusterkit.locks.registers import Versioned
+from clusterkit.locks.voting import Ballot, Slot, newest, parse_vote
+from clusterkit.runtime import entropy
+
+_BATCH = 100  # registers in one transaction, during which a voter answers nothing else
+_LEAD = 10_000  # ballots by which a sweep exceeds the highest one that it knows
+
+
+class Sweeper:
+    """The sweeps of one voter. ``ask(voter, handler, *arguments)`` calls the actor of any voter, including this one."""
+
+    def __init__(self, name: str, voters: Sequence[str], ask: Callable[..., Awaitable[Any]]) -> None:
+        self._voters = voters
+        self._ask = ask
+        self._name = f"{name}/{entropy(6).hex()}"
+        self._numbers = count(1)
+        self._highest = Ballot()
+
+    async def sweep(self, free: Mapping[str, Slot]) -> None:
+        """Delete these registers, apart from those that are in use. Raises the errors of ``ask``."""
+        keys = list(free)
+        for start in range(0, len(keys), _BATCH):
+            batch = keys[start : start + _BATCH]
+            self._highest = max(self._highest, *(free[key].promised for key in batch))
+            ballot = self._highest.above(f"{self._name}/{next(self._numbers)}", _LEAD)
+            promised = await self._ask_all("promise", ballot, dict.fromkeys(batch, Versioned(0, None)))
+            states = {key: newest(slots).seen for key, slots in promised.items()}
+            accepted = await self._ask_all("accept", ballot, states)
+            for voter in self._voters:
+                await self._ask(voter, "forget", list(accepted), list(ballot))
+
+    async def _ask_all(self, kind: str, ballot: Ballot, states: Mapping[str, Versioned]) -> dict[str, list[Slot]]:
+        """Return the slots of the registers for which every voter agrees."""
+        agreeing: dict[str, list[Slot]] = {key: [] for key in states}
+        changes = [[key, *seen] for key, seen in states.items()]
+        for voter in self._voters:
+            for key, vote in zip(states, await self._ask(voter, "vote_many", kind, list(ballot), changes), strict=True):
+                agrees, slot = parse_vote(vote)
+                self._highest = max(self._highest, slot.promised)
+                if agrees:
+                    agreeing[key].append(slot)
+        return {key: slots for key, slots in agreeing.items() if len(slots) == len(self._voters)}
