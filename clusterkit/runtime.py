@@ -351,7 +351,10 @@ class Tasks:
             if waiting:
                 await asyncio.wait(waiting, timeout=1.0)
         for task in self._others():
-            logger.error("task %s does not stop: it swallows its cancellation", task.get_name())
+            if any(task in work.waiters for work in list(_UNINTERRUPTED.values())):
+                logger.warning("task %s is still releasing its resources, and will stop afterwards", task.get_name())
+            else:
+                logger.error("task %s does not stop: it swallows its cancellation", task.get_name())
 
     def _others(self) -> list[asyncio.Task[Any]]:
         spared = callers()

@@ -14,7 +14,7 @@ from clusterkit.admin.client import Client
 from clusterkit.disk.local_group import running_nodes
 from clusterkit.disk.state_file import StateFile
 from clusterkit.portal import Portal, PortalClient
-from clusterkit.runtime import uninterrupted
+from clusterkit.runtime import Tasks, uninterrupted
 from clusterkit.testing import LocalCluster
 from clusterkit.web import until_one_ends
 
@@ -230,3 +230,20 @@ async def test_an_error_during_a_cancelled_close_is_logged(caplog):
     await asyncio.wait([task])
     assert task.cancelled()
     assert "no luck" in caplog.text
+
+
+@pytest.mark.simulation(seeds=1)
+async def test_a_task_that_closes_slowly_is_not_blamed_for_swallowing_its_cancellation(caplog) -> None:
+    async def live() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await uninterrupted(asyncio.sleep)(5)
+
+    tasks = Tasks("slow")
+    task = tasks.spawn(live(), "live")
+    await asyncio.sleep(1)
+    await tasks.aclose()
+    await asyncio.wait({task})
+    assert task.cancelled()
+    assert [record.levelname for record in caplog.records] == ["WARNING"]
