@@ -1,0 +1,266 @@
+"""Large rings in simulation, with a store, actors by key, topics and jobs in use.
+
+    python -m benchmarks.large_ring           # 16 and 256 members
+    python -m benchmarks.large_ring 32 64
+
+Times are virtual, with 1 to 2 ms between any two members. Computing takes no virtual time, so this shows what the protocols
+cost, and `benchmarks.scale` shows what happens under overload. A message is one write to a connection.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import islice
+from typing import NamedTuple
+
+from benchmarks import report
+from clusterkit import GenServer, MemberDown, Node, call, job
+from clusterkit.runtime import now
+from clusterkit.testing import Conditions, SimCluster, simulate
+
+KEYS = 3_000  # enough to fill all partitions
+ROOM_SIZE = 4  # subscribers of each topic
+RESTARTED = 3  # members in the rolling restart
+POLL = 0.25  # seconds
+STABLE = 7.0  # seconds without a change; the store waits 5 s before it moves replicas
+TIMEOUT = 300.0  # seconds for each phase
+IDLE = 10.0  # seconds
+
+
+class Tally(GenServer):
+    """An actor by key whose state changes with each call."""
+
+    count: int
+
+    @call
+    async def add(self) -> int:
+        """Count one call."""
+        self.count += 1
+        return self.count
+
+
+@job
+async def double(number: int) -> int:
+    return 2 * number
+
+
+class Phase(NamedTuple):
+    """How long a phase took until the ring had settled, and what it cost each member on average."""
+
+    seconds: float
+    messages: float
+    size: float
+    """Bytes sent."""
+    cpu: float
+    """Real seconds, which include the simulator's own work."""
+
+
+class Result(NamedTuple):
+    """The figures for one size of ring."""
+
+    phases: dict[str, Phase]
+    false_verdicts: int
+    replicas: list[int]
+    """The number of partitions that each member holds."""
+    leaders: list[int]
+
+
+class Ring:
+    """A simulated ring, and what is done to it. Each action returns the time at which the ring had settled."""
+
+    def __init__(self, size: int) -> None:
+        self.sim = SimCluster([], app=self._start_app, conditions=Conditions(fragmentation=0))
+        self.false_verdicts = 0
+        self._names = [f"m{number}" for number in range(size)]
+        self._stopped: set[tuple[str, int]] = set()  # names and incarnations
+
+    async def _start_app(self, node: Node) -> None:
+        node.ring.on(MemberDown, self._check_verdict)
+        node.actors(Tally, idle_timeout=3_600)
+
+    def _check_verdict(self, event: MemberDown) -> None:
+        self.false_verdicts += (event.member.name, event.member.node.incarnation) not in self._stopped
+
+    def _expect_to_stop(self, name: str) -> None:
+        self._stopped.add((name, self.sim[name].id.incarnation))
+
+    def _room(self, node: Node) -> str:
+        return f"room:{int(node.id.name[1:]) // ROOM_SIZE}"
+
+    async def _start(self, name: str) -> None:
+        node = await self.sim.start(name, seeds=self._names[:1])
+        await self.sim.run(name, self._take_part(node))
+
+    async def _take_part(self, node: Node) -> None:
+        node.jobs.work(double)
+        await node.start(Listener(self._room(node)))
+
+    async def _use(self, node: Node) -> None:
+        name = node.id.name
+        await node.store("ring").put(name, 1)
+        await node.actors(Tally)[name].add()
+        await node.topic(self._room(node)).publish(name)
+        await (await node.jobs.enqueue(double, 1)).result(TIMEOUT)
+
+    def holdings(self) -> list[tuple[int, int]]:
+        """Return how many partitions each member holds, and how many of them it leads."""
+        holdings = (node.store.holding() for node in self.sim.running)
+        return [(held.partitions, held.partitions_led) if held else (0, 0) for held in holdings]
+
+    async def _settled(self) -> float:
+        """Wait until all members see each other and the replicas have stopped moving, and return since when."""
+        since, last = now(), self.holdings()
+        while now() < since + STABLE:
+            await asyncio.sleep(POLL)
+            nodes, holdings = self.sim.running, self.holdings()
+            if holdings != last or any(len(node.ring.alive) != len(nodes) for node in nodes):
+                since, last = now(), holdings
+        return since
+
+    async def cold_start(self) -> float:
+        """Start all members at the same moment. Each uses every feature as soon as it has joined."""
+
+        async def start_and_use(name: str) -> None:
+            await self._start(name)
+            await self.sim.run(name, self._use(self.sim[name]))
+
+        await asyncio.gather(*map(start_and_use, self._names))
+        await self.sim["m0"].store("ring").put_many({f"key:{number}": number for number in range(KEYS)})
+        return await self._settled()
+
+    async def idle(self) -> float:
+        """Do nothing."""
+        await asyncio.sleep(IDLE)
+        return now()
+
+    async def use(self) -> float:
+        """Let each member write a key, call an actor, publish a message and run a job."""
+        await asyncio.gather(*(self.sim.run(node.id.name, self._use(node)) for node in self.sim.running))
+        return now()
+
+    async def join(self) -> float:
+        """Add one member."""
+        self._names.append(f"m{len(self._names)}")
+        await self._start(self._names[-1])
+        return await self._settled()
+
+    async def crash(self) -> float:
+        """Cut the power of the member that leads the most partitions, apart from the seed."""
+        leaders = {node.id.name: led for node, (_, led) in zip(self.sim.running, self.holdings(), strict=True)}
+        name = max(self._names[1:], key=leaders.__getitem__)
+        self._expect_to_stop(name)
+        self.sim.crash(name)
+        self._names.remove(name)
+        return await self._settled()
+
+    async def remove(self) -> float:
+        """Remove the crashed member, so that the store replaces its replicas."""
+        ring = self.sim["m0"].ring
+        await ring.remove(*(member.name for member in ring.members if member.name not in self._names))
+        return await self._settled()
+
+    async def restart(self) -> float:
+        """Stop some members and start them again, each as soon as the store allows it."""
+        for name in self._names[1 : 1 + RESTARTED]:
+            while not (await self.sim["m0"].store.status()).can_stop:
+                await asyncio.sleep(1)
+            self._expect_to_stop(name)
+            await self.sim.stop(name)
+            await self._start(name)
+        return await self._settled()
+
+    async def measure(self, action: Callable[[], Awaitable[float]]) -> Phase:
+        """Run an action, and count the traffic until the ring has settled."""
+        start, first, cpu = now(), len(self.sim.trace), time.process_time()
+        async with asyncio.timeout(TIMEOUT):
+            end = await action()
+        cpu = time.process_time() - cpu
+        sizes = [
+            int(facts[1]) for at, kind, facts in islice(self.sim.trace, first, None) if kind == "data" and at <= end
+        ]
+        members = len(self.sim.running)
+        return Phase(end - start, len(sizes) / members, sum(sizes) / members, cpu / members)
+
+    async def check(self) -> None:
+        """Raise `RuntimeError` unless the store has all its keys and replicas."""
+        store = self.sim["m0"].store
+        status, found = await store.status(), await store("ring").get_many([f"key:{number}" for number in range(KEYS)])
+        if len(found) != KEYS or status.under_replicated or status.moving or status.unavailable or status.losses:
+            raise RuntimeError(f"the store has {len(found)} of {KEYS} keys: {status}")
+
+
+class Listener(GenServer):
+    """Subscribes to a topic for as long as its node runs."""
+
+    def __init__(self, topic: str) -> None:
+        self._topic = topic
+
+    async def init(self) -> None:
+        """Begin to listen."""
+        self.create_task(self._listen())
+
+    async def _listen(self) -> None:
+        async with self.node.topic(self._topic).subscribe() as messages:
+            async for _ in messages:
+                pass
+
+
+async def measure(size: int) -> Result:
+    """Take a ring through all phases."""
+    ring = Ring(size)
+    async with ring.sim:
+        phases = {"cold start": await ring.measure(ring.cold_start)}
+        replicas, leaders = zip(*ring.holdings(), strict=True)
+        for name, action in (
+            ("idle", ring.idle),
+            ("each member uses each feature", ring.use),
+            ("a join", ring.join),
+            ("a power failure", ring.crash),
+            ("removing the failed member", ring.remove),
+            (f"rolling restart of {RESTARTED} members", ring.restart),
+        ):
+            phases[name] = await ring.measure(action)
+        await ring.check()
+        result = Result(phases, ring.false_verdicts, list(replicas), list(leaders))
+        for node in ring.sim.running:  # leaving in turn would take longer than everything else
+            ring.sim.crash(node.id.name)
+    return result
+
+
+def table(results: dict[int, Result]) -> str:
+    """Return the figures with one column for each size of ring."""
+
+    def row(label: str, cell: Callable[[Result], str]) -> list[str]:
+        return [label, *map(cell, results.values())]
+
+    def cost(name: str, result: Result) -> str:
+        phase = result.phases[name]
+        return f"{phase.seconds:.1f} s, {phase.messages:,.0f} messages, {phase.size / 1000:,.1f} kB, {phase.cpu * 1000:.0f} ms"
+
+    def spread(counts: list[int]) -> str:
+        return f"{min(counts)} to {max(counts)}, mean {sum(counts) / len(counts):.1f}"
+
+    rows = [row(name, partial(cost, name)) for name in next(iter(results.values())).phases]
+    rows.append(row('false "down" verdicts', lambda result: str(result.false_verdicts)))
+    rows.append(row("replicas per member", lambda result: spread(result.replicas)))
+    rows.append(row("partitions led per member", lambda result: spread(result.leaders)))
+    return report.markdown(("time until settled, and cost per member", *(f"{size} members" for size in results)), rows)
+
+
+def main() -> None:
+    """Read the arguments and print the table."""
+    parser = report.parser(__doc__)
+    parser.add_argument("members", type=int, nargs="*", default=[16, 256])
+    parser.add_argument("--seed", type=int, default=0)
+    options = parser.parse_args()
+    if min(options.members) < RESTARTED + 2:
+        parser.error(f"a ring needs at least {RESTARTED + 2} members")
+    logging.basicConfig(level=logging.ERROR)
+    results = {size: simulate(measure, size, seed=options.seed) for size in options.members}
+    report.publish("large-ring", table(results), options)
+
+
+if __name__ == "__main__":
+    main()
