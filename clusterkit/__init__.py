@@ -13,6 +13,7 @@ from clusterkit.exports import lazy_exports
 from clusterkit.moved import FormerPaths
 
 if TYPE_CHECKING:
+    from clusterkit import dashboard as dashboard
     from clusterkit import sync as sync
     from clusterkit.actors.child import Child as Child
     from clusterkit.actors.child import ChildInfo as ChildInfo

@@ -47,6 +47,7 @@ TABLE: Mapping[str, Line] = {
     "ring": Line(WATCH, "commands.check:ring", "Find the owners of a key, and compare shares and views."),
     "monitor": Line(WATCH, "commands.monitor:monitor", "Print the cluster's events as they happen."),
     "top": Line(WATCH, "top.view:top", "Show a live view of members, links, actors and events."),
+    "dashboard": Line(WATCH, "commands.dashboard:dashboard", "Show the cluster in a browser."),
     "actors": Line(ACTORS, "commands.actors:actors", "List a node's actors and what each is doing."),
     "call": Line(ACTORS, "commands.actors:call", "Call an actor and print its reply."),
     "cast": Line(ACTORS, "commands.actors:cast", "Send a message to an actor without waiting for a reply."),

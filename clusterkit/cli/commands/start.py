@@ -276,6 +276,7 @@ def start(settings: Settings, /, app: str | None, **options: Any) -> int:
 
 @click.command()
 @click.option("--once", is_flag=True, help="Run all steps once and exit, which is the default in a pipe.")
+@click.option("--dashboard", is_flag=True, help="Keep the cluster running under light load, and show it in a browser.")
 @click.option(
     "--nodes", type=click.IntRange(2, 20), default=5, show_default=True, metavar="N", help="Number of processes."
 )
@@ -296,14 +297,24 @@ def start(settings: Settings, /, app: str | None, **options: Any) -> int:
     metavar="SECONDS",
     help="Pause between two steps. There is none with --once.",
 )
-def demo(*, once: bool, nodes: int, step_timeout: float, former_timeout: float | None, pause: float) -> int:
+def demo(
+    *, once: bool, dashboard: bool, nodes: int, step_timeout: float, former_timeout: float | None, pause: float
+) -> int:
     """Run a small cluster on this machine, and watch it keep its data while nodes are killed.
 
     The demo shards shopping carts over several processes, publishes to a topic and runs a job once. Then it kills one
     process, and finally all of them, and checks that no cart has lost an item. The exit code is 1 if a check fails.
 
     On a terminal, it repeats until Ctrl-C. It needs no configuration, and deletes its files when it exits.
+
+    With --dashboard, it kills nothing. Kill a process yourself, and watch the cluster recover in the browser.
     """
+    if dashboard and once:
+        raise click.UsageError("--dashboard runs until Ctrl-C, so it cannot be combined with --once")
+    if dashboard:
+        from clusterkit.cli.run.packages import check_packages
+
+        check_packages("--dashboard", {"starlette": "starlette", "uvicorn": "uvicorn"})
     from clusterkit.cli.demo.demo import run_demo
 
-    return run_demo(nodes=nodes, once=once, timeout=former_timeout or step_timeout, pause=pause)
+    return run_demo(nodes=nodes, once=once, timeout=former_timeout or step_timeout, pause=pause, dashboard=dashboard)

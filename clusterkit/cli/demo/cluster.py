@@ -13,7 +13,7 @@ from typing import Any, Self, TypeVar
 from urllib.parse import quote
 
 from clusterkit.cli.demo.app import SHOP
-from clusterkit.cli.demo.process import POLL_INTERVAL, Broken, NodeProcess, child_environment
+from clusterkit.cli.demo.process import APP, POLL_INTERVAL, Broken, NodeProcess, child_environment
 from clusterkit.cli.demo.watch import DemoWatch, differing
 from clusterkit.errors import ClusterError
 from clusterkit.runtime import now, uninterrupted
@@ -30,9 +30,9 @@ _KILL_TIMEOUT = 10.0  # seconds
 
 
 class DemoCluster:
-    """``count`` nodes that run `clusterkit.cli.demo.app` and keep all their files in ``folder``."""
+    """``count`` nodes that run ``app`` and keep all their files in ``folder``."""
 
-    def __init__(self, folder: Path, count: int, cookie: str, timeout: float) -> None:
+    def __init__(self, folder: Path, count: int, cookie: str, timeout: float, app: str = APP) -> None:
         self.folder = folder
         self.timeout = timeout
         self.is_replicated = count >= REPLICAS
@@ -45,7 +45,9 @@ class DemoCluster:
             environment["CLUSTERKIT_VOTERS"] = ",".join(names[:REPLICAS])
         else:
             environment["CLUSTERKIT_DATABASE"] = f"sqlite:///{quote(str(folder))}/shop.db"
-        self.nodes = [NodeProcess(name, folder, environment, ["--state-dir", str(folder / name)]) for name in names]
+        self.nodes = [
+            NodeProcess(name, folder, environment, ["--state-dir", str(folder / name)], app) for name in names
+        ]
 
     async def __aenter__(self) -> Self:
         return self

@@ -9,6 +9,7 @@ import asyncio
 import shutil
 import signal
 import tempfile
+from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any
 
@@ -26,12 +27,14 @@ _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 @former_arguments(patience="timeout")
-def run_demo(*, nodes: int, once: bool, timeout: float, pause: float) -> int:
+def run_demo(*, nodes: int, once: bool, timeout: float, pause: float, dashboard: bool = False) -> int:
     """Run the demo and return its exit code. Raises `Failure` if a check fails."""
     folder, keep = Path(tempfile.mkdtemp(prefix="clusterkit-demo-")), False
     with asyncio.Runner() as runner:
         signalled = _catch_signals(runner.get_loop())
         try:
+            if dashboard:
+                return runner.run(_run_dashboard(folder, nodes, signalled, timeout))
             return runner.run(_run(folder, nodes, signalled, once=once, timeout=timeout, pause=pause))
         except Broken as error:
             keep = True
@@ -59,13 +62,8 @@ async def _run(
 ) -> int:
     async with DemoCluster(folder, count, await new_cookie(), timeout) as cluster:
         with Show(cluster) as show:
-            play, tasks = Play(cluster, show), Tasks("demo", logged=False)
-            playing = tasks.spawn(play.repeat(pause) if show.is_terminal and not once else play.once(), "play")
-            try:
-                outcomes: set[asyncio.Future[Any]] = {signalled, playing}
-                await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                await tasks.aclose()
+            play = Play(cluster, show)
+            playing = await _until(signalled, play.repeat(pause) if show.is_terminal and not once else play.once())
         if playing.cancelled():
             return _report_signal(show, play, signalled.result())
         try:
@@ -74,6 +72,29 @@ async def _run(
             show.failure(str(error))
             raise
         return ExitCode.OK
+
+
+async def _run_dashboard(folder: Path, count: int, signalled: asyncio.Future[signal.Signals], timeout: float) -> int:
+    from clusterkit.cli.demo.sandbox import LOAD_APP, run_sandbox
+
+    cookie = await new_cookie()
+    async with DemoCluster(folder, count, cookie, timeout, LOAD_APP) as cluster:
+        running = await _until(signalled, run_sandbox(cluster, cookie))
+        if not running.cancelled():
+            await running
+        return ExitCode.OK
+
+
+async def _until(signalled: asyncio.Future[signal.Signals], work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    """Run work until it ends or a signal cancels it, and return its task."""
+    tasks = Tasks("demo", logged=False)
+    task = tasks.spawn(work, "play")
+    try:
+        outcomes: set[asyncio.Future[Any]] = {signalled, task}
+        await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        await tasks.aclose()
+    return task
 
 
 def _report_signal(show: Show, play: Play, which: signal.Signals) -> int:

@@ -17,7 +17,7 @@ from clusterkit.runtime import now
 
 RING = "demo"
 POLL_INTERVAL = 0.01  # seconds
-_APP = "clusterkit.cli.demo.app:main"
+APP = "clusterkit.cli.demo.app:main"
 _LISTENS = re.compile(r"^\S+ listens on (\S+):(\d+)$", re.MULTILINE)
 _LOG_LINES = 15  # shown after a failure
 
@@ -36,13 +36,16 @@ def child_environment(cookie: str, environ: Mapping[str, str]) -> dict[str, str]
 class NodeProcess:
     """One node of the demo. After a restart it has the same address and ``options``, and a new pid."""
 
-    def __init__(self, name: str, folder: Path, environment: Mapping[str, str], options: Sequence[str] = ()) -> None:
+    def __init__(
+        self, name: str, folder: Path, environment: Mapping[str, str], options: Sequence[str] = (), app: str = APP
+    ) -> None:
         self.name = name
         self.host = "127.0.0.1"
         self.port = 0
         self._log = folder / f"{name}.log"
         self._environment = environment
         self._options = options
+        self._app = app
         self._process: asyncio.subprocess.Process | None = None
 
     @property
@@ -72,7 +75,7 @@ class NodeProcess:
             offset = log.tell()
             self._process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-m", "clusterkit", "start", f"{self.name}@{self.address}"),
-                *("--ring", RING, *seeds, *self._options, "--app", _APP),
+                *("--ring", RING, *seeds, *self._options, "--app", self._app),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=log,
                 stderr=log,
@@ -104,7 +107,7 @@ class NodeProcess:
             with suppress(ProcessLookupError):
                 os.kill(self.pid, which)
 
-    async def wait(self, deadline: float) -> int | None:
+    async def wait(self, deadline: float | None) -> int | None:
         """Wait for the process to exit. Return its exit code, or None if it is still running at ``deadline``."""
         if self._process is not None:
             with suppress(TimeoutError):

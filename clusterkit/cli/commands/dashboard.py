@@ -1,0 +1,37 @@
+"""``clusterkit dashboard``: serve the page of `clusterkit.dashboard` for the selected cluster."""
+
+import click
+
+from clusterkit.cli.ask.failure import usage
+from clusterkit.cli.ask.settings import Settings
+from clusterkit.cli.run.packages import check_packages
+from clusterkit.core.identity import parse_host_port
+from clusterkit.errors import ConfigError
+
+
+@click.command()
+@click.option(
+    "--listen",
+    default="127.0.0.1:0",
+    show_default=True,
+    metavar="HOST:PORT",
+    help="Where to serve the page. Port 0 chooses a free port.",
+)
+@click.option("--allow-changes", is_flag=True, help="Let the page retry and cancel jobs, and free locks.")
+@click.pass_obj
+def dashboard(settings: Settings, listen: str, allow_changes: bool) -> int:
+    """Show the cluster in a browser, until Ctrl-C.
+
+    Open the printed URL. It contains a random token, without which every request is refused. If the member that the
+    dashboard is connected to dies, it continues with another.
+    """
+    try:
+        host, port = parse_host_port(listen)
+    except ConfigError as error:
+        raise usage(f"invalid --listen: {error}", "for example: --listen 127.0.0.1:8800") from None
+    if settings.node is not None:
+        raise usage("the dashboard shows all members, so --node does not apply", "omit it")
+    check_packages("`clusterkit dashboard`", {"starlette": "starlette", "uvicorn": "uvicorn"})
+    from clusterkit.cli.run.dashboard import run_dashboard
+
+    return run_dashboard(settings, host, port, allow_changes=allow_changes)

@@ -1,0 +1,86 @@
+"""Decides whether a request is answered: its Host, the page that sent it, and the application's own check."""
+
+import inspect
+from collections.abc import Callable, Collection
+from ipaddress import ip_address
+from typing import Any
+from urllib.parse import urlsplit
+
+from starlette.concurrency import run_in_threadpool
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+
+Check = Callable[[Request], Any]
+
+
+class Refused(Exception):
+    """The application's check has answered the request itself."""
+
+    def __init__(self, response: Response) -> None:
+        self.response = response
+
+
+class Access:
+    """The rules of one dashboard. `clusterkit.dashboard.app` explains the arguments."""
+
+    def __init__(self, authorize: Check, allow_changes: bool | Check, hosts: Collection[str] | None) -> None:
+        self._authorize = authorize
+        self._allow_changes = allow_changes
+        self._hosts = None if hosts is None else {_host_name(f"//{host}") or host for host in hosts}
+
+    async def check(self, request: Request) -> None:
+        """Raise `HTTPException` or `Refused` unless the request may be answered."""
+        if not self._is_own_host(_host_name(f"//{request.headers.get('host', '')}")):
+            raise HTTPException(403, "The Host header does not name this dashboard.")
+        if not self._is_from_own_page(request):
+            raise HTTPException(403, "Requests from other sites are refused.")
+        verdict = await _run(self._authorize, request)
+        if isinstance(verdict, Response):
+            raise Refused(verdict)
+        if not verdict:
+            raise HTTPException(403, "You are not authorized to see this dashboard.")
+
+    async def may_change(self, request: Request) -> bool:
+        """Return whether the sender of an authorized request may change the cluster."""
+        if isinstance(self._allow_changes, bool):
+            return self._allow_changes
+        try:
+            verdict = await _run(self._allow_changes, request)
+        except HTTPException:
+            return False
+        return bool(verdict) and not isinstance(verdict, Response)
+
+    def _is_own_host(self, host: str) -> bool:
+        """Accept IP addresses and localhost too: DNS rebinding needs a name that the attacker controls."""
+        if self._hosts is None or host == "localhost" or host in self._hosts:
+            return True
+        try:
+            ip_address(host)
+        except ValueError:
+            return False
+        return True
+
+    def _is_from_own_page(self, request: Request) -> bool:
+        """Trust the browser's Sec-Fetch-Site, which also works behind a proxy that rewrites Host. Else use Origin."""
+        headers = request.headers
+        site, origin = headers.get("sec-fetch-site"), headers.get("origin")
+        if site == "same-origin":
+            return True
+        if origin is not None:
+            return origin.lower().partition("://")[2] == headers.get("host", "").lower() and site in (None, "none")
+        follows_link = request.method == "GET" and headers.get("sec-fetch-dest") == "document"
+        return site in (None, "none") or follows_link
+
+
+async def _run(check: Check, request: Request) -> Any:
+    """Call a check. As in Starlette, a plain function runs in a thread, because it may query a database."""
+    verdict = check(request) if inspect.iscoroutinefunction(check) else await run_in_threadpool(check, request)
+    return await verdict if inspect.isawaitable(verdict) else verdict
+
+
+def _host_name(url: str) -> str:
+    try:
+        return urlsplit(url).hostname or ""
+    except ValueError:
+        return ""

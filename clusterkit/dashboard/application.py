@@ -1,0 +1,69 @@
+"""`app` checks its arguments and builds the dashboard. Starlette is imported only then."""
+
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any
+
+from clusterkit.client.target import Cookie, Target
+from clusterkit.dashboard.connection import Connection, Dialer, NodeConnection, RemoteConnection
+from clusterkit.errors import ConfigError
+from clusterkit.gossip.discovery import Seeds
+from clusterkit.node import Node
+from clusterkit.transport.tls import TLS
+
+if TYPE_CHECKING:
+    from clusterkit.dashboard.server import Dashboard
+
+Check = Callable[[Any], object | Awaitable[object]]
+"""A function or coroutine function that takes Starlette's ``Request``."""
+
+
+def app(
+    target: Node | str | Iterable[str] | None = None,
+    *,
+    authorize: Check,
+    allow_changes: bool | Check = False,
+    hosts: Collection[str] | None = None,
+    seeds: Seeds = (),
+    cookie: Cookie | None = None,
+    tls: TLS | None = None,
+) -> "Dashboard":
+    """Return the dashboard as an ASGI application, which can be mounted under any prefix.
+
+    - ``target``: a `Node`, or a group or addresses as for `connect`, with ``seeds``, ``cookie`` and ``tls``. By default
+      it is the node that `clusterkit.web` has opened for the application.
+    - ``authorize``: gets every ``Request``, and returns a true value to allow it. To refuse it, it returns a false value
+      or a ``Response``, or raises ``HTTPException``.
+    - ``allow_changes``: whether to allow retrying and cancelling jobs and freeing locks, or a function like
+      ``authorize`` that decides for each request.
+    - ``hosts``: the host names under which the page is served. If given, requests for other names are refused.
+
+    Raises `ConfigError` for invalid arguments, and `ModuleNotFoundError` if Starlette is not installed.
+    """
+    if not callable(authorize):
+        raise ConfigError(f"authorize is {authorize!r:.80}: it must be a function that takes a request")
+    if not isinstance(allow_changes, bool) and not callable(allow_changes):
+        raise ConfigError(f"allow_changes is {allow_changes!r:.80}: it must be a bool, or a function like authorize")
+    if hosts is not None and (isinstance(hosts, str) or not all(isinstance(host, str) for host in hosts)):
+        raise ConfigError(f"hosts is {hosts!r:.80}: it must be a list of host names, such as ['shop.example.com']")
+    connection: Connection
+    if target is None or isinstance(target, Node):
+        if seeds or cookie is not None or tls is not None:
+            raise ConfigError("seeds, cookie and tls need a group or an address, as in app('shop', ...)")
+        connection = NodeConnection(target)
+    else:
+        connection = RemoteConnection(_dialer(Target(target, seeds, cookie), tls))
+    if find_spec("starlette") is None:
+        raise ModuleNotFoundError("the dashboard needs Starlette: pip install starlette", name="starlette")
+    from clusterkit.dashboard.access import Access  # noqa: PLC0415
+    from clusterkit.dashboard.server import Dashboard  # noqa: PLC0415
+
+    return Dashboard(connection, Access(authorize, allow_changes, hosts))
+
+
+def _dialer(target: Target, tls: TLS | None) -> Dialer:
+    async def find() -> list[dict[str, Any]]:
+        addresses, keys = await target.find(())
+        return [{"host": host, "port": port, "cookie": keys, "tls": tls} for host, port in addresses]
+
+    return find

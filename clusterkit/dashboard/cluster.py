@@ -1,0 +1,223 @@
+"""What every view needs from the cluster: its members, its health, and the points of the charts.
+
+The members are read twice a second at most. The requests that go to all members, or that visit all actors, are sent
+less often as the cluster grows, so that their share of each member's time stays small.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+from clusterkit.admin.client import is_unknown_request
+from clusterkit.admin.health import ask_status
+from clusterkit.dashboard.connection import Connection
+from clusterkit.dashboard.history import SPAN, History
+from clusterkit.dashboard.readings import Reading, Readings
+from clusterkit.errors import NodeDown
+from clusterkit.runtime import Tasks, now, wall_time
+
+Fields = dict[str, Any]
+Query = Mapping[str, str]
+
+_HEARTBEAT, _PULSE, _STATUS = 0.5, 1.0, 2.0  # seconds between two requests in a small cluster
+_MEMBERS_PER_SECOND = 32  # that are sent one kind of request
+_COUNTED_PER_SECOND, _INSPECTED_PER_SECOND = 10_000, 1_000  # actors of one member
+_MAX_INTERVAL = 30.0  # seconds
+_HEARTBEAT_WAIT = 1.0  # seconds
+_SIDE_WAIT = 0.15  # seconds that a page waits for its health and its charts
+_PERIOD = 600.0  # seconds for which a past problem is shown, as in `clusterkit status`
+_STATUS_TIMEOUT = 5.0  # seconds
+_IDLE = 15.0  # seconds after the last request at which the connection is closed
+_MAX_PROBLEMS = 20  # per row
+_MAX_EVENTS = 200
+_MEMBER_FIELDS = ("name", "host", "port", "state", "ready", "share", "since", "why")
+
+
+class View(NamedTuple):
+    """The data of one view: the function that reads it, and the query parameters that this function takes."""
+
+    read: Callable[..., Awaitable[Any]]
+    parameters: tuple[str, ...] = ()
+    interval: float = 1.0
+    """The seconds between two readings in a small cluster."""
+    asks_all: bool = False
+    """Whether it asks every member, so that it must be read less often in a large cluster."""
+
+
+class Cluster:
+    """The readings of one cluster. It connects at the first request, and disconnects when the requests have stopped."""
+
+    def __init__(self, connection: Connection, options: Sequence[str] = ()) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.readings = Readings()
+        self.members: list[Fields] = []
+        """The members at the last heartbeat, without those that have left."""
+        self.actor_counts: dict[tuple[str, int], tuple[float, int]] = {}
+        """When each plain actor was last listed, and the messages that it had handled; by member and serial number."""
+        self._connection = connection
+        self._options = options
+        self._history = History()
+        self._most_actors = 0
+        self._states: object = None
+        self._events: deque[Fields] = deque(maxlen=_MAX_EVENTS)
+        self._cursor = ("", 0)  # the member whose events were read last, and the position in them
+        self._tasks = Tasks("dashboard")
+        self._asked_at = now()
+
+    # -- for the server
+
+    async def page(self, view: View, query: Query) -> Fields:
+        """Return the members, the health, the charts and the data of one view, each as a described `Reading`."""
+        heartbeat = await self._heartbeat()
+        answer = {"at": wall_time(), "cluster": heartbeat.describe()}
+        if heartbeat.value is None:
+            return answer
+        arguments = [query.get(name, "") for name in view.parameters]
+        interval = self._paced(view.interval, _INSPECTED_PER_SECOND) if view.asks_all else view.interval
+        status, pulses = self._paced(_STATUS, _INSPECTED_PER_SECOND), self._paced(_PULSE, _COUNTED_PER_SECOND)
+        health, figures, shown = await asyncio.gather(
+            self.readings.get("health", self._read_health, status, rests=False, wait=_SIDE_WAIT),
+            self.readings.get("pulse", self._read_pulses, pulses, rests=False, wait=_SIDE_WAIT),
+            self.readings.get((view.read, *arguments), partial(view.read, self, *arguments), interval),
+        )
+        since = max(wall_time() - SPAN, _number(query.get("since", "")))
+        charts = {"points": self._history.since(since), "span": SPAN, "interval": pulses}
+        readings = {"health": health.describe(), "figures": figures.describe(), "view": shown.describe()}
+        return answer | readings | {"charts": charts}
+
+    async def change(self, change: Callable[["Cluster", str], Awaitable[str]], subject: str) -> str:
+        """Make a change, after which all readings are refreshed."""
+        if (heartbeat := await self._heartbeat()).error is not None:
+            raise NodeDown(heartbeat.error, reason="unreachable")
+        try:
+            return await change(self, subject)
+        finally:
+            self.readings.expire()
+
+    async def aclose(self) -> None:
+        """Disconnect, and forget everything apart from the charts and the events."""
+        await self._tasks.aclose()
+        await self.readings.aclose()
+        await self._connection.aclose()
+        self._history.pause()
+
+    # -- for the views
+
+    @property
+    def up(self) -> list[str]:
+        """The names of the members that are alive."""
+        return [member["name"] for member in self.members if member["state"] == "alive"]
+
+    async def call(self, command: str, *args: Any, timeout: float = 5.0) -> Any:
+        """Send a request that any member can answer. If the connected one is too old for it, ask the others in turn."""
+        try:
+            return await self._connection.call(command, *args, timeout=timeout)
+        except Exception as error:
+            if not is_unknown_request(error):
+                raise
+            unknown = error
+        for name in self.up:
+            try:
+                return await self._connection.member(name, command, *args, timeout=timeout)
+            except Exception as error:
+                if not is_unknown_request(error):
+                    raise
+        raise unknown
+
+    async def ask_each(self, names: Iterable[str], command: str, *args: Any) -> dict[str, Any]:
+        """Send a request to several members, and return the answers of those that gave one, by name."""
+        names = list(names)
+        asked = (self._connection.member(name, command, *args) for name in names)
+        answers = await asyncio.gather(*asked, return_exceptions=True)
+        return {name: got for name, got in zip(names, answers, strict=True) if not isinstance(got, BaseException)}
+
+    async def events(self) -> list[Fields]:
+        """Return the latest events, newest first. After a change of member, its log continues the earlier one."""
+        name, cursor = self._cursor
+        newest = self._events[-1]["at"] if self._events else 0.0
+        if name != self._connection.name:
+            name, cursor = self._connection.name, 0
+        while (page := await self._connection.call("events", cursor, 0.0))["events"]:
+            if self._cursor[0] == name and self._cursor[1] != cursor:
+                break  # another view has read them meanwhile
+            self._events.extend(event for event in page["events"] if event["at"] > newest)
+            self._cursor = name, (cursor := page["cursor"])
+        return list(reversed(self._events))
+
+    # -- the readings
+
+    def _paced(self, interval: float, actors_per_second: int) -> float:
+        by_members = interval * len(self.members) / _MEMBERS_PER_SECOND
+        return min(_MAX_INTERVAL, max(interval, by_members, self._most_actors / actors_per_second))
+
+    async def _heartbeat(self) -> Reading:
+        self._asked_at = now()
+        if not self._tasks:
+            self._tasks.spawn(self._close_when_idle(), "idle")
+        return await self.readings.get("members", self._read_members, _HEARTBEAT, rests=False, wait=_HEARTBEAT_WAIT)
+
+    async def _close_when_idle(self) -> None:
+        while (left := self._asked_at + _IDLE - now()) > 0:  # noqa: ASYNC110 - each request extends the deadline
+            await asyncio.sleep(left)
+        await self.aclose()
+
+    async def _read_members(self) -> Fields:
+        beat = await self._connection.heartbeat()
+        self.members = [
+            {field: member[field] for field in _MEMBER_FIELDS}
+            for member in beat["members"]
+            if member["state"] != "left"
+        ]
+        states = beat["via"], [(member["name"], member["state"], member["ready"]) for member in self.members]
+        if states != self._states and self._states is not None:
+            self.readings.expire()
+        self._states = states
+        return beat | {"members": self.members}
+
+    async def _read_health(self) -> Fields:
+        """Return the rows of ``clusterkit status``."""
+        status = await ask_status(_StatusSession(self._connection, self), _PERIOD, options=self._options)
+        rows = [
+            row
+            | {
+                "problems": row["problems"][:_MAX_PROBLEMS],
+                "left_out": row["left_out"] + max(0, len(row["problems"]) - _MAX_PROBLEMS),
+            }
+            for row in status["rows"]
+        ]
+        silent = [member["name"] for member in status["members"] if member["silent"]]
+        return {"well": status["well"], "attention": status["attention"], "rows": rows, "silent": silent}
+
+    async def _read_pulses(self) -> Fields:
+        """Add a point to the charts, and return the figures of each member that reports them."""
+        pulses = await self.ask_each(self.up, "overview", "pulse")
+        self._most_actors = max((pulse["actors"] for pulse in pulses.values()), default=0)
+        return self._history.add(wall_time(), pulses)
+
+
+class _StatusSession:
+    """Implements `clusterkit.admin.health.Session` for one collection of the status."""
+
+    def __init__(self, connection: Connection, cluster: Cluster) -> None:
+        self.name = connection.name
+        self.member = connection.member
+        self._cluster = cluster
+        self._deadline = now() + _STATUS_TIMEOUT
+
+    @property
+    def left(self) -> float:
+        return max(0.0, self._deadline - now())
+
+    async def call(self, command: str, *args: Any) -> Any:
+        return await self._cluster.call(command, *args)
+
+    call_newer = call
+
+
+def _number(text: str) -> float:
+    try:
+        return float(text)
+    except ValueError:
+        return 0.0

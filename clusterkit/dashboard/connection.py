@@ -1,0 +1,169 @@
+"""The dashboard's way to a command server: the node in this process, or a client that moves on when its member dies."""
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from clusterkit.admin.client import Client
+from clusterkit.core.identity import format_host_port
+from clusterkit.errors import ClusterError, NodeDown, UsageError
+from clusterkit.kernel.address import Address
+from clusterkit.kernel.inbound import COMMAND_SERVER
+from clusterkit.node import Node
+from clusterkit.runtime import Tasks
+
+Fields = dict[str, Any]
+Dialer = Callable[[], Awaitable[Sequence[Mapping[str, Any]]]]
+"""Returns the arguments of a `Client` for each member that is worth trying. Raises `ClusterError` or `OSError`."""
+
+_HEARTBEAT_TIMEOUT = 1.5  # seconds after which another member is tried
+_CONNECT_TIMEOUT = 5.0  # seconds
+_STAGGER = 0.25  # seconds before the next member is dialled, while the earlier ones have not answered
+_MAX_FORWARDED = 96  # concurrent requests to other members; a node allows 128 pending requests per client
+_FORWARDED_SHARE = 0.9  # of the timeout, so that the error of the forwarded request arrives in time
+
+
+class Connection(ABC):
+    """Sends requests to one member, and through it to the others."""
+
+    def __init__(self) -> None:
+        self.name = ""
+        """The member that answered the last heartbeat."""
+        self._forwarded = asyncio.Semaphore(_MAX_FORWARDED)
+
+    @abstractmethod
+    async def call(self, command: str, *args: Any, timeout: float = 5.0) -> Any:
+        """Send a request to the connected member. Raises its error, or a `CallError`."""
+
+    async def member(self, name: str, command: str, *args: Any, timeout: float = 2.0) -> Any:
+        """Send a request to any member."""
+        if name == self.name:
+            return await self.call(command, *args, timeout=timeout)
+        async with self._forwarded:
+            return await self.call("through", name, command, list(args), timeout * _FORWARDED_SHARE, timeout=timeout)
+
+    async def heartbeat(self) -> Fields:
+        """Return the ``ring``, its ``members``, and the member that was asked (``via``)."""
+        who = await self.call("ping", timeout=_HEARTBEAT_TIMEOUT)
+        members = await self.call("members", timeout=_HEARTBEAT_TIMEOUT)
+        self.name = who["name"]
+        return {"ring": who["ring"], "via": who["name"], "members": members}
+
+    async def aclose(self) -> None:
+        """Disconnect. The next heartbeat connects again, possibly on another event loop."""
+        self._forwarded = asyncio.Semaphore(_MAX_FORWARDED)
+
+
+class NodeConnection(Connection):
+    """Asks a node in this process. The server sets ``node`` if the application's node is used."""
+
+    def __init__(self, node: Node | None) -> None:
+        super().__init__()
+        self.node = node
+        self.uses_application_node = node is None
+
+    async def call(self, command: str, *args: Any, timeout: float = 5.0) -> Any:
+        """Call the node's command server."""
+        if self.node is None:
+            raise UsageError(
+                "this application has no node: give it lifespan=clusterkit.web.lifespan(...),"
+                " or name the cluster, as in clusterkit.dashboard.app('shop', authorize=...)"
+            )
+        self.node.kernel.check_loop()
+        return await self.node.kernel.call(Address(None, COMMAND_SERVER), command, args, {}, timeout)
+
+
+class RemoteConnection(Connection):
+    """Asks a member over a `Client`. Only the heartbeat connects, and replaces a member that fails to answer it."""
+
+    def __init__(self, find: Dialer) -> None:
+        super().__init__()
+        self._find = find
+        self._client: Client | None = None
+        self._arguments: Mapping[str, Any] = {}  # of the last client that connected
+        self._known: list[Fields] = []  # the members of the ring at the last heartbeat
+        self._was_in_ring = False
+
+    async def call(self, command: str, *args: Any, timeout: float = 5.0) -> Any:
+        """Call the connected member."""
+        if self._client is None:
+            raise NodeDown("no member is connected", reason="unreachable")
+        return await self._client.call(command, *args, timeout=timeout)
+
+    async def heartbeat(self) -> Fields:
+        """Ask the connected member. If it fails, or has just left its ring, ask another."""
+        if self._client is not None:
+            with suppress(OSError, ClusterError):
+                beat = await super().heartbeat()
+                if beat["ring"] or not self._was_in_ring:
+                    return self._remember(beat)
+            await self._disconnect(0.0)
+        self._client, self._arguments = await _dial_first(await self._candidates())
+        return self._remember(await super().heartbeat())
+
+    def _remember(self, beat: Fields) -> Fields:
+        self._was_in_ring = bool(beat["ring"])
+        if self._was_in_ring:
+            self._known = beat["members"]
+        return beat
+
+    async def _candidates(self) -> list[Mapping[str, Any]]:
+        """List the members that were alive, then the configured ones, then the rest, including the last one asked."""
+        likely: list[Mapping[str, Any]] = []
+        unlikely: list[Mapping[str, Any]] = []
+        for member in self._known:
+            arguments = {**self._arguments, "host": member["host"], "port": member["port"], "expect": member["name"]}
+            is_likely = member["state"] == "alive" and member["name"] != self.name
+            (likely if is_likely else unlikely).append(arguments)
+        try:
+            configured = await self._find()
+        except (OSError, ClusterError):
+            if not self._known:
+                raise
+            configured = []
+        return [*likely[:2], *configured, *likely[2:], *unlikely]
+
+    async def _disconnect(self, timeout: float) -> None:
+        client, self._client = self._client, None
+        if client is not None:
+            await client.aclose(timeout)
+
+    async def aclose(self) -> None:
+        """Close the client."""
+        await super().aclose()
+        await self._disconnect(0.2)
+
+
+async def _dial_first(candidates: Sequence[Mapping[str, Any]]) -> tuple[Client, Mapping[str, Any]]:
+    """Return a client of the first candidate that answers, and its arguments. Raises `NodeDown`."""
+    tasks, failures = Tasks("dashboard/dial", logged=False), []
+    connected: list[tuple[Client, Mapping[str, Any]]] = []
+
+    async def dial(arguments: Mapping[str, Any]) -> None:
+        try:
+            connected.append((await Client(**arguments).__aenter__(), arguments))
+        except (OSError, ClusterError) as error:
+            why = error if isinstance(error, ClusterError) else error.strerror or type(error).__name__
+            failures.append(f"{format_host_port(arguments['host'], arguments['port'])}: {why}")
+
+    chosen = None
+    try:
+        waiting, dialling = list(candidates), set[asyncio.Task[None]]()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CONNECT_TIMEOUT):
+                while not connected and (waiting or dialling):
+                    if waiting:
+                        dialling.add(tasks.spawn(dial(waiting.pop(0)), "member"))
+                    _, dialling = await asyncio.wait(dialling, timeout=_STAGGER, return_when=asyncio.FIRST_COMPLETED)
+        await tasks.aclose()
+        chosen = connected.pop(0) if connected else None
+    finally:
+        await tasks.aclose()
+        for client, _ in connected:
+            await client.aclose(0.0)
+    if chosen is None:
+        why = failures[-1] if failures else f"no answer within {_CONNECT_TIMEOUT:g} s"
+        raise NodeDown(f"no member answers ({why})", reason="unreachable")
+    return chosen

@@ -1,0 +1,177 @@
+"""The ASGI application: the files of the page, ``GET api/VIEW`` for its data, and ``POST api/changes/ACTION``.
+
+Every response is short, so there is no stream that could delay a server's shutdown, and any worker can answer any
+request. All URLs in the page are relative, so the application works under any prefix.
+"""
+
+import asyncio
+import json
+from collections.abc import Iterator, Sequence
+from contextvars import Context
+from functools import cache
+from importlib.resources import files
+from importlib.resources.abc import Traversable
+from typing import Any
+from urllib.parse import quote
+
+from starlette.exceptions import HTTPException
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import PlainTextResponse, RedirectResponse, Response
+from starlette.types import Receive, Scope, Send
+
+from clusterkit.dashboard.access import Access, Refused
+from clusterkit.dashboard.changes import CHANGES
+from clusterkit.dashboard.cluster import Cluster
+from clusterkit.dashboard.connection import Connection, NodeConnection
+from clusterkit.dashboard.readings import describe_error
+from clusterkit.dashboard.views import VIEWS
+from clusterkit.errors import ClusterError
+from clusterkit.node import Node
+
+HEADERS = {
+    "content-security-policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none';"
+        " form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
+    ),
+    "cache-control": "no-store",
+    "cross-origin-opener-policy": "same-origin",
+    "cross-origin-resource-policy": "same-origin",
+    "referrer-policy": "no-referrer",
+    "x-content-type-options": "nosniff",
+}
+"""The headers of every response."""
+
+_MEDIA_TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
+_MAX_BODY = 16 << 10  # bytes
+_MAX_PARAMETER = 2_048  # characters
+
+
+class Dashboard:
+    """An ASGI application. ``options`` select the cluster in the commands that the page suggests."""
+
+    def __init__(self, connection: Connection, access: Access, options: Sequence[str] = ()) -> None:
+        self._connection = connection
+        self._access = access
+        self._options = options
+        self._cluster: Cluster | None = None
+        self._files = _static_files()
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve one request, or the lifespan of a server."""
+        if scope["type"] == "lifespan":
+            await receive()
+            await send({"type": "lifespan.startup.complete"})
+            await receive()
+            await self.aclose()
+            await send({"type": "lifespan.shutdown.complete"})
+        elif scope["type"] == "websocket":
+            await send({"type": "websocket.close"})
+        else:
+            response = await self._respond(Request(scope, receive))
+            await response(scope, receive, send)
+
+    async def aclose(self) -> None:
+        """Disconnect from the cluster now. This also happens by itself soon after the last request."""
+        if self._cluster is not None:
+            await self._cluster.aclose()
+
+    async def _respond(self, request: Request) -> Response:
+        try:
+            await self._access.check(request)
+            response = await self._route(request)
+        except Refused as refused:
+            return refused.response
+        except HTTPException as error:
+            response = PlainTextResponse(str(error.detail), error.status_code, error.headers)
+        response.headers.update(HEADERS)
+        return response
+
+    async def _route(self, request: Request) -> Response:
+        path, root = request.scope["path"], request.scope.get("root_path", "")
+        rest = path.removeprefix(root) if f"{path}/".startswith(f"{root}/") else path
+        name = rest.strip("/")
+        if name.startswith("api/changes/") and (action := name.removeprefix("api/changes/")) in CHANGES:
+            _check_method(request, "POST")
+            return await self._change(request, action)
+        _check_method(request, "GET", "HEAD")
+        if name.startswith("api/") and (view := name.removeprefix("api/")) in VIEWS:
+            return await self._view(request, view)
+        if not rest:  # relative URLs need the trailing slash
+            return RedirectResponse(f"./{quote(path.rpartition('/')[2])}/")
+        if (name := name or "index.html") not in self._files:
+            raise HTTPException(404, "The dashboard has no such page.")
+        return Response(self._files[name], media_type=_MEDIA_TYPES[name.rpartition(".")[2]])
+
+    async def _view(self, request: Request, name: str) -> Response:
+        query = dict(request.query_params)
+        if any(len(value) > _MAX_PARAMETER for value in query.values()):
+            raise HTTPException(400, f"A name or key has more than {_MAX_PARAMETER:,} characters.")
+        answer = await self._cluster_for(request).page(VIEWS[name], query)
+        return _json(answer | {"may_change": await self._access.may_change(request)})
+
+    async def _change(self, request: Request, action: str) -> Response:
+        if not await self._access.may_change(request):
+            raise HTTPException(403, "This dashboard is read-only.")
+        subject = await _read_subject(request)
+        try:
+            return _json({"message": await self._cluster_for(request).change(CHANGES[action], subject)})
+        except (OSError, ClusterError) as error:
+            raise HTTPException(409, _encodable(describe_error(error))) from error
+
+    def _cluster_for(self, request: Request) -> Cluster:
+        if isinstance(self._connection, NodeConnection) and self._connection.uses_application_node:
+            self._connection.node = _application_node(request.scope)
+        if self._cluster is None or self._cluster.loop is not asyncio.get_running_loop():
+            # Its tasks serve all requests, so they must not inherit the context of the first one.
+            self._cluster = Context().run(Cluster, self._connection, self._options)
+        return self._cluster
+
+
+def _application_node(scope: Scope) -> Node | None:
+    """Return the node that `clusterkit.web` has opened."""
+    node = scope.get("state", {}).get("node") or getattr(getattr(scope.get("app"), "state", None), "node", None)
+    return node if isinstance(node, Node) else None
+
+
+def _check_method(request: Request, *allowed: str) -> None:
+    if request.method not in allowed:
+        raise HTTPException(405, f"Use {allowed[0]}.", {"allow": ", ".join(allowed)})
+
+
+async def _read_subject(request: Request) -> str:
+    """Read the job id or lock name of a change. A form on another site cannot send this content type."""
+    if request.headers.get("content-type", "").partition(";")[0].strip().lower() != "application/json":
+        raise HTTPException(415, "Send application/json.")
+    body = b""
+    try:
+        async for chunk in request.stream():
+            if len(body := body + chunk) > _MAX_BODY:
+                raise HTTPException(413, f"The body has more than {_MAX_BODY:,} bytes.")
+        subject = json.loads(body)["subject"]
+    except (ValueError, LookupError, TypeError, RecursionError, ClientDisconnect):
+        subject = None
+    if not isinstance(subject, str) or not subject:
+        raise HTTPException(400, 'Send {"subject": "..."} with the id of a job or the name of a lock.')
+    return subject
+
+
+def _json(answer: Any) -> Response:
+    return Response(json.dumps(answer, separators=(",", ":"), default=repr), media_type="application/json")
+
+
+def _encodable(text: str) -> str:
+    return text.encode(errors="backslashreplace").decode()
+
+
+@cache
+def _static_files() -> dict[str, bytes]:
+    """Read the files of the page, by their paths. No request reaches the file system."""
+
+    def walk(folder: Traversable, prefix: str) -> Iterator[tuple[str, bytes]]:
+        for entry in folder.iterdir():
+            if entry.is_dir():
+                yield from walk(entry, f"{prefix}{entry.name}/")
+            elif entry.name.rpartition(".")[2] in _MEDIA_TYPES:
+                yield prefix + entry.name, entry.read_bytes()
+
+    return dict(walk(files("clusterkit.dashboard") / "static", ""))

@@ -1,0 +1,300 @@
+"""The data of each view of the page. Every list has a limit, and those that can be long are read page by page."""
+
+import asyncio
+import re
+from collections.abc import Mapping
+from functools import partial
+
+from clusterkit.admin.client import is_unknown_request
+from clusterkit.admin.overview import INTERNAL
+from clusterkit.dashboard.cluster import Cluster, Fields, View
+from clusterkit.dashboard.values import MAX_TEXT, show_value
+from clusterkit.errors import UsageError
+from clusterkit.keyed.storage import STATES
+from clusterkit.runtime import now
+from clusterkit.store.protocol.placement import USUAL_COPIES
+
+PAGE = 50
+"""The rows of one page of a list."""
+
+_MAX_NAMES = 200  # stores, job names, schedules or classes
+_MAX_SEARCHED = 24  # stores in which a key is looked up
+_MAX_CLASSES = 24  # whose actors are listed
+_MAX_ASKED = 32  # members that are asked about their subscribers
+_MAX_LISTED = 8  # subscribers of one topic, or waiters for one lock
+_PREVIEW = 160  # characters of a value or an error in a list
+_STUCK = 2.0  # seconds after which a running handler is listed first
+_NAMES_INTERVAL = 10.0  # seconds between two listings of the stores
+_SLOW_TIMEOUT = 20.0  # seconds for a request that may have to scan many keys
+_ACTIVATION = re.compile(r"""['"]\]#\d+$""")  # the end of the name of an actor by key
+
+
+# -- the overview and the search
+
+
+async def overview(cluster: Cluster) -> Fields:
+    """Return the latest events. The rest of the overview is part of every answer."""
+    return {"events": [event for event in await cluster.events() if not event["type"].startswith("Link")][:6]}
+
+
+async def events(cluster: Cluster) -> Fields:
+    """Return the recent events."""
+    return {"events": await cluster.events()}
+
+
+async def search(cluster: Cluster, key: str, store: str) -> Fields:
+    """Find a key in one store, or in the first stores and classes of actors, and on the hash ring."""
+    ring, (names, error) = await asyncio.gather(cluster.call("owner", key), _store_names(cluster))
+    names = [row for row in names if not row["name"].startswith(INTERNAL) or row["name"].startswith(STATES)]
+    searched = [_store_named(names, store)] if store else names[:_MAX_SEARCHED]
+
+    async def locate(row: Fields) -> Fields:
+        options = {"store": row["name"], "copies": row["copies"], "key": key}
+        return row | dict(await cluster.call("overview", "locate", options))
+
+    try:
+        places = await asyncio.gather(*map(locate, searched))
+    except Exception as failure:
+        if not is_unknown_request(failure):
+            raise
+        places, error = [], "the members run an older release"
+    return await overview(cluster) | {
+        "places": [place for place in places if store or place["exists"] is not False],
+        "owners": [owner["name"] for owner in ring["owners"]],
+        "unsearched": 0 if store else len(names) - len(searched),
+        "stores_error": error,
+    }
+
+
+# -- actors
+
+
+async def actors(cluster: Cluster) -> Fields:
+    """List the classes of actors by key, and the stuck, crashing and busiest actors of the whole cluster."""
+    plain, classes = await asyncio.gather(_plain_actors(cluster), _class_names(cluster))
+    reports = await asyncio.gather(*(_class_report(cluster, name) for name in classes[:_MAX_CLASSES]))
+    return {
+        "classes": [{field: report[field] for field in ("name", "actors", "rate", "bytes")} for report in reports]
+        + [{"name": name} for name in classes[_MAX_CLASSES:_MAX_NAMES]],
+        "given_up": [row for report in reports for row in report["given_up"]][:PAGE],
+        **_ranked([*plain, *(row for report in reports for row in report["keys"])]),
+    }
+
+
+async def actor_class(cluster: Cluster, name: str, prefix: str, after: str) -> Fields:
+    """List the busiest actors of a class, and one page of the keys that have saved state."""
+    report, saved = await asyncio.gather(_class_report(cluster, name), _keys(cluster, STATES + name, prefix, after))
+    totals = {field: report[field] for field in ("actors", "rate", "bytes")}
+    listed = {"saved": [key for key, _ in saved["items"]], "more": saved["more"], "given_up": report["given_up"][:PAGE]}
+    return totals | listed | _ranked(report["keys"])
+
+
+async def actor(cluster: Cluster, name: str, key: str) -> Fields:
+    """Return the saved state and the alarms of an actor by key. The actor is not started."""
+    saved, place = await asyncio.gather(
+        cluster.call("actor_state", name, key), cluster.call("overview", "locate", {"store": STATES + name, "key": key})
+    )
+    alarms = [alarm | {"tag": str(alarm["tag"])[:_PREVIEW]} for alarm in saved["alarms"][:PAGE]]
+    return {
+        **{field: saved[field] for field in ("exists", "saves", "bytes")},
+        "omitted": saved["omitted"][:PAGE],
+        "state": show_value(saved["state"]),
+        "alarms": alarms,
+        "more_alarms": saved["more_alarms"] + len(saved["alarms"]) - len(alarms),
+        "place": place,
+    }
+
+
+def _ranked(rows: list[Fields]) -> Fields:
+    stuck = [row for row in rows if (row["busy_for"] or 0.0) >= _STUCK]
+    return {
+        "stuck": sorted(stuck, key=lambda row: -row["busy_for"])[:PAGE],
+        "busiest": sorted(rows, key=lambda row: (-row["rate"], -row["handled"]))[: PAGE // 2],
+    }
+
+
+async def _class_names(cluster: Cluster) -> list[str]:
+    try:
+        return list((await cluster.call("actors_by_key", "", 1))["classes"])
+    except Exception as error:
+        if is_unknown_request(error):
+            return []
+        raise
+
+
+async def _class_report(cluster: Cluster, name: str) -> Fields:
+    limit = max(5, PAGE // max(1, len(cluster.members)))
+    reports = [row for row in (await cluster.call("actors_by_key", name, limit))["members"] if "error" not in row]
+    totals = {field: sum(report[field] for report in reports) for field in ("actors", "rate", "bytes")}
+    lists = {
+        field: [row | {"kind": name, "member": report["member"]} for report in reports for row in report[field]]
+        for field in ("keys", "given_up")
+    }
+    return {"name": name} | totals | lists
+
+
+async def _plain_actors(cluster: Cluster) -> list[Fields]:
+    """List the program's actors that have no key. A rate is since the previous listing, or since the actor started."""
+    listed = await cluster.ask_each(cluster.up, "actors", PAGE)
+    before, cluster.actor_counts, rows = cluster.actor_counts, {}, []
+    for member, infos in listed.items():
+        for info in infos:
+            name, handled = info["name"] or "", info["handled"]
+            if name.startswith(INTERNAL) or _ACTIVATION.search(name):
+                continue
+            born = now() - info["age"]
+            then, earlier = before.get((member, info["serial"]), (born, 0))
+            then, earlier = (then, earlier) if then >= born else (born, 0)  # the member may have been restarted
+            cluster.actor_counts[member, info["serial"]] = now(), handled
+            who = {"name": name or f"#{info['serial']}", "kind": info["kind"], "member": member}
+            doing = {"waiting": info["depth"], "handler": info["handler"], "busy_for": info["since"]}
+            rows.append(who | doing | {"handled": handled, "rate": (handled - earlier) / max(0.1, now() - then)})
+    return rows
+
+
+# -- stores
+
+
+async def stores(cluster: Cluster) -> Fields:
+    """Return the state of the replicas, each member's part of them, and the names of the stores."""
+    status, holdings, (names, error) = await asyncio.gather(
+        cluster.call("store", "status"), cluster.ask_each(cluster.up, "overview", "holding"), _store_names(cluster)
+    )
+    held = {name: answer["holding"] for name, answer in holdings.items() if answer["holding"]}
+    own_first = sorted(names, key=lambda row: row["name"].startswith(INTERNAL))
+    listed = {"stores": own_first[:_MAX_NAMES], "more": len(names) > _MAX_NAMES, "stores_error": error}
+    return {"status": status, "holdings": held} | listed
+
+
+async def store_keys(cluster: Cluster, store: str, prefix: str, after: str) -> Fields:
+    """Return one page of a store's keys, each with the beginning of its value."""
+    page = await _keys(cluster, store, prefix, after)
+    return page | {"items": [(key, show_value(value, _PREVIEW, indent=False)) for key, value in page["items"]]}
+
+
+async def store_value(cluster: Cluster, store: str, key: str) -> Fields:
+    """Return the value of a key and the members that hold it."""
+    copies = _store_named((await _store_names(cluster))[0], store)["copies"]
+    item = await cluster.call("store", "get", store, {"key": key, "copies": copies})
+    try:
+        place = await cluster.call("overview", "locate", {"store": store, "key": key, "copies": copies})
+    except Exception as error:
+        if not is_unknown_request(error):
+            raise
+        place = None
+    return {**item, "value": show_value(item["value"]), "siblings": len(item["siblings"]), "place": place}
+
+
+async def _keys(cluster: Cluster, store: str, prefix: str, after: str) -> Fields:
+    copies = _store_named((await _store_names(cluster))[0], store)["copies"]
+    page = await cluster.call("store", "list", store, {"prefix": prefix, "after": after, "copies": copies})
+    return {"items": page["items"][:PAGE], "more": page["more"] or len(page["items"]) > PAGE}
+
+
+async def _store_names(cluster: Cluster) -> tuple[list[Fields], str | None]:
+    """Return the last known stores, and why they are not current. Listing them needs every partition."""
+    read = partial(cluster.call, "store", "names", timeout=_SLOW_TIMEOUT)
+    reading = await cluster.readings.get("store names", read, _NAMES_INTERVAL)
+    if reading.value is None:
+        return [], reading.error or "they are still being listed"
+    return reading.value["stores"], reading.error
+
+
+def _store_named(names: list[Fields], name: str) -> Fields:
+    return next((row for row in names if row["name"] == name), {"name": name, "copies": USUAL_COPIES})
+
+
+# -- topics, locks and jobs
+
+
+async def topics(cluster: Cluster, topic: str, start: str) -> Fields:
+    """Return one page of the topics. Only a subscriber's own member knows how far behind it is."""
+    found = await cluster.call("topics", topic or None)
+    page = _page(sorted(found["topics"], key=lambda row: row["topic"]), start)
+    names = dict.fromkeys(subscriber["node"] for row in page["rows"] for subscriber in row["subscribers"])
+    reports = await cluster.ask_each(list(names)[:_MAX_ASKED], "topics", topic or None)
+    own = {
+        (row["topic"], name, subscriber["number"]): subscriber
+        for name, report in reports.items()
+        for row in report["topics"]
+        for subscriber in row["subscribers"]
+        if subscriber["node"] == name
+    }
+    for row in page["rows"]:
+        known = [own.get((row["topic"], one["node"], one["number"]), one) for one in row["subscribers"]]
+        known.sort(key=lambda one: (-(one["missed"] or 0), -(one["unread"] or 0)))
+        row["subscribers"] = known[: PAGE if topic else _MAX_LISTED]
+        for field in ("unread", "missed"):
+            counts = [one[field] for one in known if one[field] is not None]
+            row[field] = sum(counts) if counts else None
+    return page | {"total": found["total"]}
+
+
+async def locks(cluster: Cluster, start: str) -> Fields:
+    """Return one page of the locks, starting with those that have been held longest, and then the finished jobs."""
+    found = await cluster.call("locks", timeout=_SLOW_TIMEOUT)
+    rows = [
+        lock | {"holders": lock["holders"][:_MAX_LISTED], "queue": lock["queue"][:_MAX_LISTED]} | counts
+        for lock in found["locks"]
+        if (counts := {"held": len(lock["holders"]), "waiting": len(lock["queue"])})
+    ]
+    rows.sort(key=lambda lock: (not lock["holders"], min((one["since"] for one in lock["holders"]), default=0.0)))
+    return _page(rows, start) | {"is_partial": found["more"]}
+
+
+async def jobs(cluster: Cluster, name: str, state: str, after: str) -> Fields:
+    """Return the counts by name, the schedules, and one page of jobs.
+
+    Without a chosen state, the page has the failed jobs if there are any, and otherwise jobs in any state.
+    """
+    counts, schedules = await asyncio.gather(
+        cluster.call("jobs", "counts", timeout=_SLOW_TIMEOUT), cluster.call("jobs", "schedules")
+    )
+    counted = [row for row in counts["jobs"] if name in ("", row["name"])]
+    state = state or ("failed" if any(row["failed"] for row in counted) else "all")
+    page: Fields = {"jobs": [], "more": False}
+    if state == "all" or any(row.get(state) for row in counted):  # finding no job would take a scan of all of them
+        options = {"name": name or None, "state": None if state == "all" else state, "after": after, "limit": PAGE}
+        page = await cluster.call("jobs", "list", options, timeout=_SLOW_TIMEOUT)
+    return {
+        "counts": [row | {"workers": len(row["workers"])} for row in counts["jobs"][:_MAX_NAMES]],
+        "schedules": [row | {"members": len(row["members"])} for row in schedules["schedules"][:_MAX_NAMES]],
+        "state": state,
+        "jobs": [row | {"error": row["error"] and row["error"][:_PREVIEW]} for row in page["jobs"]],
+        "more": page["more"],
+    }
+
+
+async def job(cluster: Cluster, job_id: str) -> Fields:
+    """Return a job with its arguments, and its result or traceback."""
+    found: Fields = (await cluster.call("jobs", "show", {"id": job_id}))["job"]
+    values = {field: show_value(found[field]) if found[field] else None for field in ("args", "kwargs")}
+    result = show_value(found["result"]) if found["state"] == "done" else None
+    texts = {field: found[field] and found[field][-MAX_TEXT:] for field in ("error", "traceback")}
+    return found | values | texts | {"result": result}
+
+
+def _page(rows: list[Fields], start: str) -> Fields:
+    """Cut one page out of a list that a member sends whole."""
+    if not re.fullmatch(r"[0-9]{0,9}", start):
+        raise UsageError(f"start is {start!r:.40}: it must be the number of a row")
+    first = min(int(start or 0), max(0, len(rows) - 1) // PAGE * PAGE)
+    return {"rows": rows[first : first + PAGE], "start": first, "size": PAGE, "count": len(rows)}
+
+
+VIEWS: Mapping[str, View] = {
+    "overview": View(overview, interval=0.5),
+    "search": View(search, ("key", "store"), 2.0),
+    "events": View(events, interval=0.5),
+    "actors": View(actors, interval=2.0, asks_all=True),
+    "class": View(actor_class, ("name", "prefix", "after"), 2.0, asks_all=True),
+    "actor": View(actor, ("name", "key")),
+    "stores": View(stores, interval=2.0, asks_all=True),
+    "keys": View(store_keys, ("store", "prefix", "after"), 3.0),
+    "value": View(store_value, ("store", "key")),
+    "topics": View(topics, ("topic", "start"), 2.0),
+    "locks": View(locks, ("start",)),
+    "jobs": View(jobs, ("name", "state", "after")),
+    "job": View(job, ("id",)),
+}
+"""The views by the name in their URL."""
