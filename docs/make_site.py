@@ -78,6 +78,7 @@ REFERENCE = {
     "registry": "Registry",
     "cache": "Cache",
     "web": "Web applications",
+    "dashboard": "Dashboard",
     "metrics": "Metrics",
     "testing": "Testing",
     "kernel": "Messages and events",
@@ -90,7 +91,7 @@ REFERENCE = {
     "errors": "Errors",
 }
 """The pages of the reference, by the folder or module that has the names."""
-SUBPACKAGES = ("sync", "web", "metrics", "portal", "testing")
+SUBPACKAGES = ("sync", "web", "dashboard", "metrics", "portal", "testing")
 
 
 def menu() -> str:

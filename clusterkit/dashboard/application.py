@@ -1,7 +1,6 @@
 """`app` checks its arguments and builds the dashboard. Starlette is imported only then."""
 
 from collections.abc import Awaitable, Callable, Collection, Iterable
-from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from clusterkit.client.target import Cookie, Target
@@ -53,11 +52,11 @@ def app(
         connection = NodeConnection(target)
     else:
         connection = RemoteConnection(_dialer(Target(target, seeds, cookie), tls))
-    if find_spec("starlette") is None:
-        raise ModuleNotFoundError("the dashboard needs Starlette: pip install starlette", name="starlette")
-    from clusterkit.dashboard.access import Access  # noqa: PLC0415
-    from clusterkit.dashboard.server import Dashboard  # noqa: PLC0415
-
+    try:
+        from clusterkit.dashboard.access import Access  # noqa: PLC0415
+        from clusterkit.dashboard.server import Dashboard  # noqa: PLC0415
+    except ModuleNotFoundError as error:
+        raise ModuleNotFoundError("the dashboard needs Starlette: pip install starlette", name=error.name) from error
     return Dashboard(connection, Access(authorize, allow_changes, hosts))
 
 

@@ -142,9 +142,17 @@ class Cluster:
         while (page := await self._connection.call("events", cursor, 0.0))["events"]:
             if self._cursor[0] == name and self._cursor[1] != cursor:
                 break  # another view has read them meanwhile
-            self._events.extend(event for event in page["events"] if event["at"] > newest)
+            self._events.extend(event for event in page["events"] if event["at"] > newest and self._is_news(event))
             self._cursor = name, (cursor := page["cursor"])
         return list(reversed(self._events))
+
+    def _is_news(self, event: Fields) -> bool:
+        """Leave out the updates of a member's metadata, which every store, class and worker causes."""
+        if event["type"] != "MemberUpdated":
+            return True
+        earlier = (old for old in reversed(self._events) if old["node"] == event["node"] and "ready" in old)
+        before = next(earlier, event | {"ready": True})
+        return bool((before["ready"], before["weight"]) != (event["ready"], event["weight"]))
 
     # -- the readings
 
@@ -159,9 +167,10 @@ class Cluster:
         return await self.readings.get("members", self._read_members, _HEARTBEAT, rests=False, wait=_HEARTBEAT_WAIT)
 
     async def _close_when_idle(self) -> None:
-        while (left := self._asked_at + _IDLE - now()) > 0:  # noqa: ASYNC110 - each request extends the deadline
-            await asyncio.sleep(left)
-        await self.aclose()
+        while now() < self._asked_at + _IDLE:
+            await asyncio.sleep(1.0)
+            if now() >= self._asked_at + _IDLE:
+                await self.aclose()  # a request may arrive meanwhile, so the loop checks again
 
     async def _read_members(self) -> Fields:
         beat = await self._connection.heartbeat()

@@ -14,7 +14,7 @@ from clusterkit.admin.client import is_unknown_request
 from clusterkit.errors import ClusterError
 from clusterkit.runtime import Tasks, now
 
-logger = logging.getLogger("clusterkit.http")
+logger = logging.getLogger("clusterkit.client")
 
 _MAX_READINGS = 64
 _FIRST_WAIT = 2.0  # seconds that a browser waits if there is no value yet

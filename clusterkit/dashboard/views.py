@@ -24,7 +24,7 @@ _MAX_ASKED = 32  # members that are asked about their subscribers
 _MAX_LISTED = 8  # subscribers of one topic, or waiters for one lock
 _PREVIEW = 160  # characters of a value or an error in a list
 _STUCK = 2.0  # seconds after which a running handler is listed first
-_NAMES_INTERVAL = 10.0  # seconds between two listings of the stores
+_NAMES_INTERVAL = 4.0  # seconds between two listings of the stores
 _SLOW_TIMEOUT = 20.0  # seconds for a request that may have to scan many keys
 _ACTIVATION = re.compile(r"""['"]\]#\d+$""")  # the end of the name of an actor by key
 
@@ -34,7 +34,7 @@ _ACTIVATION = re.compile(r"""['"]\]#\d+$""")  # the end of the name of an actor 
 
 async def overview(cluster: Cluster) -> Fields:
     """Return the latest events. The rest of the overview is part of every answer."""
-    return {"events": [event for event in await cluster.events() if not event["type"].startswith("Link")][:6]}
+    return {"events": [event for event in await cluster.events() if not event["type"].startswith("Link")][:10]}
 
 
 async def events(cluster: Cluster) -> Fields:
@@ -209,7 +209,10 @@ def _store_named(names: list[Fields], name: str) -> Fields:
 
 async def topics(cluster: Cluster, topic: str, start: str) -> Fields:
     """Return one page of the topics. Only a subscriber's own member knows how far behind it is."""
-    found = await cluster.call("topics", topic or None)
+    found, others = await cluster.call("topics", topic or None), cluster.up
+    while not found["used"] and others:  # a member that uses no topics knows no subscribers
+        answers = await cluster.ask_each(others[:_MAX_LISTED], "topics", topic or None)
+        found, others = next((one for one in answers.values() if one["used"]), found), others[_MAX_LISTED:]
     page = _page(sorted(found["topics"], key=lambda row: row["topic"]), start)
     names = dict.fromkeys(subscriber["node"] for row in page["rows"] for subscriber in row["subscribers"])
     reports = await cluster.ask_each(list(names)[:_MAX_ASKED], "topics", topic or None)
@@ -292,7 +295,7 @@ VIEWS: Mapping[str, View] = {
     "stores": View(stores, interval=2.0, asks_all=True),
     "keys": View(store_keys, ("store", "prefix", "after"), 3.0),
     "value": View(store_value, ("store", "key")),
-    "topics": View(topics, ("topic", "start"), 2.0),
+    "topics": View(topics, ("topic", "start"), 2.0, asks_all=True),
     "locks": View(locks, ("start",)),
     "jobs": View(jobs, ("name", "state", "after")),
     "job": View(job, ("id",)),

@@ -87,7 +87,7 @@ LOCAL = {
 }
 """The commands that look at this machine; only the last asks a node too, and that is one line of what it says."""
 
-LASTING = {"start", "demo", "shell", "cache serve", "portal", "agent"}
+LASTING = {"start", "dashboard", "demo", "shell", "cache serve", "portal", "agent"}
 """Programs that go on until they are told to end; each has tests of its own."""
 
 WITH_FILES = {"store export", "store import"}

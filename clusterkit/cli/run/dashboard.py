@@ -17,7 +17,7 @@ from clusterkit.cli.ask.failure import ExitCode, Failure, of_start
 from clusterkit.cli.ask.output import print_answer
 from clusterkit.cli.ask.request import Target, ask
 from clusterkit.cli.ask.session import client_of
-from clusterkit.cli.ask.settings import Settings
+from clusterkit.cli.ask.settings import Format, Settings
 from clusterkit.cli.run.http import HttpServer
 from clusterkit.core.identity import format_host_port, is_wildcard
 from clusterkit.dashboard.access import Access
@@ -33,7 +33,7 @@ _LOOPBACK = ("127.", "::1", "localhost")
 
 def run_dashboard(settings: Settings, host: str, port: int, *, allow_changes: bool) -> int:
     """Check that the cluster answers, then serve its page until a signal. Raises `Failure`."""
-    settings.speaks_json = settings.output == "json"
+    settings.speaks_json = settings.output == "json"  # not for every pipe: a service's log is read by people
     first = client_of(settings)
     find = first.pop("find", None)
     target = Target(first["host"], first["port"], first["cookie"], settings.timeout, first["expect"], first["tls"])
@@ -50,8 +50,9 @@ def run_dashboard(settings: Settings, host: str, port: int, *, allow_changes: bo
         signalled = tasks.spawn(wait_for_signal(), "signal")
         try:
             async with serving(candidates, host, port, settings.target_options(), allow_changes=allow_changes) as url:
+                output: Format = "json" if settings.speaks_json else "table"
                 found = {"url": url, "ring": ring, "allow_changes": allow_changes}
-                print_answer(found, lambda _: _announcement(url, host, allow_changes), settings.output or "table")
+                print_answer(found, lambda _: _announcement(url, host, allow_changes), output)
                 await signalled
         finally:
             await tasks.aclose()
