@@ -6,6 +6,7 @@ different for each run of the process, so a restarted node counts as a new node 
 
 import re
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from ipaddress import IPv6Address
 from typing import Self
 
@@ -73,6 +74,7 @@ def is_same_start(one: int, other: int) -> bool:
     return one >> _CHANCE_BITS == other >> _CHANCE_BITS
 
 
+@lru_cache(1_024)  # gossip checks the address of a member in each message about it
 def parse_host_port(text: str, *, whole: str | None = None) -> tuple[str, int]:
     """Read ``host:port``, with an IPv6 host in brackets.
 

@@ -32,7 +32,9 @@ class Detection:
         send: Callable[[str, messages.RingMessage], None],
         refute: Callable[[int], None],
     ) -> None:
-        self.liveness = FailureDetector(ring.me.name, ring, rng, timers, stall_of=self._stall_of)
+        self.liveness = FailureDetector(
+            ring.me.name, ring, rng, timers, stall_of=self._stall_of, ring_size=ring.__len__
+        )
         self.answer_timeout = timers.probe_timeout + timers.indirect_timeout
         """Seconds after which a live member would have answered, directly or through others."""
         self._ring = ring

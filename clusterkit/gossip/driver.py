@@ -146,10 +146,12 @@ class Driver:
             await links.release(name, now() + self._kernel.config.drain_timeout)
         else:
             await links.drop(name, now() + self._kernel.config.drain_timeout)
+        self._link_to_member(name)  # it may have been inserted again in the meantime
+
+    def _link_to_member(self, name: str) -> None:
         member = self.membership.members.get(name)
-        # It may have been inserted again in the meantime.
         if member is not None and not self._stepper.is_closed and self.membership.stopped is None:
-            links.link_to(member.node).judge(member.verdict)
+            self._kernel.links.link_to(member.node).judge(member.verdict)
 
     def _tick(self) -> None:
         for name in self.membership.awaited:
@@ -177,6 +179,11 @@ class Driver:
             await self._save()
 
     # -- from the kernel
+
+    def link_needed(self, name: str) -> None:
+        """Dial a new member before its turn, because there is a message for it."""
+        if self.membership.is_waiting(name):
+            self._link_to_member(name)
 
     def link_opened(self, link: Link) -> None:
         """Handle a link that opened."""

@@ -46,6 +46,7 @@ logger = logging.getLogger("clusterkit.ring")
 
 LEAVE_TIMEOUT = 2.0  # seconds that all members have to acknowledge a leave
 _REJOIN_TIMEOUT = 10.0  # seconds
+_MAX_SETTLE = 1.0  # seconds
 
 
 class JoinedRing:
@@ -76,6 +77,8 @@ class JoinedRing:
         self._left = asyncio.Event()
         self._changing = asyncio.Lock()
         self._joining = 0  # calls of `join` that have not returned
+        self.settles_at = 0.0
+        """Until when members that joined at the same moment may be unknown here: as long again as the join took."""
         self.group_seeds: Seeds | None = None
         """The group's seeds, through which this node rejoins after an automatic removal. None outside a group."""
 
@@ -127,6 +130,7 @@ class JoinedRing:
         if ring_id is None:
             raise ConfigError("no ring id: call join('my-ring') or set CLUSTERKIT_RING")
         seeds = self._check_join(ring_id, seeds, timeout)
+        began = now()
         with self._while_joining():
             if self.id != ring_id:
                 async with self._changing:
@@ -135,6 +139,7 @@ class JoinedRing:
                 self.dialer.add(seeds, lambda: self.nodes)
             if self.dialer.searching:
                 await self._until_accepted(ring_id, timeout, alone=alone, wait=wait)
+                self.settles_at = now() + min(now() - began, _MAX_SETTLE)
 
     @contextmanager
     def _while_joining(self) -> Iterator[None]:

@@ -124,6 +124,10 @@ class Membership:
         """The members whose last sign of life is needed before each `Tick`."""
         return self._detection.liveness.awaited
 
+    def is_waiting(self, name: str) -> bool:
+        """Return whether a new member waits for its turn to be dialled."""
+        return not self._leave_acks.begun and self._reconciler.introductions.is_waiting(name)
+
     @property
     def next_deadline(self) -> float | None:
         """When to step with `Tick`, in seconds; None if nothing is pending."""

@@ -26,7 +26,7 @@ from clusterkit.kernel.events import LinkDown, LinkUp
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.kernel.listeners import EventStream, Listeners
 from clusterkit.moved import former_arguments
-from clusterkit.runtime import Tasks
+from clusterkit.runtime import Tasks, now
 
 logger = logging.getLogger("clusterkit.ring")
 
@@ -53,6 +53,7 @@ class GossipRing:
         self.state_directory = state_directory
         """The directory in which this node keeps state between restarts."""
         self._joined = JoinedRing(kernel, state_directory, self.presence, self._notify, self._refresh)
+        self._followed: Member | None = None
         self._keys = KeyOwners(self.member)
         self._keys.follow(kernel.id.name)  # outside a ring it owns all keys
         self._moves = KeyMoves(self._keys, self._listeners)
@@ -87,8 +88,9 @@ class GossipRing:
         return [member.node for member in self.members if self._reaches(member)]
 
     def _reaches(self, member: Member) -> bool:
-        link = self._kernel.links.get(member.name)
-        met = member.node.incarnation > 0 and link is not None and not link.out_of_reach
+        link, running = self._kernel.links.get(member.name), self._joined.membership
+        is_waiting = link is None and running is not None and running.is_waiting(member.name)
+        met = member.node.incarnation > 0 and (is_waiting or (link is not None and not link.out_of_reach))
         return member.name == self._kernel.id.name or (met and not member.is_out)
 
     def get(self, node: NodeLike) -> NodeId | None:
@@ -114,7 +116,8 @@ class GossipRing:
         return isinstance(node, NodeId | str) and self.has(node)
 
     def __len__(self) -> int:
-        return len(self.members)
+        running = self._joined.membership
+        return 1 if running is None else len(running.members)
 
     def weight(self, node: NodeLike) -> int:
         """Return the weight of a member; raises `UnknownNode`."""
@@ -188,7 +191,9 @@ class GossipRing:
             if isinstance(event, MemberJoined) and len(self) == _MESH + 1:
                 logger.warning("ring %s has over %d members, more than its full mesh is designed for", self.id, _MESH)
             self._moves.after(event)
-            self._follow(event.member.name)
+            if event.member is not self._followed:  # one change can cause two events
+                self._followed = event.member
+                self._follow(event.member.name)
         self._listeners.notify(event)
 
     def _refresh(self) -> None:
@@ -286,6 +291,11 @@ class GossipRing:
     def awaits_seeds(self) -> bool:
         """Whether a slow seed may still add members. Nodes that join together can accept each other first."""
         return self._joined.dialer.expects_others(self.nodes)
+
+    @property
+    def has_just_joined(self) -> bool:
+        """Whether the news of members that joined at the same moment may still be on its way."""
+        return now() < self._joined.settles_at
 
     def last_removed(self, name: str) -> int:
         """Return the last incarnation of a name that has left the ring or was removed from it; 0 for none."""

@@ -47,6 +47,9 @@ _REPLY, _ERROR = int(Op.REPLY), int(Op.ERROR)
 class RingObserver(Protocol):
     """The callbacks through which the ring learns about links and peers."""
 
+    def link_needed(self, name: str) -> None:
+        """A message is for a node without a link. If that is a member, its link exists afterwards."""
+
     def link_opened(self, link: Link) -> None:
         """A link to a node opened."""
 

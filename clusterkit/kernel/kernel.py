@@ -354,6 +354,8 @@ class Kernel:
 
     def link_to(self, address: Address, node: NodeId, handler: str) -> Link:
         """Return the link for messages to ``address``. Raises `NodeDown` if there is none."""
+        if self.links.get(node.name) is None and self.inbound.ring is not None:
+            self.inbound.ring.link_needed(node.name)
         link = self.links.get(node.name)
         if link is not None and not link.parting and not (address.pinned and node.incarnation != link.peer.incarnation):
             return link

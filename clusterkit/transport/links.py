@@ -333,6 +333,7 @@ class Links:
     async def _dial_with(
         self, key: bytes, host: str, port: int, expected: str | None, challenged: Callable[[], None]
     ) -> tuple[Stream, Proven]:
+        began = now()
         try:
             async with asyncio.timeout(self.config.connect_timeout):
                 stream = await self._network.connect(host, port)
@@ -350,8 +351,12 @@ class Links:
         try:
             proven = await initiate(stream, machine, self.me, challenged)
             _check_certificate(stream.names, proven.peer.name)
-        except ClusterError:
+        except ClusterError as error:
+            duration = now() - began
             await _close(stream)
+            # A peer closes without a word both for a wrong cookie and for a proof that an overloaded node sends too late.
+            if type(error) is AuthFailed and duration >= self.config.proof_timeout:
+                raise TimeoutError(f"the peer gave up on the handshake after {duration:.0f} s") from None
             raise
         except BaseException:
             stream.abort()

@@ -12,7 +12,7 @@ Rules:
 - A member is never declared down within 3.2 s of its last sign of life, unless its machine refuses
   connections to it. See `Timers`.
 - An overloaded member does not accuse others: a late tick invalidates its probes in flight, a
-  stall silences it for a while, and poor local health stretches its timeouts.
+  stall silences it for a while, and poor local health stretches its timeouts. So does a busy large ring.
 - When all observers reach the same verdict at the same moment, only a few report it first, in an order
   that all can compute. The others report it only if those did not.
 - Claims of other members count at every moment. The detector does not store claims, but reads them
@@ -64,7 +64,7 @@ from clusterkit.gossip.liveness.events import (
     Watch,
 )
 from clusterkit.gossip.liveness.evidence import ClaimSource, Refusals, Suspicion, Witnesses
-from clusterkit.gossip.liveness.health import LocalHealth, LoopLag
+from clusterkit.gossip.liveness.health import LocalHealth, LoopLag, RingLoad
 from clusterkit.gossip.liveness.probes import ActiveProbe, Probes, Rotation
 from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
 from clusterkit.gossip.replication.entry import Claim, Rank
@@ -95,16 +95,19 @@ class FailureDetector:
         timers: Timers | None = None,
         safeguards: LivenessSafeguards | None = None,
         stall_of: Callable[[str], float] = lambda _: 0.0,
+        ring_size: Callable[[], int] = lambda: 0,
     ) -> None:
         self.next_deadline: float | None = None
         self._me = me
         self._beliefs = beliefs
         self._rng = rng
         self._stall_of = stall_of  # the seconds for which a member has said that it may be silent
+        self._ring_size = ring_size
         self._timers = timers or Timers()
         self._guards = safeguards or LivenessSafeguards()
         self._lag = LoopLag(self._timers, self._guards)
         self._health = LocalHealth(counts=self._guards.local_health)
+        self._load = RingLoad()
         self._members = Rotation(rng)
         self._witnesses = Witnesses(self._members, beliefs, rng)
         self._open: dict[str, None] = {}
@@ -151,6 +154,9 @@ class FailureDetector:
 
     # -- this node's own lag
 
+    def _scale(self, now: float) -> float:
+        return max(self._health.scale, self._load.stretch(now))
+
     def _notice_lag(self, now: float) -> None:
         late = 0.0 if self.next_deadline is None else now - self.next_deadline
         lag = self._lag.measure(late, self._health.scale, now)
@@ -175,7 +181,7 @@ class FailureDetector:
         if self._lag.may_judge(now):
             effects += self._judge(now)
         if self._members and now >= self._next_probe:
-            self._next_probe = now + self._timers.probe_interval * self._health.scale
+            self._next_probe = now + self._timers.probe_interval * self._scale(now)
             target = self._members.next(self._is_worth_a_probe)
             effects += [] if target is None else self._probe(target, now)
         return effects
@@ -197,12 +203,16 @@ class FailureDetector:
         if not self._members:
             self._next_probe = now + self._rng.uniform(0.0, self._timers.probe_interval)
         self._members.add(event.name)
+        self._note_load(now)
         return self._claim_changed(ClaimChanged(event.name), now)
 
     def _unwatch(self, event: Unwatch, _: float) -> list[Effect]:
         self._members.discard(event.name)
         self._forget(event.name)
         return []
+
+    def _note_load(self, now: float) -> None:
+        self._load.note(self._ring_size(), now)
 
     def _forget(self, name: str) -> None:
         """Drop the probe, the suspicion and the refused dials of a member."""
@@ -212,6 +222,7 @@ class FailureDetector:
 
     def _link_opened(self, event: LinkOpened, now: float) -> list[Effect]:
         self._open[event.name] = None
+        self._note_load(now)
         self._refusals.retract(event.name, self._me)
         self._void_evidence(event.name, now)
         is_accused = event.name in self._members and self._rank(event.name) in (Rank.SUSPECT, Rank.DOWN)
@@ -241,7 +252,7 @@ class FailureDetector:
         if self._probes.is_probing(target) or self._probes.is_full:
             return []
         claim = self._beliefs.claim(target)
-        due = now + self._timers.probe_timeout * self._health.scale
+        due = now + self._timers.probe_timeout * self._scale(now)
         probe = self._probes.begin(target, (claim.boot, claim.inc), now, due, accuses=claim.rank < Rank.DOWN)
         return [SendProbe(target, probe.number)]
 
@@ -252,7 +263,7 @@ class FailureDetector:
     def _probe_requested(self, event: ProbeRequested, now: float) -> list[Effect]:
         if event.target not in self._members or self._probes.is_full:
             return [ReportProbe(event.by, event.number, event.target, ok=event.target == self._me)]
-        due = now + self._timers.probe_timeout
+        due = now + self._timers.probe_timeout * self._load.stretch(now)
         return [SendProbe(event.target, self._probes.relay(event.target, (event.by, event.number), now, due).number)]
 
     def _probe_answered(self, event: ProbeAnswered, now: float) -> list[Effect]:
@@ -300,7 +311,7 @@ class FailureDetector:
             return self._probe_failed(probe, now) if probe.accuses else []
         helpers = self._witnesses.sample(self._timers.indirect, probe.target) if self._guards.indirect_probes else []
         probe.helpers = tuple(helpers)
-        probe.due = now + self._timers.indirect_timeout * self._health.scale
+        probe.due = now + self._timers.indirect_timeout * self._scale(now)
         return [RequestProbe(helper, probe.target, probe.number) for helper in helpers]
 
     def _probe_failed(self, probe: ActiveProbe, now: float) -> list[Effect]:
@@ -330,8 +341,10 @@ class FailureDetector:
             timers = self._timers
             others = (other for other in self._members if other != name and self._rank(other) < Rank.DOWN)
             enough = len(list(islice(others, timers.confirmations))) if self._guards.confirmations else 0
-            stall = self._stall_of(name)
-            shortest, longest = max(timers.suspicion_least, stall), max(timers.suspicion_most, stall)
+            stall, stretch = self._stall_of(name), self._load.stretch(now)
+            shortest, longest = (
+                max(limit * stretch, stall) for limit in (timers.suspicion_least, timers.suspicion_most)
+            )
             suspicion = Suspicion((claim.boot, claim.inc), now, shortest, longest, enough)
             self._suspicions[name] = suspicion
         return suspicion
@@ -353,7 +366,8 @@ class FailureDetector:
         if claim.rank is Rank.SUSPECT:
             self._suspect(event.name, claim, now)
         elif claim.rank is Rank.ALIVE:
-            self._suspicions.pop(event.name, None)
+            if self._suspicions.pop(event.name, None) is not None:
+                self._note_load(now)
         else:
             self._forget(event.name)
         return []

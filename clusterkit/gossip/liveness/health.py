@@ -11,6 +11,9 @@ The probe interval and the timeouts are multiplied by that score plus one.
 - later than a second: the process was suspended or the machine was overloaded, and the member accuses no others
   for a while.
 
+In a large ring, one member's arrival or false suspicion is work for all others, which delays their answers and causes more
+suspicions. `RingLoad` breaks this cycle: for a while after either event, all timeouts are longer.
+
 While a verdict is pending, a regular extra tick (the *pulse*) keeps deadlines close together, because a stall between
 two distant deadlines would go unnoticed.
 
@@ -25,6 +28,9 @@ from clusterkit.config import Timers
 from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
 
 _WORST = 8
+_SMALL_RING = 32  # members, up to which the load of the ring changes no timeout
+_MAX_STRETCH = 4.0
+_BUSY_PER_MEMBER = 0.1  # seconds
 
 
 class LocalHealth:
@@ -55,6 +61,29 @@ class LocalHealth:
     def improve(self) -> None:
         """Count a sign of health: a probe was answered in time."""
         self.score = max(0, self.score - 1)
+
+
+class RingLoad:
+    """Whether the whole ring is busy.
+
+    >>> load = RingLoad()
+    >>> load.note(members=96, now=10.0)
+    >>> load.stretch(now=15.0), load.stretch(now=20.0)
+    (3.0, 1.0)
+    """
+
+    def __init__(self) -> None:
+        self._stretch = 1.0
+        self._busy_until = 0.0
+
+    def note(self, members: int, now: float) -> None:
+        """Record that a member has arrived, or has refuted a suspicion."""
+        self._stretch = min(max(1.0, members / _SMALL_RING), _MAX_STRETCH)
+        self._busy_until = now + members * _BUSY_PER_MEMBER
+
+    def stretch(self, now: float) -> float:
+        """Return the factor for intervals, timeouts and suspicions."""
+        return self._stretch if now < self._busy_until else 1.0
 
 
 @dataclass(frozen=True, slots=True)

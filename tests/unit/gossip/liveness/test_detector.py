@@ -51,9 +51,10 @@ BY_HAND = Timers(probe_interval=100.0)
 class Member:
     """A detector of "me" and of others that are all alive at boot 7, its claims, and its clock."""
 
-    def __init__(self, others: str = "b", timers: Timers = BY_HAND, **off: bool) -> None:
+    def __init__(self, others: str = "b", timers: Timers = BY_HAND, size: int = 0, **off: bool) -> None:
         self.claims = {name: claim() for name in ("me", *others)}
-        self.liveness = FailureDetector("me", self, Random(1), timers, replace(LivenessSafeguards(), **off))
+        guards = replace(LivenessSafeguards(), **off)
+        self.liveness = FailureDetector("me", self, Random(1), timers, guards, ring_size=lambda: size)
         self.now = 1.0
         for name in others:
             self.take(Watch(name))
@@ -623,3 +624,29 @@ def test_who_opens_a_link_is_alive_whatever_was_suspected_before() -> None:
         member.pass_time(seconds)
         ranks.append(member.claims["b"].rank)
     assert ranks == [Rank.SUSPECT, Rank.DOWN]  # it would be down earlier
+
+
+# -- large rings -----------------------------------------------------------------------------
+
+
+def seconds_until_down(member: Member) -> float:
+    began = member.now
+    member.probe()
+    while member.claims["b"].rank is not DOWN:
+        member.pass_time(0.05)
+    return member.now - began
+
+
+@pytest.mark.parametrize(("size", "stretch"), [(32, 1), (64, 2), (128, 4), (1000, 4)])
+def test_a_large_ring_waits_longer_after_an_arrival(size: int, stretch: int) -> None:
+    assert seconds_until_down(Member(size=size)) == pytest.approx(3.2 * stretch, abs=0.1)
+
+
+def test_a_large_ring_is_quick_again_until_a_suspicion_proves_false() -> None:
+    calm, alarmed = (Member("bc", Timers(probe_interval=1e6, confirmations=0), size=128) for _ in range(2))
+    for member in (calm, alarmed):
+        member.pass_time(13)
+    alarmed.believe("c", claim(SUSPECT))
+    alarmed.believe("c", claim(inc=1))
+    assert seconds_until_down(calm) == pytest.approx(3.2, abs=0.1)
+    assert seconds_until_down(alarmed) == pytest.approx(12.8, abs=0.1)
