@@ -183,8 +183,15 @@ class ClassHolder(GenServer):
         return key not in self._running and not self._owners.is_mine(key)
 
     @call
+    async def weights(self, absences: int) -> list[int] | None:
+        """Return the weights of this member and of the caller as holders; None while it runs keys of others."""
+        caller, weight = self.caller.peer.name, self._owners.weight
+        self._handover.note_absences(caller, absences)
+        return None if self._moving else [weight(self._host.kernel.id.name), weight(caller)]
+
+    @call
     async def is_settled(self, digest: int, absences: int) -> bool:
-        """Return whether this member sees the same holders as the caller, and runs only its own keys."""
+        """Return whether this member sees the same holders, and runs only its own keys. Earlier releases ask this."""
         self._handover.note_absences(self.caller.peer.name, absences)
         return digest == self._owners.digest and not self._moving
 
@@ -261,9 +268,10 @@ class ClassHolder(GenServer):
         self._crashes.forget_old(time)
         self._start_errors = {key: failed for key, failed in self._start_errors.items() if time < failed[0] + _SWEEP}
 
-    def _holders_changed(self) -> None:
-        self._handover.begin_epoch()
-        self._alarm_clock.reload()
+    def _holders_changed(self, name: str) -> None:
+        self._handover.begin_epoch(name)
+        if name == self._host.kernel.id.name or name not in self._owners.holders:
+            self._alarm_clock.reload()  # for other changes, when the members have settled
         moving = [run for key, run in self._running.items() if not self._owners.is_mine(key)]
         self._moving.update(run.key for run in moving)
         self._retire(iter(moving), SHUTDOWN)
@@ -319,6 +327,7 @@ class ClassHolder(GenServer):
         """Cancel the actors that are still running, and all their background tasks."""
         self._is_closed = True
         self._owners.on_change.remove(self._holders_changed)
+        self._handover.close()
         for activation in self._running.values():
             activation.kill()
         self._alarm_clock.close()

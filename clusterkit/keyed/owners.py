@@ -5,7 +5,6 @@ leader of that partition, and a save takes one round trip to the other replicas.
 hold in their ring entries.
 """
 
-from collections import Counter
 from collections.abc import Callable
 from zlib import crc32
 
@@ -25,9 +24,9 @@ class ActorOwners:
         """The name of the class's `ClassHolder` on each holder, which is also the key in that member's metadata."""
         self.holders: dict[str, tuple[NodeId, int]] = {}
         """The identity and the weight of each holder that is up."""
-        self.absences: Counter[str] = Counter()
-        """How many times each member has stopped being a holder. Others may have run its keys without its knowledge."""
-        self.on_change: list[Callable[[], object]] = []
+        self.on_change: list[Callable[[str], object]] = []
+        """Called with the name of each member that has changed as a holder."""
+        self._absences: dict[str, tuple[int, int]] = {}  # by member: an incarnation, and its count
         self._kernel = node.kernel
         self._ring = node.ring
         self._ring_key = ring_key
@@ -44,25 +43,36 @@ class ActorOwners:
     def _look(self, name: str) -> None:
         member = self._ring.member(name)
         holder = (member.node, member.weight) if member is not None and self._holds(member) else None
+        if member is None or self._absences.get(name, (0, 0))[0] != member.node.incarnation:
+            self._absences.pop(name, None)
         if holder == self.holders.get(name):
             return
         if holder is None:
-            del self.holders[name]
-            self.absences[name] += 1
+            former, _ = self.holders.pop(name)
+            if member is not None:
+                self._absences[name] = former.incarnation, self.absences(name) + 1
         else:
             self.holders[name] = holder
         self._owners.clear()
         for callback in self.on_change:
-            callback()
+            callback(name)
 
     def _holds(self, member: Member) -> bool:
         if member.name == self._kernel.id.name:
             return self.server in self._ring.presence.meta
         return self.server in member.meta and not member.is_out
 
+    def absences(self, name: str) -> int:
+        """Return how often a member has stopped being a holder. Others may have run its keys without its knowledge."""
+        return self._absences.get(name, (0, 0))[1]
+
+    def weight(self, name: str) -> int:
+        """Return the weight of a holder, or 0 for any other member."""
+        return self.holders[name][1] if name in self.holders else 0
+
     @property
     def digest(self) -> int:
-        """A number that is the same on all members that would choose the same owners."""
+        """A number that is the same on all members that would choose the same owners. Earlier releases compare it."""
         return crc32(repr(sorted((name, weight) for name, (_, weight) in self.holders.items())).encode())
 
     def find(self, key: str) -> NodeId | None:

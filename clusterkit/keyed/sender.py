@@ -149,11 +149,12 @@ class KeySender:
         route = self._routes[key] = Route()
         return route
 
-    def _close_routes(self) -> None:
-        """Forget the activations on members that are gone. If one comes back, its actors have stale state."""
-        holders = self._owners.holders
+    def _close_routes(self, changed: str) -> None:
+        """Forget the activations on a member that is gone. If it comes back, its actors have stale state."""
+        if changed in self._owners.holders:
+            return
         for route in self._routes.values():
-            if route.address is not None and (node := route.address.node) is not None and node.name not in holders:
+            if route.address is not None and (node := route.address.node) is not None and node.name == changed:
                 route.close()
 
     # -- finding the activation
@@ -203,7 +204,7 @@ class KeySender:
         return owner
 
     async def _ask(self, member: NodeId, key: str, deadline: float, since: float) -> Location:
-        arguments = key, self._now() - since, self._owners.absences[member.name]
+        arguments = key, self._now() - since, self._owners.absences(member.name)
         try:
             location: Location = await self._kernel.call(
                 self._owners.address(member), "locate", arguments, {}, deadline - self._now()

@@ -78,6 +78,8 @@ class BatchSender:
         if peer.request is not None or peer.retry is not None or peer.is_down or not peer.has_topics:
             return
         kernel, outbox = self._kernel, peer.outbox
+        if kernel.links.get(peer.name) is None:
+            return  # the ring dials new members a few at a time, and `Peers.look` is called when a link opens
         try:
             link = kernel.link_to(peer.address, peer.node, "take")
         except NodeDown:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 
 from clusterkit.actors.host import Host
 from clusterkit.clocks.hybrid import HybridClock
+from clusterkit.kernel.events import LinkUp
 from clusterkit.topics.batch import SERVER
 from clusterkit.topics.earlier import EarlierMessages
 from clusterkit.topics.history import TopicHistories
@@ -49,7 +50,7 @@ class Topics:
         self._receiver = BatchReceiver(
             kernel, self.peers, self.interest, self.subscriptions, self._earlier, clock, self.counters
         )
-        self._unfollow: Callable[[], object] | None = None
+        self._unfollow: list[Callable[[], object]] = []
 
     def __call__(self, name: str, *, history: int = 0) -> Topic:
         """Return a topic, or all topics that match a pattern such as ``"room:*"``.
@@ -57,7 +58,7 @@ class Topics:
         Each node that asks for a ``history`` keeps that many of the last messages for later subscribers.
         Raises `ConfigError` for an invalid name.
         """
-        if self._unfollow is None:
+        if not self._unfollow:
             self._begin()
         return Topic(self, name, history)
 
@@ -65,9 +66,10 @@ class Topics:
         """Start taking part in topics. A node does this only when it first uses one."""
         self.publisher.check_open()
         self._kernel.inbound.handlers[SERVER] = self._receiver.handle
-        self._unfollow = self._node.ring.presence.follow(self.peers.look)
-        for member in self._node.ring.members:
-            self.peers.look(member.name)
+        ring, look = self._node.ring, self.peers.look
+        self._unfollow = [ring.presence.follow(look), ring.on(LinkUp, lambda event: look(event.peer.name))]
+        for member in ring.members:
+            look(member.name)
 
     def subscription(
         self, topic: str, name: str | None, queue: MessageQueue[TopicMessage], history: int
@@ -90,7 +92,7 @@ class Topics:
     @property
     def is_used(self) -> bool:
         """Whether this node takes part in topics. Otherwise it knows no subscribers."""
-        return self._unfollow is not None
+        return bool(self._unfollow)
 
     @property
     def node_name(self) -> str:
@@ -123,8 +125,9 @@ class Topics:
         """End all subscriptions, and give published messages half a second to leave this node."""
         self.publisher.close()
         self.end_streams()
-        if self._unfollow is not None:
-            self._unfollow()
+        if self._unfollow:
+            for unfollow in self._unfollow:
+                unfollow()
             await self.peers.sender.settle(self.peers.by_name.values(), self._kernel.loop.time() + _FLUSH)
         self.peers.sender.close(self.peers.by_name.values())
         self.publisher.release_waiting()
