@@ -91,7 +91,7 @@ class Dispatcher:
         if self.mirror is not None:
             self.mirror.backlog.withdraw(self._is_out)
             self._serve_soon()
-            self._needs_review.set()
+        self._needs_review.set()  # also while it starts: members that start together all think themselves senior at first
 
     def _is_out(self, worker: str) -> bool:
         member = self._ring.member(member_of(worker))
@@ -145,6 +145,8 @@ class Dispatcher:
         elif change.key.startswith(JOB):
             former = mirror.backlog.unfinished.get(job_id_of(change.key))
             self._job_changed(mirror, former.record if former else None, mirror.apply(change))
+        elif mirror.take_renewal(change):
+            return  # a review costs time in proportion to the workers, and each of them renews its lease all the time
         else:
             mirror.apply(change)
             if not change.key.startswith(LIMIT):
@@ -300,11 +302,11 @@ class Dispatchers:
         since = (
             self._ring.presence.meta.get(SERVER) if is_me else member and not member.is_out and member.meta.get(SERVER)
         )
+        former = self._seniority.pop(name, None)
         if isinstance(since, float):
             self._seniority[name] = since, name, self._kernel.id if is_me or member is None else member.node
-        else:
-            self._seniority.pop(name, None)
-        self.ranked = [node for *_, node in sorted(self._seniority.values())]
+        if self._seniority.get(name) != former:
+            self.ranked = [node for *_, node in sorted(self._seniority.values())]
         if self._asked is not None and self._asked != self._choose():
             self._asked = None
             self.on_change()

@@ -62,6 +62,9 @@ class Jobs(JobQueue):
         concurrency = check_int(concurrency, "concurrency", 1)
         self._become_worker().add(kinds, concurrency)
 
+    def _watch_cost(self) -> int:
+        return 1 if self._stores.holding() is None else len(self._node.ring)
+
     def _function_type(self, job: Any) -> JobType:
         if isinstance(job, str):
             raise ConfigError(f"a member needs the function of a job to run it, not its name {job!r:.80}")

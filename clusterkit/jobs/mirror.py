@@ -90,6 +90,18 @@ class Mirror:
             self.schedules.pop(key.removeprefix(CRON), None)
         return None
 
+    def take_renewal(self, change: KeyPut | KeyDeleted) -> bool:
+        """Take a change of a live worker's lease. Return True if that is all there is to do; otherwise call `apply`.
+
+        That is so for a mere renewal, except of the oldest lease, which serves as a pulse for reviews.
+        """
+        worker = change.key.removeprefix(WORKER)
+        former = self.leases.get(worker) if change.key.startswith(WORKER) else None
+        if former is None or worker == next(iter(self.leases)) or seems_dead(self._ring, worker):
+            return False
+        self.apply(change)
+        return self.leases.get(worker) == former
+
     def _put(self, change: KeyPut) -> JobRecord | None:
         key = change.key
         if key.startswith(JOB):

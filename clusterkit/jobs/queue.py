@@ -46,9 +46,13 @@ class JobQueue:
         self._table = JobTable(store)
         self._max_payload = max_value - RESERVED
         self._watch_tasks = Tasks("jobs", parent)
-        self._watches = JobWatches(self._table, self._watch_tasks)
+        self._watches = JobWatches(self._table, self._watch_tasks, self._watch_cost)
         self._ids = JobIds()
         self._known: dict[str, JobType] = {}
+
+    def _watch_cost(self) -> int:
+        """Return how many members a watch of the store asks."""
+        return 1
 
     @overload
     async def enqueue(

@@ -2,11 +2,14 @@
 
 Up to 256 consecutive ids of one producer share all but their last two characters. One watch of that prefix serves all
 their handles, so waiting for 10,000 results takes 40 watches. A job with an id of the user's has a watch of its own.
+
+In a ring, a watch costs several requests to every member, and a read costs one request. So in a large ring a node first reads
+the job again at growing intervals, and opens the watch only when its readers have spent about as much as that costs.
 """
 
 import asyncio
 import re
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -21,6 +24,8 @@ _GROUP = 256  # ids
 _GROUP_TIME = 10_000  # milliseconds for which a prefix is used, so that ids are roughly in the order of time
 _LINGER = 2.0  # seconds for which an unused watch stays, since a producer usually waits again soon
 _RETRY = 0.5  # seconds
+_CHEAP = 16  # members, up to which a watch is opened immediately
+_FIRST_POLL, _LAST_POLL = 0.005, 0.5  # seconds
 
 
 class JobIds:
@@ -74,9 +79,13 @@ class Waiter(NamedTuple):
 
 
 class JobWatches:
-    """The watches of one node or client. They only wake readers: a watch may lag behind what its caller has written."""
+    """The watches of one node or client. They only wake readers: a watch may lag behind what its caller has written.
 
-    def __init__(self, table: JobTable, tasks: Tasks) -> None:
+    ``watch_cost`` returns how many members a watch asks.
+    """
+
+    def __init__(self, table: JobTable, tasks: Tasks, watch_cost: Callable[[], int]) -> None:
+        self._watch_cost = watch_cost
         self._table = table
         self._tasks = tasks
         self._groups: dict[str, _Group] = {}  # by prefix
@@ -122,7 +131,17 @@ class JobWatches:
             group.timer.cancel()
         return group
 
+    async def _poll(self, group: _Group) -> None:
+        """Let the readers of a group read again, until that has cost as many requests as a watch of a large ring."""
+        budget, pause = self._watch_cost() - _CHEAP, _FIRST_POLL
+        while budget > 0 and not any(waiter.wants_all for waiters in group.waiters.values() for waiter in waiters):
+            await asyncio.sleep(pause)
+            budget -= sum(map(len, group.waiters.values()))
+            pause = min(pause * 1.5, _LAST_POLL)
+            group.wake_all()
+
     async def _watch(self, prefix: str, group: _Group) -> None:
+        await self._poll(group)
         error: Exception | None = None
         while error is None:
             try:

@@ -50,6 +50,7 @@ logger = logging.getLogger("clusterkit.store")
 _GATHER = 1.0  # seconds to wait for the other members before a store may be created
 _MAX_GATHER = 10.0  # seconds to wait for them while more keep arriving
 _POLL = 0.01  # seconds
+_SMALL_RING = 16  # members; in a larger ring the three durations above grow
 _PEEK_TIMEOUT = 1.0  # seconds
 OVERHEAD = 4_096  # bytes of a message besides one value
 
@@ -149,6 +150,11 @@ class RingBackend:
                 )
             await asyncio.sleep(_POLL)
         await self._gathered(_GATHER)
+        if len(self._node.ring) > _SMALL_RING and not await self._gathered(deadline - now()):
+            raise NoQuorum(
+                f"node {self._kernel.id.name} is still connecting to the {len(self._node.ring)} members of its ring;"
+                " nothing was read or written"
+            )
         self._is_open = not (self._is_closed or self._node.ring.exclusion)
 
     async def _take_part(self) -> None:
@@ -162,29 +168,34 @@ class RingBackend:
         """Take part, and wait while members keep arriving. Only a node that is starting waits."""
         await self._take_part()
         if not self._node.ring.exclusion:
-            await self._gathered(_MAX_GATHER)
+            await self._gathered(None)
 
-    async def _gathered(self, timeout: float) -> None:
+    async def _gathered(self, timeout: float | None) -> bool:
         self._gathering = self._gathering or self._tasks.spawn(self._gather(), "members")
         if not self._gathering.done():
             await asyncio.wait([self._gathering], timeout=timeout)
+        return self._gathering.done()
 
     async def _gather(self) -> None:
         """Wait until the other members take part too, so that there is one store, replicated from its first write."""
         member, ring = self.service.member, self._node.ring
-        best, deadline, limit = 0, now() + _GATHER, now() + _MAX_GATHER
-        while ring.is_discovering or ring.awaits_seeds or member.presence.unpublished() or self._is_linking():
+        best, began, last_arrival = 0, now(), now()
+        while self._expects_members():
             if (arrived := len(ring) + len(member.view.reachable(member.view.peers))) > best:
-                best, deadline = arrived, min(limit, now() + _GATHER)
-            if now() >= deadline:
+                best, last_arrival = arrived, now()
+            scale = max(1.0, len(ring) / _SMALL_RING)
+            if now() >= min(last_arrival + _GATHER * scale, began + _MAX_GATHER * scale):
                 break
-            await asyncio.sleep(_POLL)
+            await asyncio.sleep(min(_POLL * scale**3, _GATHER))  # checks cost more, and links open more slowly
         member.update_view()
 
-    def _is_linking(self) -> bool:
-        """Return whether a member that counts as alive has no link yet."""
-        view = self.service.member.view
-        return any(not view.reaches_member(node.name) for node in self._node.ring.alive)
+    def _expects_members(self) -> bool:
+        """Return whether some members may be unknown, have no link yet, or take no part yet."""
+        member, ring = self.service.member, self._node.ring
+        if ring.is_discovering or ring.awaits_seeds or (ring.has_just_joined and not member.presence.hints()):
+            return True
+        is_linking = any(not member.view.reaches_member(node.name) for node in ring.alive)
+        return is_linking or bool(member.presence.unpublished())
 
     def _conflicted(self, conflict: Conflicted) -> None:
         """Report that a key has several values, unless its readers merge them."""

@@ -79,6 +79,7 @@ class StoreMachine:
         self._reconfiguration = Reconfiguration(context, self.leadership)
         self._review_at: dict[int, float] = {}
         self._review_all_at = inf
+        self._met = set(context.view.reachable(context.view.peers))  # the replicas that have ever been reachable
         self._orphans: dict[int, tuple[float, float]] = {}  # without a leader: when to act, and the next delay
         self._offers: defaultdict[str, list[int]] = defaultdict(list)
         context.to_review.update(dict.fromkeys(context.replicas))
@@ -224,7 +225,9 @@ class StoreMachine:
     def _change_view(self, view: View) -> None:
         context = self.context
         before, context.view = context.view, view
-        if _candidates(before) != _candidates(view):
+        met = {replica for replica in view.peers if replica in self._met or view.is_reachable(replica)}
+        is_growing, self._met = not met <= self._met, met
+        if is_growing or _candidates(before) != _candidates(view):
             self._reconfiguration.calm_at = context.now + CALM
 
         def is_interrupted(replica: str) -> bool:

@@ -30,6 +30,7 @@ _GATHER = 0.1  # seconds in which changes are taken together
 _FIRST_RETRY, _LAST_RETRY = 0.5, 10.0  # seconds
 _TIMEOUT = 2.0  # seconds
 _STARTING = 10.0  # seconds
+_PUBLISHERS = 16  # members that publish the store, besides the voters of the catalog
 _GIVEN_UP_FOR = 30.0  # seconds, at least
 
 
@@ -50,7 +51,8 @@ class Bookkeeper:
         self._is_due = asyncio.Event()
         self._forced: list[Forced] = []
         self._ring_id = ""
-        self._is_starting = False
+        self._is_starting = self._is_publisher = False
+        self._published: set[str] = set()  # the stores that reachable members publish
         self._started: dict[int, ReplicaSets] = {}  # the first records whose partitions are known to have begun
         self._unpublished: dict[str, float] = {}  # since when members have published nothing
         member.on(ViewChanged, self._view_changed)
@@ -76,6 +78,8 @@ class Bookkeeper:
         if hints := member.presence.hints():
             latest = max(hints, key=lambda hint: hint.stamp)
             member.step(Discovered(latest.store, (tuple(latest.voters),), latest.stamp))
+        self._published = {hint.store for hint in member.presence.hints(reachable=True)}
+        self._is_publisher = sum(other < member.me for other in member.view.reachable(member.view.peers)) < _PUBLISHERS
         if member.presence.is_leaving and not ring_id:
             member.presence.is_leaving = False  # it has left, and may join again
             member.update_view()
@@ -97,11 +101,14 @@ class Bookkeeper:
             presence.publish()
 
     def _may_publish_later(self, hint: StoreHint) -> bool:
-        """Return whether this member's entry is new, and others publish the store. Members that start together are busy."""
+        """Return whether this member may leave it to others to publish the store, for now.
+
+        Members that start together are busy. In a large ring, the first members by name are enough for good.
+        """
         member = self._member
-        if not self._is_starting or member.me in hint.voters:
+        if member.me in hint.voters or (self._is_publisher and not self._is_starting):
             return False
-        return any(other.store == hint.store for other in member.presence.hints(reachable=True))
+        return hint.store in self._published or (self._is_starting and not self._is_publisher)
 
     async def _end_start(self) -> None:
         await asyncio.sleep(_STARTING)

@@ -9,7 +9,6 @@ from typing import Any
 
 from clusterkit.actors.host import Host
 from clusterkit.errors import NodeDown, StoreError, UsageError
-from clusterkit.kernel.events import LinkDown, LinkUp
 from clusterkit.runtime import Tasks, clock, environment
 from clusterkit.store.protocol.context import Context
 from clusterkit.store.protocol.events import (
@@ -41,6 +40,7 @@ from clusterkit.store.protocol.replica import Replica
 from clusterkit.store.replication.calls import StoreCalls
 from clusterkit.store.replication.journal import Disk, Journal
 from clusterkit.store.replication.presence import StorePresence
+from clusterkit.store.replication.refresh import ViewRefresh
 
 logger = logging.getLogger("clusterkit.store")
 
@@ -73,13 +73,9 @@ class StoreMember:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
         self._pending: dict[Callable[..., object], Callable[[], object]] = {}  # tokens, each with what fails it
-        self._is_view_stale = self._is_closed = False
+        self._is_closed = False
+        self._refresh = ViewRefresh(node, tasks, self.update_view)
         self._start(None if isinstance(disk, StoreError) else disk)
-        self._unfollow = [
-            node.ring.presence.follow(self._ring_changed),
-            node.ring.on(LinkUp, self._ring_changed),
-            node.ring.on(LinkDown, self._ring_changed),
-        ]
 
     def _start(self, disk: Disk | None) -> None:
         """Begin with a new machine. Replies to the requests of an earlier one are ignored."""
@@ -203,19 +199,10 @@ class StoreMember:
         """Publish this member's entry, and give the machine the members as they are now."""
         if not self._is_closed:
             self.presence.publish()
-            self._is_view_stale = False
+            self._refresh.cancel()
             event = ViewChanged(self.presence.view())
             self.step(event)
             self._report(event)
-
-    def _ring_changed(self, _: object) -> None:
-        if not self._is_view_stale:
-            self._is_view_stale = True
-            self._loop.call_soon(self._refresh_view, context=self._tasks.context.copy())
-
-    def _refresh_view(self) -> None:
-        if self._is_view_stale:
-            self.update_view()
 
     def _replied(self, machine: StoreMachine, number: int, reply: Any) -> None:
         if machine is self.machine:
@@ -285,8 +272,7 @@ class StoreMember:
         """Fail what is pending, finish writing, and release the disk."""
         self._is_closed = True
         self._arm(inf)
-        for unfollow in self._unfollow:
-            unfollow()
+        self._refresh.close()
         self._fail_pending()
         if self._journal is not None:
             await self._journal.aclose()

@@ -93,6 +93,7 @@ class StorePresence:
         self._kernel = kernel
         self._ring = ring
         self._order = _Order(ring, {})
+        self._known: dict[str, tuple[Member, bool, Peer]] = {}  # each peer, with what it was read from
         self._names: set[str] = set()  # of the members when the order was made
 
     # -- this member
@@ -137,13 +138,14 @@ class StorePresence:
         }
         if weights != self._order.weights or members.keys() != self._names:
             self._order, self._names = _Order(self._ring, weights), set(members)
-        given_up = {digest for entry in self._entries(reachable=True) for digest in entry.get("given up", ())}
+            self._known = {name: known for name, known in self._known.items() if name in members}
+        given_up = {digest for digests in self._published_by_others("given up", reachable=True) for digest in digests}
         given_up.update(map(digest_of, self.given_up))
         return View(self.replica, peers, self._order, self._ring.last_removed, given_up)
 
     def hints(self, *, reachable: bool = False) -> list[StoreHint]:
         """Return the stores of this ring that other members know."""
-        hints = [StoreHint(*entry["store"]) for entry in self._entries(reachable=reachable) if "store" in entry]
+        hints = map(StoreHint._make, self._published_by_others("store", reachable=reachable))
         return [hint for hint in hints if hint.ring in ("", self._ring.id)]
 
     def unpublished(self) -> list[Member]:
@@ -166,11 +168,11 @@ class StorePresence:
         is_listed = any(member.name == self._kernel.id.name for member in members)
         return members if is_listed else [*members, Member(self._kernel.id)]
 
-    def _entries(self, *, reachable: bool) -> Iterator[Mapping[str, Any]]:
+    def _published_by_others(self, field: str, *, reachable: bool) -> Iterator[Any]:
         for member in self._ring.members:
-            entry = member.meta.get(REPLICA_KEY)
-            if entry and member.name != self._kernel.id.name and (not reachable or self._is_linked(member)):
-                yield entry
+            value = member.meta.get(REPLICA_KEY, {}).get(field)
+            if value and member.name != self._kernel.id.name and (not reachable or self._is_linked(member)):
+                yield value
 
     def _peers(self, members: Mapping[str, Member]) -> list[Peer]:
         """Return one peer for each replica id.
@@ -205,6 +207,13 @@ class StorePresence:
         return peer._replace(is_waiting=self.is_waiting)
 
     def _peer(self, member: Member) -> Peer:
+        """Return the peer of another member. Most of them are the same as in the last view."""
+        is_linked, known = self._is_linked(member), self._known.get(member.name)
+        if known is None or known[0] is not member or known[1] != is_linked:
+            known = self._known[member.name] = member, is_linked, self._read_peer(member, is_linked=is_linked)
+        return known[2]
+
+    def _read_peer(self, member: Member, *, is_linked: bool) -> Peer:
         former, entry = member.meta.get(META_KEY), member.meta.get(REPLICA_KEY) or {}
         is_legacy = former is not None and not entry
         is_local = self._ring.is_group and member.node.host == self._kernel.id.host
@@ -214,7 +223,7 @@ class StorePresence:
             position=member.name,
             zone=entry.get("zone") or member.node.host,
             incarnation=member.node.incarnation,
-            is_reachable=self._is_linked(member) and not (is_legacy and former is False),
+            is_reachable=is_linked and not (is_legacy and former is False),
             is_eligible=bool(former) if is_legacy else bool(entry) and not entry.get("spare"),
             is_durable=entry.get("disk", False),
             is_legacy=is_legacy,
@@ -236,4 +245,5 @@ def _with_positions(peers: Sequence[Peer]) -> list[Peer]:
     for peer in sorted(peers, key=lambda peer: (not peer.is_durable, peer.is_waiting, peer.replica)):
         owners.setdefault(name_of(peer.replica), peer.replica)
     positions = {replica: name for name, replica in owners.items()}
-    return [peer._replace(position=positions.get(peer.replica, peer.replica)) for peer in peers]
+    placed = ((peer, positions.get(peer.replica, peer.replica)) for peer in peers)
+    return [peer if peer.position == position else peer._replace(position=position) for peer, position in placed]

@@ -1,0 +1,181 @@
+"""Work that must not grow with the size of the ring, and members that wait for their turn to be dialled."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from clusterkit import GenServer, Node, call, job
+from clusterkit.errors import NoSuchMethod
+from clusterkit.gossip.ring import GossipRing
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.runtime import Tasks, now
+from clusterkit.store.replication.presence import REPLICA_KEY
+from clusterkit.store.replication.refresh import ViewRefresh
+from clusterkit.testing import Conditions, SimCluster
+from tests.support.carts import Cart, key_on, ring_of
+
+pytestmark = pytest.mark.simulation(seeds=1)
+LAN = Conditions(0.001, 0.001)
+LARGE = 24  # more than 16, up to which a ring counts as small
+
+
+class Echo(GenServer):
+    @call
+    async def where(self):
+        return self.node.id.name
+
+
+@job
+async def nap(seconds):
+    await asyncio.sleep(seconds)
+    return seconds
+
+
+@pytest.fixture
+def calls(monkeypatch):
+    """Count the calls that all nodes make, by handler."""
+    counts, original = Counter(), Kernel.call
+
+    def counted(kernel, address, handler, *rest, **options):
+        counts[handler] += 1
+        return original(kernel, address, handler, *rest, **options)
+
+    monkeypatch.setattr(Kernel, "call", counted)
+    return counts
+
+
+async def start_together(sim, count):
+    await asyncio.gather(*(sim.start(f"m{number}", seeds=[sim.names[0]]) for number in range(count - 1)))
+
+
+async def test_a_new_member_can_call_all_others_before_it_has_dialled_them():
+    async def app(node: Node):
+        await node.start(Echo(), name="echo")
+
+    async with SimCluster(10, app=app, conditions=Conditions(0.05, 0.05)) as sim:
+        node = await sim.start("new", seeds=[sim.names[0]])
+        assert any(node.kernel.links.get(name) is None for name in sim.names)
+        assert len(node.ring.alive) == 11
+        answers = await asyncio.gather(*(node.ref(Echo, "echo", on=name).proxy.where() for name in sim.names))
+        assert answers == list(sim.names)
+
+
+async def test_topics_and_actors_by_key_leave_the_first_dials_to_the_ring():
+    async def app(node: Node):
+        node.actors(Cart)
+        node.topic("news")
+
+    async with SimCluster(10, app=app, conditions=Conditions(0.05, 0.05)) as sim:
+        async with sim[sim.names[-1]].topic("news").subscribe() as messages:
+            node = await sim.start("new", seeds=[sim.names[0]])
+            await asyncio.sleep(0.01)
+            assert any(node.kernel.links.get(name) is None for name in sim.names)
+            await node.topic("news").publish("hello")
+            assert (await anext(messages)).value == "hello"
+        assert await node.actors(Cart)[key_on(node.actors(Cart), "new")].add("pear") == 1
+
+
+async def test_a_restart_costs_each_holder_a_few_requests(calls):
+    names = "abcdefghijkl"
+    async with ring_of(Cart, names) as sim:
+        await asyncio.sleep(5)
+        calls.clear()
+        await sim.restart("c")
+        await asyncio.sleep(5)
+        assert len(names) <= calls["weights"] <= 6 * len(names)
+        assert not calls["is_settled"]
+
+
+async def test_a_key_moves_from_a_member_of_an_earlier_release(monkeypatch, calls):
+    counted = Kernel.call
+
+    async def earlier(kernel, address, handler, *rest, **options):
+        if handler == "weights":
+            raise NoSuchMethod("no handler 'weights'")
+        return await counted(kernel, address, handler, *rest, **options)
+
+    monkeypatch.setattr(Kernel, "call", earlier)
+    async with ring_of(Cart, "abz") as sim:
+        carts = sim["z"].actors(Cart)
+        key = key_on(carts, "b")
+        slow = asyncio.create_task(carts[key].add("pear", 1.5))
+        await asyncio.sleep(0.5)
+        leaving = asyncio.create_task(sim.stop("b"))
+        await asyncio.sleep(0.1)
+        assert (await sim["a"].actors(Cart)[key].add("pear"), await slow) == (2, 1)
+        await leaving
+        await asyncio.sleep(5)
+        assert calls["is_settled"]
+        calls.clear()
+        await asyncio.sleep(5)
+        assert not calls["is_settled"]
+
+
+@pytest.mark.slow
+async def test_a_large_ring_starts_without_work_for_every_triple_of_members(calls, caplog):
+    async def app(node: Node):
+        if node.id.name != "a":  # the seed, which would create the store before the others start
+            node.jobs.work(nap)
+        node.actors(Cart)
+
+    async with SimCluster(1, app=app, conditions=Conditions(0.02, 0.06)) as sim:
+        await start_together(sim, LARGE)
+        await asyncio.gather(*(node.store("names").put(node.id.name, 1) for node in sim.running))
+        await asyncio.gather(*(node.actors(Cart)[node.id.name].add("pear") for node in sim.running))
+        await asyncio.sleep(30)
+        assert calls["weights"] < 3 * LARGE**2
+        publishers = [m for m in sim.running[0].ring.members if "store" in m.meta[REPLICA_KEY]]
+        assert 16 <= len(publishers) < LARGE
+        assert not [record for record in caplog.records if record.levelname == "ERROR"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("seconds", "is_watched"), [(0.02, False), (20, True)])
+async def test_in_a_large_ring_only_a_long_wait_for_a_job_opens_a_watch(calls, seconds, is_watched):
+    async def app(node: Node):
+        if node.id.name == "m0":
+            node.jobs.work(nap)
+
+    async with SimCluster(1, app=app, conditions=LAN) as sim:
+        await start_together(sim, LARGE)
+        await (await sim["m0"].jobs.enqueue(nap, 0)).result()
+        await asyncio.sleep(15)
+        calls.clear()
+        handle, began = await sim["m1"].jobs.enqueue(nap, seconds), now()
+        assert await handle.result() == seconds
+        assert now() - began < seconds + 0.5
+        assert any(handler.startswith("page") for handler in calls) == is_watched
+
+
+async def test_a_node_that_stalls_during_its_handshake_does_not_blame_the_cookie(caplog):
+    async with SimCluster("a", conditions=Conditions(0.1, 0.1)) as sim:
+        starting = asyncio.create_task(sim.start("b"))
+        while not sim["a"].kernel.links.counters["accepted"]:
+            await asyncio.sleep(0.01)
+        await asyncio.sleep(0.05)  # the challenge is on its way
+        sim.pause("b")
+        await asyncio.sleep(6)
+        sim.resume("b")
+        node = await starting
+        assert len(node.ring) == 2
+        assert sim["a"].kernel.links.counters["refused"] == 1
+        assert node.kernel.links.counters["cookie_mismatch"] == 0
+        assert "cookie" not in caplog.text
+
+
+@pytest.mark.parametrize(("size", "updates_per_change"), [(16, 1), (128, 0.025)])
+async def test_a_large_ring_takes_changes_together_but_a_loss_never_waits(monkeypatch, size, updates_per_change):
+    async with SimCluster("ab", conditions=LAN) as sim:
+        node, updates = sim["a"], []
+        monkeypatch.setattr(GossipRing, "__len__", lambda _: size)
+        refresh = ViewRefresh(node, Tasks("test"), lambda: (refresh.cancel(), updates.append(now())))
+        for number in range(400):
+            sim["b"].ring.announce("number", number)
+            await asyncio.sleep(0.02)
+        assert len(updates) == pytest.approx(400 * updates_per_change, abs=5)
+        began = now()
+        sim.crash("b", reset=True)
+        await asyncio.sleep(0.05)
+        assert updates[-1] > began
+        refresh.close()
