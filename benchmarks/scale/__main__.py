@@ -1,70 +1,168 @@
-"""A cold start of a large ring: all members join at the same moment, with default settings.
+"""Rings of real members from a cold start to a rolling restart, with default settings and every main feature in use.
 
-    python -m benchmarks.scale                 # 16, 32 and 64 members; about a minute
-    python -m benchmarks.scale 128 --no-serve
+    python -m benchmarks.scale                 # 16, 64 and 128 members; about five minutes
+    python -m benchmarks.scale 32 --restarts 32
 
-Eight members share a process, and all join through one seed. The ring is complete when every member has a connection to
-every other. It is serving when every member has also written to a store, changed an actor by key and published to a topic.
+Eight members share a process, and all join through one seed at the same moment. Each then writes to a store, changes an
+actor by key, subscribes and publishes to a topic, and runs a job, without waiting for the others. The exit status is 1 if a
+running member was declared down or an acknowledged write was lost.
 """
 
-import argparse
 import asyncio
 import json
 import sys
 import time
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from contextlib import AsyncExitStack
+from statistics import mean, median
 from typing import Any
 
-from benchmarks.servers import process
-from benchmarks.side_by_side import machine, markdown
+import psutil
+
+from benchmarks import report
+from benchmarks.report import figure
+from benchmarks.servers import process, read_line
 
 PER_PROCESS = 8
-TIMEOUT = 180.0  # seconds for each phase
+KEYS = 2_000  # enough to use all 256 partitions
+IDLE = 10.0  # seconds
+TIMEOUT = 300.0  # seconds for each command
+FAULTS = ("running members declared down", "acknowledged writes lost")
 
 
 async def ask(host: Process, *command: object) -> Any:
     """Have a host run a command, and return its result."""
     assert host.stdin is not None
-    assert host.stdout is not None
     host.stdin.write(json.dumps(command).encode() + b"\n")
     async with asyncio.timeout(TIMEOUT):
-        return json.loads(await host.stdout.readline())
+        return json.loads(await read_line(host))
 
 
-async def cold_start(members: int, *, serve: bool) -> list[str]:
-    """Start a ring, and return its row of the table."""
-    async with AsyncExitStack() as stack:
-        hosts = {}
-        for first in range(0, members, PER_PROCESS):
-            started = process(sys.executable, "-m", "benchmarks.scale.host", stdin=PIPE, stdout=PIPE, stderr=DEVNULL)
-            numbers = range(first, min(first + PER_PROCESS, members))
-            hosts[await stack.enter_async_context(started)] = [f"m{number}" for number in numbers]
-        addresses = await asyncio.gather(*(ask(host, "open", names) for host, names in hosts.items()))
+class Ring:
+    """The processes of one ring. Each public method measures one phase, and returns its rows of the table."""
 
-        async def on_all(*command: object) -> list[Any]:
-            return await asyncio.gather(*(ask(host, *command) for host in hosts))
+    def __init__(self, stack: AsyncExitStack, size: int) -> None:
+        self._stack = stack
+        self._size = size
+        self._hosts: list[Process] = []
+        self._addresses: dict[str, str] = {}
+        self._stopped: set[str] = set()  # the incarnations that have ended, as name/incarnation
 
+    async def _open_host(self, names: list[str]) -> Process:
+        started = process(sys.executable, "-m", "benchmarks.scale.host", stdin=PIPE, stdout=PIPE, stderr=DEVNULL)
+        host = await self._stack.enter_async_context(started)
+        self._addresses |= await ask(host, "open", names)
+        return host
+
+    async def _ask_all(self, *command: object) -> list[Any]:
+        return await asyncio.gather(*(ask(host, *command) for host in self._hosts))
+
+    def _cpu_per_member(self) -> float:
+        return sum(sum(psutil.Process(host.pid).cpu_times()[:2]) for host in self._hosts) / self._size
+
+    async def cold_start(self) -> dict[str, str]:
+        """Start all members at the same moment."""
+        names = [f"m{number}" for number in range(self._size)]
+        shares = [names[first : first + PER_PROCESS] for first in range(0, self._size, PER_PROCESS)]
+        self._hosts = await asyncio.gather(*map(self._open_host, shares))
+        start, cpu = time.monotonic(), self._cpu_per_member()
+        connected, serving = zip(*await self._ask_all("start", [self._addresses["m0"]], self._size), strict=True)
+        return {
+            "cold start: until all are connected": figure(max(connected) - start, "s"),
+            "cold start: until all are serving": figure(max(serving) - start, "s"),
+            "cold start: CPU time per member": figure(self._cpu_per_member() - cpu, "s"),
+        }
+
+    async def fill(self) -> dict[str, str]:
+        """Use all partitions, and count the replicas and leaders of each member."""
+        await ask(self._hosts[0], "write", KEYS)
+        await ask(self._hosts[0], "until_spread")
+        replicas, leaders = zip(*(pair for pairs in await self._ask_all("holdings") for pair in pairs), strict=True)
+        return {
+            f"{what} per member: least, mean, most": f"{min(counts)}, {mean(counts):.0f}, {max(counts)}"
+            for what, counts in (("replicas", replicas), ("partitions led", leaders))
+        }
+
+    async def idle(self) -> dict[str, str]:
+        """Measure the ring while the program does nothing. The traffic is that of the whole loopback interface."""
+        await asyncio.sleep(IDLE)  # members publish their last details
+        cpu, sent = self._cpu_per_member(), loopback_bytes()
+        await asyncio.sleep(IDLE)
+        memory = sum(psutil.Process(host.pid).memory_info().rss for host in self._hosts)
+        return {
+            "idle: CPU per member": figure(100 * (self._cpu_per_member() - cpu) / IDLE, "%"),
+            "idle: bytes sent per member and second": figure((loopback_bytes() - sent) / self._size / IDLE),
+            "memory of a process with eight members": figure(memory / len(self._hosts) / 1e6, "MB"),
+        }
+
+    async def join_and_kill(self) -> dict[str, str]:
+        """Add a member in a process of its own, let it take its replicas, and kill it."""
+        host = await self._open_host([name := f"m{self._size}"])
+        start, cpu = time.monotonic(), self._cpu_per_member()
+        joined = max(await ask(host, "start", [self._addresses["m0"]], self._size + 1))
+        await ask(self._hosts[0], "until_spread")
+        rows = {
+            "join: until it is connected to all and serving": figure(joined - start, "s"),
+            "join: CPU time of each other member": figure(1000 * (self._cpu_per_member() - cpu), "ms"),
+        }
+        self._stopped.add(await ask(host, "identity", name))
         start = time.monotonic()
-        await on_all("join", [addresses[0]["m0"]])
-        await on_all("until_alive", members)
-        complete, serving = f"{time.monotonic() - start:.1f}", ""
-        if serve:
-            await on_all("serve")
-            serving = f"{time.monotonic() - start:.1f}"
-        down = {name for names in await on_all("declared_down") for name in names}
-        return [str(members), complete, serving, str(len(down))]
+        host.kill()
+        noticed = max(await self._ask_all("until_down", name))
+        await ask(self._hosts[0], "write", KEYS)
+        rows["`kill -9`: until all know"] = figure(noticed - start, "s")
+        rows[f"`kill -9`: until {KEYS:,} keys are written again"] = figure(time.monotonic() - start, "s")
+        await ask(self._hosts[0], "remove", name)
+        await ask(self._hosts[0], "until_replicated")
+        return rows
+
+    async def rolling_restart(self, count: int) -> dict[str, str]:
+        """Restart members in turn, each when all partitions have their replicas again."""
+        durations = []
+        for number in range(self._size)[-count:]:
+            host, name = self._hosts[number // PER_PROCESS], f"m{number}"
+            self._stopped.add(await ask(host, "identity", name))
+            start = time.monotonic()
+            await ask(host, "close", name)
+            self._addresses |= await ask(host, "open", [name])
+            await ask(host, "start", [self._addresses["m0" if number else "m1"]], self._size)
+            await ask(host, "until_replicated")
+            durations.append(time.monotonic() - start)
+        return {"rolling restart: median time per member": figure(median(durations), "s")}
+
+    async def faults(self) -> dict[str, str]:
+        """Count what must never happen."""
+        down = {identity for identities in await self._ask_all("declared_down") for identity in identities}
+        counts = len(down - self._stopped), await ask(self._hosts[0], "lost", KEYS)
+        return dict(zip(FAULTS, map(str, counts), strict=True))
+
+
+def loopback_bytes() -> int:
+    """Return the bytes sent on the loopback interface, with their headers."""
+    interfaces = psutil.net_io_counters(pernic=True)
+    return sum(counters.bytes_sent for name, counters in interfaces.items() if name.startswith("lo"))
+
+
+async def measure(size: int, restarts: int) -> dict[str, str]:
+    """Take a ring through all phases, and return its column of the table."""
+    async with AsyncExitStack() as stack:
+        ring = Ring(stack, size)
+        rows = await ring.cold_start() | await ring.fill() | await ring.idle() | await ring.join_and_kill()
+        return rows | await ring.rolling_restart(restarts) | await ring.faults()
 
 
 def main() -> None:
     """Read the arguments and print the table."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("members", type=int, nargs="*", default=[16, 32, 64])
-    parser.add_argument("--no-serve", action="store_true", help="stop when the ring is complete")
+    parser = report.parser(__doc__)
+    parser.add_argument("members", type=report.count, nargs="*", default=[16, 64, 128])
+    parser.add_argument("--restarts", type=report.count, default=8, help="members to restart (default: %(default)s)")
     options = parser.parse_args()
-    rows = [asyncio.run(cold_start(members, serve=not options.no_serve)) for members in options.members]
-    print(machine())
-    print(markdown(("members", "complete, s", "serving, s", "wrongly declared down"), rows))
+    if min(options.members) < 4:
+        parser.error("a ring needs at least 4 members")
+    columns = [asyncio.run(measure(size, options.restarts)) for size in options.members]
+    rows = [[label, *(column[label] for column in columns)] for label in columns[0]]
+    report.publish("scale", report.markdown(["members", *map(str, options.members)], rows), options)
+    sys.exit(any(column[fault] != "0" for column in columns for fault in FAULTS))
 
 
 if __name__ == "__main__":

@@ -4,11 +4,17 @@ import asyncio
 import json
 import resource
 import sys
-from contextlib import suppress
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, suppress
 from functools import partial
+from typing import Any
 
 from benchmarks.servers import COOKIE
-from clusterkit import ClusterError, GenServer, MemberDown, Node, call
+from clusterkit import ClusterError, GenServer, MemberDown, Node, NodeId, call, job
+from clusterkit.store.client.status import StoreStatus
+
+POLL = 0.1  # seconds
 
 
 class Tally(GenServer):
@@ -23,53 +29,136 @@ class Tally(GenServer):
         return self.count
 
 
+@job(name="double")
+async def double(number: int) -> int:
+    """Return twice the number."""
+    return 2 * number
+
+
+async def insist(operation: Callable[[], Awaitable[Any]]) -> Any:
+    """Repeat an operation until it succeeds."""
+    while True:
+        with suppress(ClusterError):
+            return await operation()
+        await asyncio.sleep(POLL)
+
+
+class Member:
+    """A node with default settings that uses a store, actors by key, a topic and jobs, as a service would."""
+
+    def __init__(self, name: str) -> None:
+        self.node = Node(f"{name}@127.0.0.1:0", cookie=COOKIE)
+        self.stack = AsyncExitStack()
+
+    async def serve(self, seeds: list[str]) -> None:
+        """Join, and use each feature once, without waiting for the other members."""
+        node, name = self.node, self.node.id.name
+        await node.ring.join("scale", seeds, timeout=300)
+        tallies = node.actors(Tally)
+        node.jobs.work(double)
+        topic = node.topic(f"room:{int(name[1:]) % 16}")
+        await self.stack.enter_async_context(topic.subscribe())
+        await insist(partial(node.store("scale").put, name, 1))
+        await insist(tallies[name].add)
+        await insist(partial(topic.publish, name))
+        handle = await insist(partial(node.jobs.enqueue, double, 1, id=f"{name}/{node.id.incarnation}"))
+        await insist(handle.result)
+
+
 class Host:
-    """The members of one process, with default settings. Each public method is a command."""
+    """The members of one process. Each public method is a command. Times are those of the machine's monotonic clock."""
 
     def __init__(self) -> None:
-        self._nodes: list[Node] = []
+        self._members: dict[str, Member] = {}
         self._down: set[str] = set()
+        self._last_down = 0.0
+
+    @property
+    def _nodes(self) -> list[Node]:
+        return [member.node for member in self._members.values()]
 
     async def open(self, names: list[str]) -> dict[str, str]:
         """Open nodes without joining, and return their addresses."""
         for name in names:
-            node = Node(f"{name}@127.0.0.1:0", cookie=COOKIE)
-            await node.open()
-            node.ring.on(MemberDown, lambda event: self._down.add(event.member.name))
-            self._nodes.append(node)
-        return {node.id.name: node.id.address for node in self._nodes}
+            member = self._members[name] = Member(name)
+            await member.stack.enter_async_context(member.node)
+            member.node.ring.on(MemberDown, self._note_down)
+        return {name: self._members[name].node.id.address for name in names}
 
-    async def join(self, seeds: list[str]) -> None:
-        """Join with all nodes simultaneously."""
-        await asyncio.gather(*(node.ring.join("scale", seeds, timeout=300) for node in self._nodes))
+    def _note_down(self, event: MemberDown) -> None:
+        self._down.add(identity(event.member.node))
+        self._last_down = time.monotonic()
 
-    async def until_alive(self, count: int) -> None:
-        """Wait until each node can reach this many members."""
-        while any(len(node.ring.alive) != count for node in self._nodes):
-            await asyncio.sleep(0.1)
+    async def start(self, seeds: list[str], count: int) -> list[float]:
+        """Start the opened nodes simultaneously. Return when each could reach ``count`` members, and when all were serving."""
 
-    async def serve(self) -> None:
-        """Use a store, an actor by key and a topic on each node."""
-        await asyncio.gather(*map(serve, self._nodes))
+        async def serve_all() -> float:
+            await asyncio.gather(*(member.serve(seeds) for member in self._members.values() if not member.node.ring.id))
+            return time.monotonic()
+
+        return list(await asyncio.gather(self.until_alive(count), serve_all()))
+
+    async def until_alive(self, count: int) -> float:
+        """Wait until each node has a connection to all of ``count`` members, and return the time."""
+        for node in self._nodes:
+            while len(node.ring.alive) != count or sum(link.open for link in node.kernel.links) != count - 1:
+                await asyncio.sleep(POLL)
+        return time.monotonic()
+
+    async def close(self, name: str) -> None:
+        """Stop a member in the ordinary way."""
+        await self._members.pop(name).stack.aclose()
+
+    async def identity(self, name: str) -> str:
+        """Return the name and incarnation of a member."""
+        return identity(self._members[name].node.id)
+
+    async def until_down(self, name: str) -> float:
+        """Wait until every node considers a member down, and return the time of the last verdict."""
+        while not all(member.is_out for node in self._nodes if (member := node.ring.member(name))):
+            await asyncio.sleep(POLL)
+        return self._last_down
+
+    async def remove(self, name: str) -> None:
+        """Remove a dead member from the ring."""
+        await self._nodes[0].ring.remove(name)
+
+    async def write(self, count: int) -> None:
+        """Store keys with consecutive numbers."""
+        store = self._nodes[0].store("scale")
+        await asyncio.gather(*(insist(partial(store.put, f"key {n}", n)) for n in range(count)))
+
+    async def lost(self, count: int) -> int:
+        """Read the keys of `write`, and count those that lack their value."""
+        store = self._nodes[0].store("scale")
+        values = await asyncio.gather(*(insist(partial(store.get, f"key {n}")) for n in range(count)))
+        return sum(value != n for n, value in enumerate(values))
+
+    async def until_replicated(self) -> None:
+        """Wait until every partition has all its replicas."""
+        await self._until_status(lambda status: not (status.unavailable or status.under_replicated))
+
+    async def until_spread(self) -> None:
+        """Wait until every partition has its replicas on the members that should hold them."""
+        await self._until_status(lambda status: not (status.unavailable or status.under_replicated or status.moving))
+
+    async def _until_status(self, condition: Callable[[StoreStatus], bool]) -> None:
+        while not condition(await insist(self._nodes[0].store("scale").status)):
+            await asyncio.sleep(0.5)
+
+    async def holdings(self) -> list[tuple[int, int]]:
+        """Return for each member how many partitions it has a replica of, and how many it leads."""
+        holdings = [node.store.holding() for node in self._nodes]
+        return [(holding.partitions, holding.partitions_led) for holding in holdings if holding is not None]
 
     async def declared_down(self) -> list[str]:
-        """Return the members that any of these nodes has considered down."""
+        """Return the incarnations that any of these nodes has considered down."""
         return sorted(self._down)
 
 
-async def serve(node: Node) -> None:
-    """Repeat each operation until it succeeds."""
-    name = node.id.name
-    for operation in (
-        partial(node.store("scale").put, name, 1),
-        node.actors(Tally)[name].add,
-        partial(node.topic("scale").publish, name),
-    ):
-        while True:
-            with suppress(ClusterError):
-                await operation()
-                break
-            await asyncio.sleep(0.1)
+def identity(node: NodeId) -> str:
+    """Name one incarnation of a member."""
+    return f"{node.name}/{node.incarnation}"
 
 
 async def main() -> None:
