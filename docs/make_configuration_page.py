@@ -140,6 +140,15 @@ NODE = (
     ),
 )
 
+OF_THE_SCHEDULER = (
+    (("CLUSTERKIT_WORKERS_URL", "workers --url"), "`http://127.0.0.1:8080`", "The address of a Transfer"),
+    (
+        ("CLUSTERKIT_HTTP_TOKEN", "CLUSTERKIT_HTTP_TOKEN_FILE", "portal --http-token-file", "workers --token-file"),
+        "none",
+        "The [bearer token](scheduler.md#authentication) of a Transfer",
+    ),
+)
+
 WHEN = {
     "call_timeout": "most handlers take longer, or callers cannot wait that long",
     "mailbox": "bursts are larger; better set it for one class, with `Mailbox(limit)`",
@@ -265,6 +274,12 @@ def rows() -> Iterator[str]:
                 sets.rstrip("."),
                 "",
             )
+    yield "| **Single commands** | | | |"
+    for option in load("status").params:
+        if isinstance(option, click.Option) and _variable(option) and not option.hidden:
+            sets, _, default = (option.help or "").partition(".  [default: ")
+            yield _row(_codes((*_variable(option), f"status {_typed(option)}")), default.rstrip("]"), sets, "")
+    yield from (_row(_codes(names), *cells, "") for names, *cells in OF_THE_SCHEDULER)
 
 
 def _fields(of: Any, wide: Any, when: Mapping[str, str], options: Mapping[str, click.Parameter]) -> Iterator[str]:

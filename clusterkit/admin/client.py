@@ -103,4 +103,4 @@ def is_unknown_request(error: BaseException) -> bool:
     """Check whether a node refused a request, without running it, because it is from an earlier release."""
     if isinstance(error, RemoteError):  # it was forwarded, or its arguments do not fit a generic request
         return error.type_name == "NoSuchMethod" or (error.type_name == "TypeError" and "no handler is" in error.text)
-    return isinstance(error, NoSuchMethod)
+    return isinstance(error, NoSuchMethod) or (isinstance(error, TypeError) and "no handler is" in str(error))

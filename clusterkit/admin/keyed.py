@@ -1,17 +1,22 @@
 """The requests about actors by key. The node that answers them does not need the actors' class."""
 
 import asyncio
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from clusterkit.actors.host import Host
-from clusterkit.admin.saved_state import describe_snapshot
+from clusterkit.admin.saved_state import describe_snapshot, readable
+from clusterkit.admin.sending import describe_failure
 from clusterkit.errors import CallError, StateUnreadable
-from clusterkit.keyed.classes import StoreHost, check_class_name
+from clusterkit.keyed.classes import ActorClasses, StoreHost, check_class_name
 from clusterkit.keyed.holder import ClassHolder, shown_key
 from clusterkit.keyed.owners import SERVER_PREFIX
+from clusterkit.keyed.saved_values import parse
 from clusterkit.keyed.storage import SnapshotStore
-from clusterkit.runtime import wall_time
+from clusterkit.runtime import now, wall_time
 from clusterkit.store.limits import check_key
+from clusterkit.wire.payload import Packed, encode
+from clusterkit.wire.signatures import UNTYPED
 
 _TIMEOUT = 3.0  # seconds to wait for a member's reply
 _ROW = 2_400  # maximum bytes for one key with its figures or its error
@@ -53,3 +58,27 @@ async def describe_state(node: StoreHost, name: str, key: str, timeout: float) -
     except ValueError as error:
         raise StateUnreadable(f"the saved state of {shown_key(name, key)} cannot be read: {error}") from None
     return {"class": name, "key": key, "at": wall_time(), "classes": _classes(node), **described}
+
+
+async def call_key(
+    node: Host,
+    actors: ActorClasses,
+    to: tuple[str, str, str],
+    arguments: tuple[Sequence[Any], Mapping[str, Any]],
+    timeout: float,
+) -> dict[str, Any]:
+    """Call a handler, given as class, key and name. Return the reply as JSON types, or the error as data.
+
+    If no member holds the class, return only the ``classes`` that members do hold.
+    """
+    name, key, handler = check_class_name(to[0]), check_key(to[1]), to[2]
+    if name not in (classes := _classes(node)):
+        return {"classes": classes}
+    packed: list[Any] = [Packed(encode(part)) for part in arguments]  # the reply then stays packed too
+    started = now()
+    try:
+        reply = await actors.routes_to(name).sender.call(key, handler, packed[0], packed[1], timeout, UNTYPED)
+        answer = {"ok": True, "value": readable(parse(bytes(reply)))}
+    except Exception as error:  # noqa: BLE001 - the actor's error is returned as data
+        answer = describe_failure(error)
+    return answer | {"seconds": now() - started}

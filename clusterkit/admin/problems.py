@@ -1,4 +1,4 @@
-"""What the rows of ``clusterkit status`` share: their problems, their thresholds, and the commands that they suggest."""
+"""The problems, thresholds and suggested commands of the rows of ``clusterkit status``."""
 
 import shlex
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Convert the saved state of an actor by key to JSON types, without the classes that it was saved from."""
+"""Convert the saved state of an actor by key, or any other packed value, to JSON types without its classes."""
 
 import json
 import math
@@ -23,13 +23,13 @@ def describe_snapshot(snapshot: ActorSnapshot | None, room: float = math.inf) ->
     alarms, state, omitted = [], {}, []
     for tag, alarm in sorted(snapshot.alarms.items(), key=lambda item: item[1].at):
         described = {"tag": tag, "at": alarm.at, "period": alarm.period, "failures": alarm.failures}
-        if (size := _size(described)) > room:
+        if (size := size_in_reply(described)) > room:
             break
         room -= size
         alarms.append(described)
     for name, value in readable(parse(snapshot.fields)).items():
-        if room == math.inf or (size := _size(value)) <= room:
-            room -= 0 if room == math.inf else size
+        if (size := size_in_reply(value) if room < math.inf else 0) <= room:
+            room -= size
             state[name] = value
         else:
             omitted.append(name)
@@ -37,7 +37,8 @@ def describe_snapshot(snapshot: ActorSnapshot | None, room: float = math.inf) ->
     return {"exists": True, **fields, "alarms": alarms, "more_alarms": len(snapshot.alarms) - len(alarms)}
 
 
-def _size(value: Any) -> float:
+def size_in_reply(value: Any) -> float:
+    """Return the packed size of a value in bytes, or infinity if a reply cannot contain it."""
     try:
         return len(encode([[value]]))  # nested as deeply as in the reply
     except UnsupportedPayload:

@@ -44,7 +44,7 @@ async def call_actor(
         value = await ref.call(event, *args, **kwargs)
         answer: dict[str, Any] = {"ok": True, "value": value if here is None else plain_result(here, event, value)}
     except Exception as error:  # noqa: BLE001 - the actor's error is returned as data
-        answer = _failure_data(error)
+        answer = describe_failure(error)
     return answer | {"seconds": now() - started}
 
 
@@ -67,7 +67,7 @@ async def cast_to_actor(
             raise kind(why, node=refused[0].node, target=server)
         answer: dict[str, Any] = {"ok": True, "arrived": arrived}
     except Exception as error:  # noqa: BLE001 - the delivery error is returned as data
-        answer = _failure_data(error)
+        answer = describe_failure(error)
     finally:
         unsubscribe()
     return answer | {"seconds": now() - started}
@@ -85,6 +85,7 @@ async def _has_answered(node: Host, on: str, timeout: float) -> bool:
     return False
 
 
-def _failure_data(error: Exception) -> dict[str, Any]:
+def describe_failure(error: Exception) -> dict[str, Any]:
+    """Describe why a call failed, and whether its handler may have run."""
     executed = getattr(error, "executed", "maybe") if isinstance(error, CallError | TypeError) else "maybe"
     return {"ok": False, "error": type(error).__name__, "message": str(error), "executed": executed}

@@ -35,7 +35,7 @@ from clusterkit.admin.arguments import (
 from clusterkit.admin.event_log import ClientId, Page
 from clusterkit.admin.events import READ_FOR, EventReporter
 from clusterkit.admin.jobs import answer_jobs
-from clusterkit.admin.keyed import describe_class, describe_state
+from clusterkit.admin.keyed import call_key, describe_class, describe_state
 from clusterkit.admin.locks import describe_locks
 from clusterkit.admin.metrics import Metrics, Sample
 from clusterkit.admin.overview import Overview
@@ -44,6 +44,7 @@ from clusterkit.admin.requests import Others
 from clusterkit.admin.sending import call_actor, cast_to_actor, checked_arguments
 from clusterkit.admin.status import StatusRows
 from clusterkit.admin.stores import StoreCommands
+from clusterkit.admin.topic_messages import TopicMessages
 from clusterkit.admin.topics import describe_topics
 from clusterkit.admin.views import (
     describe_actors,
@@ -97,6 +98,7 @@ class CommandServer(GenServer):
         self._status = StatusRows(self.node)
         self._stores = StoreCommands(self.node.store, kernel.config.message_limit)
         self._overview = Overview(self.node)
+        self._messages = TopicMessages(self._topics, kernel.config.message_limit)
         self.metrics_of_node = Metrics(self.node)
 
     async def terminate(self, reason: object) -> None:  # noqa: ARG002
@@ -104,6 +106,7 @@ class CommandServer(GenServer):
         self._reporter.close()
         self._overview.close()
         await self._stores.aclose()
+        await self._messages.aclose()
 
     def handle_info(self, info: Any) -> Any:
         """Check once a minute whether any client is still reading events."""
@@ -385,6 +388,28 @@ class CommandServer(GenServer):
         self._answer_with(
             cast_to_actor(self._host, node, server, event, *checked_arguments(data, args, kwargs), within)
         )
+
+    @call(timeout=30.0)
+    async def ask_key(
+        self, name: str, key: str, handler: str, args: Any = None, kwargs: Any = None, timeout: float = 5.0
+    ) -> Answer:
+        """Call an actor by key, and return its reply or error as data."""
+        to, arguments = (name, key, checked_text(handler, "handler")), checked_arguments(None, args or [], kwargs)
+        within = max(0.05, checked_wait(timeout, "timeout", _MAX_ASK))
+        self._answer_with(call_key(self._host, self.node.actors, to, arguments, within))
+
+    @call(timeout=30.0)
+    async def publish(self, topic: str, value: Any, timeout: float = 5.0) -> Answer:
+        """Publish a value, and report which nodes confirmed it in time."""
+        within = max(0.05, checked_wait(timeout, "timeout", _MAX_ASK))
+        self._answer_with(self._messages.publish(checked_text(topic, "topic", MAX_NAME), value, within))
+
+    @call(timeout=30.0)
+    async def subscribe(
+        self, topic: str, subscription: int | None = None, history: int = 0, wait: float = _MAX_WAIT
+    ) -> Answer:
+        """Subscribe to a topic, or return the next messages of a subscription."""
+        self._answer_with(self._messages.read(checked_text(topic, "topic", MAX_NAME), subscription, history, wait))
 
     @call
     async def topics(self, topic: str | None = None) -> Answer:

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple, Protocol
 
 from clusterkit.actors.host import Host
 from clusterkit.actors.process import Process
-from clusterkit.admin.client import CLIENT_PREFIX
 from clusterkit.admin.problems import Problem, Thresholds, positional
+from clusterkit.admin.topic_messages import SUBSCRIBER
 from clusterkit.core.text import counted, span
 from clusterkit.keyed.activation import Activation
 from clusterkit.keyed.holder import ClassHolder, shown_key
@@ -151,11 +151,11 @@ class SlowSubscribers:
         subscriptions = self._node.topic.subscriptions
         for seen in subscriptions.losses:
             topic, name, cause = seen.kind
-            if seen.at >= since and not _is_command_line(name):
+            if seen.at >= since and name != SUBSCRIBER:
                 what = f"{_subscriber(topic, name)} lost {counted(seen.count, 'message')}"
                 yield Problem(what, _LOSSES[cause], at=seen.at, harmless=True, command=self._command(topic))
         for subscription in subscriptions:
-            if (oldest := subscription.oldest) is None or _is_command_line(subscription.name):
+            if (oldest := subscription.oldest) is None or subscription.name == SUBSCRIBER:
                 continue
             age, unread, limit = wall_time() - oldest.sent_at, subscription.unread, subscription.limit
             if age > thresholds.subscriber or (age > _BURST and unread > max(1, limit // 2)):
@@ -170,10 +170,6 @@ class SlowSubscribers:
 
 def _subscriber(topic: str, name: str | None) -> str:
     return f"subscriber {name[:64]!r} of {topic[:128]!r}" if name else f"a subscriber of {topic[:128]!r}"
-
-
-def _is_command_line(name: str | None) -> bool:
-    return name == f"{CLIENT_PREFIX}subscribe"
 
 
 class UnsavedState:

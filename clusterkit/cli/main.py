@@ -186,6 +186,7 @@ _EXIT_CODES = (
     show_default=True,
     help="Output format; auto prints a table on a terminal and JSON in a pipe.",
 )
+@click.option("--json", is_flag=True, help="Print JSON, as with -o json.")
 @click.option("--no-color", is_flag=True, help="Print without colours, as with NO_COLOR=1.")
 @click.option("--debug", is_flag=True, help="Print the log and tracebacks.")
 @click.option(

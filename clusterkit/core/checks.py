@@ -1,4 +1,4 @@
-"""Checks of the durations and counts that users pass as arguments. Each raises `ConfigError` with the argument's name."""
+"""Checks of the durations, counts and tokens that users pass as arguments. Each raises `ConfigError`."""
 
 from math import inf
 
@@ -19,3 +19,10 @@ def check_count(name: str, value: int) -> int:
     if type(value) is not int or value < 1:
         raise ConfigError(f"{name} is {value!r}: it must be a positive int")
     return value
+
+
+def check_token(token: str) -> str:
+    """Return a bearer token that can protect requests over HTTP. Raises `ConfigError`, which never quotes it."""
+    if not isinstance(token, str) or not 16 <= len(token) <= 1_024 or not all("!" <= char <= "~" for char in token):
+        raise ConfigError("a token must have 16 to 1,024 printable ASCII characters, without spaces")
+    return token

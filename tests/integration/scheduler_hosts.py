@@ -15,7 +15,7 @@ LEASE = 60.0  # seconds: a busy machine must not look like a dead one
 
 @asynccontextmanager
 async def scheduler(
-    folder: Path, hosts: Iterable[str], tasks: Mapping[str, Task]
+    folder: Path, hosts: Iterable[str], tasks: Mapping[str, Task], token: str | None = None
 ) -> AsyncIterator[tuple[str, StoreKeys, Transfer]]:
     """Run agents on these hosts, and serve the page; yield its URL."""
     async with LocalStore() as store, AsyncExitStack() as stack:
@@ -23,7 +23,7 @@ async def scheduler(
         transfer = await stack.enter_async_context(Transfer(keys))
         for host in hosts:
             await stack.enter_async_context(Agent(host, tasks, keys, folder / host, lease=LEASE))
-        server = HttpServer(transfer_app(transfer), "127.0.0.1", 0)
+        server = HttpServer(transfer_app(transfer, token=token), "127.0.0.1", 0)
         port = await server.start()
         try:
             yield f"http://127.0.0.1:{port}/", keys, transfer

@@ -57,6 +57,7 @@ QUESTIONS = {
     "cast": 'bravo greeter hello "me"',
     "services": "",
     "topics": "",
+    "publish": "room 5",
     "cache stats": "",
     "cache get": "scores some-key",
     "cache invalidate": "scores some-key",
@@ -96,6 +97,12 @@ WITH_FILES = {"store export", "store import"}
 OF_JOBS = {f"jobs {name}" for name in ("list", "show", "retry", "cancel", "purge", "schedules")}
 """Commands that need stored jobs: see test_jobs_command.py."""
 
+OF_AN_APP = {"actor call", "actor state", "actor alarms", "subscribe"}
+"""Commands that need actors by key or a publisher: see test_operator_commands.py."""
+
+OF_WORKERS = {f"workers {name}" for name in ("list", "scale", "stop", "restart")}
+"""Commands that ask a Transfer: see test_workers_command.py."""
+
 BOTH = pytest.mark.parametrize("terminal", [False, True], ids=["pipe", "terminal"])
 
 
@@ -109,7 +116,7 @@ def commands() -> set[str]:
 
 
 def test_no_command_is_forgotten() -> None:
-    assert set(QUESTIONS) | set(LOCAL) | LASTING | WITH_FILES | OF_JOBS == commands()
+    assert set(QUESTIONS) | set(LOCAL) | LASTING | WITH_FILES | OF_JOBS | OF_AN_APP | OF_WORKERS == commands()
 
 
 @dataclass(frozen=True)

@@ -1,5 +1,6 @@
 """What an operator does about a cluster in trouble, against real processes."""
 
+import json
 import shlex
 import subprocess
 
@@ -7,6 +8,8 @@ import pytest
 
 from tests.integration.test_cli import COMMAND, PATIENCE, Started, environment, eventually
 from tests.integration.test_cli_commands import asked
+from tests.integration.troubled_app import ODD
+from tests.support import forked
 
 pytestmark = pytest.mark.slow
 
@@ -50,3 +53,43 @@ def test_every_suggested_command_works_in_a_shell(nodes, tmp_path):
         printed += ran.stdout
     assert '"missed": 2' in printed
     shop.says("lock lost")
+
+
+@pytest.mark.parametrize("place", [0, 1], ids=["elsewhere", "on its host"])
+def test_an_actor_by_key_is_called_and_read(nodes, place):
+    def actor(*words):
+        return asked(nodes[place], "-t", "60", "actor", *words, within=60)
+
+    key = f"key {place}"
+    assert actor("state", "Cart", key).error[:2] == (1, "not-found")
+    assert actor("alarms", "Cart", key).data == []
+    assert actor("call", "Cart", key, "add", "item=fig", "count=2", "--json").data == {"fig": 2}
+    assert actor("call", "Cart", key, "first_day").data == "2030-01-02"
+    state = {"items": {"fig": 2}, "days": ["2030-01-02"], "blob": "b''"}
+    assert json.loads(actor("-o", "table", "state", "Cart", key).out) == state
+    assert [alarm["period"] for alarm in actor("alarms", "Cart", key).data] == [3_600]
+    assert "remind?[2J" in actor("-o", "table", "alarms", "Cart", key).out
+    assert actor("call", "Cart", key, "pad", "500000").data is None
+    assert actor("state", "Cart", key).data["blob"] == repr(bytes(500_000))
+    assert "ValueError" in actor("call", "Cart", key, "add", '"fig"', "-1").error[2]
+    assert actor("alarms", "--", "Cart", ODD).data == []  # its handler hangs
+    for command in (("call", "Crat", key, "add"), ("state", "Crat", key), ("alarms", "Crat", key)):
+        assert "Cart" in actor(*command).error[3]
+    assert actor("state", "Cart", "").code == actor("call", "Cart", "", "add").code == 2
+
+
+def test_a_topic_is_followed_from_one_node_and_published_to_from_another(nodes):
+    plain, shop = nodes
+    assert asked(plain, "publish", "room:1", "-5").data == {"reached": [], "missed": []}
+    assert asked(plain, "publish", "room:*", "1").code == asked(plain, "publish", "room", "{").code == 2
+    command = [*COMMAND, "-p", str(plain.port), "-t", "60", "subscribe", "room:*", "--count", "2"]
+    following = forked.Popen(command, env=environment(), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+    try:
+        assert "room:*" in following.stderr.readline()
+        assert asked(shop, "publish", "room:1", '{"text": "\\u001b[2J"}').data["reached"] == ["plain"]
+        assert asked(plain, "publish", "room:2", "-", stdin="null").code == 0
+        printed, _ = following.communicate(timeout=PATIENCE)
+    finally:
+        following.kill()
+    messages = [(line["topic"], line["sender"], line["value"]) for line in map(json.loads, printed.splitlines())]
+    assert messages == [("room:1", "shop", {"text": "\x1b[2J"}), ("room:2", "plain", None)]

@@ -69,5 +69,21 @@ async def test_a_person_starts_and_stops_workers(tmp_path: Path) -> None:
         await page.do("Emulation.setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=1, mobile=True)
         assert await page.run("document.documentElement.scrollWidth <= 360")
         docs = await browser.open(f"{url}docs")
-        await docs.until("document.querySelectorAll('h2').length == 5")
+        await docs.until("document.querySelectorAll('h2').length == 6")
         assert f"curl {url}manage/create" in await docs.run("paths.textContent")
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="no browser: apt-get install chromium")
+@pytest.mark.timeout(5 * PATIENCE)
+@pytest.mark.slow
+async def test_the_page_asks_for_the_token(tmp_path: Path) -> None:
+    token = "the-token-of-this-test"
+    async with scheduler(tmp_path, ["one"], TASKS, token) as (url, _, _), chromium(tmp_path / "b") as browser:
+        page = await browser.open(url)
+        await page.until("typeof login == 'object' && !login.hidden")
+        await page.run("token.value = 'wrong'; login.requestSubmit()")
+        await page.until("summary.textContent.includes('wrong')")
+        await page.run(f"token.value = '{token}'; login.requestSubmit()")
+        await page.until("login.offsetHeight == 0 && task.options.length == 2")
+        await page.run("task.value = 'resize'; start.requestSubmit()")
+        await page.until("document.querySelectorAll('.state.running').length == 1")

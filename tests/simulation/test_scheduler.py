@@ -30,7 +30,7 @@ async def world(rng: Random) -> AsyncIterator[World]:
             await made.aclose()
 
 
-async def play(seed: int) -> None:
+async def play(seed: int) -> None:  # noqa: C901 - one case for each fault
     """Two Transfers, three hosts, faults for a minute, and then peace."""
     rng = Random(seed)
     async with world(rng) as hosts, AsyncExitStack() as stack:
@@ -47,7 +47,10 @@ async def play(seed: int) -> None:
 
         async def fault() -> None:
             name = rng.choice(list(hosts.machines))
-            match rng.choice(["agent", "worker", "cut", "disk", "transfer", "ask", "ask"]):
+            match rng.choice(["agent", "worker", "cut", "disk", "transfer", "ask", "ask", "restart"]):
+                case "restart":
+                    with suppress(OSError):
+                        await rng.choice(transfers).restart(rng.choice(sorted(wanted)))
                 case "agent" if name in hosts.agents:
                     await hosts.kill(name)
                     await asyncio.sleep(rng.choice([0.1, 3.0, 6.0]))

@@ -158,8 +158,9 @@ def _of_call(error: OSError | ClusterError, name: str, where: str, timeout: floa
     return of_request(error, where, timeout)
 
 
-def older_release(name: str, hint: str) -> Failure:
-    """Create the failure for a command that the node ``name`` is too old to know."""
+def older_release(name: str, *, is_chosen: bool) -> Failure:
+    """Create the failure for a command that the node ``name`` is too old to know. ``is_chosen`` means by ``-d``."""
+    hint = "omit -d, or name a newer member" if is_chosen else "no member that is up knows it: upgrade the members"
     return Failure(ExitCode.WRONG, "wrong-protocol", f"{name} runs an older release without this command", hint)
 
 

@@ -79,13 +79,13 @@ class NodeSession:
         with _if_known():
             return await self.call(command, *args)
         if self._through is not None:
-            raise older_release(self.name, "omit -d, or name a member that runs a newer release")
+            raise older_release(self.name, is_chosen=True)
         others = [member["name"] for member in await self.call("members") if member["state"] == "alive"]
         for name in others:
             if name != self.name:
                 with _if_known():
                     return await self.member(name, command, *args, timeout=max(_MIN_TIMEOUT, self.left))
-        raise older_release(self.name, "no member that is up knows it; upgrade clusterkit on the members")
+        raise older_release(self.name, is_chosen=False)
 
     async def member(self, name: str, command: str, *args: Any, timeout: float) -> Any:
         """Call the command server of any member via the addressed node, and raise its error if it fails."""

@@ -52,6 +52,8 @@ class Settings:
 
         In a line of the prompt, a group replaces the session's address, and an address replaces its group.
         """
+        if name == "json":
+            name, value = "output", "json"
         if self.in_session:
             for replaced in _REPLACED.get(name, ()):
                 setattr(self, replaced, None)

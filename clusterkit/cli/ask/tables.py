@@ -2,12 +2,13 @@
 
 import unicodedata
 from collections.abc import Sequence
+from datetime import UTC, datetime
 
 import click
 
 from clusterkit.core.text import counted, one_line, span
 
-__all__ = ["counted", "percent", "span", "table"]
+__all__ = ["counted", "format_time", "percent", "span", "table"]
 
 _COLOURS = {
     "alive": "green",
@@ -19,6 +20,7 @@ _COLOURS = {
     "ok": "green",
     "no": "red",
 }
+_LAST_TIME = 253_402_214_400.0  # 9999-12-31
 _NUMBER = frozenset("0123456789.,+-%xµms/ hd")
 
 
@@ -65,3 +67,14 @@ def percent(share: float) -> str:
     '33.3%'
     """
     return f"{share * 100:.1f}%"
+
+
+def format_time(moment: float | None) -> str:
+    """Format a Unix time, or "-" for None.
+
+    >>> format_time(1893456000.0), format_time(1e300)
+    ('2030-01-01 00:00:00 UTC', '9999-12-31 00:00:00 UTC')
+    """
+    if moment is None:
+        return "-"
+    return f"{datetime.fromtimestamp(min(max(moment, 0.0), _LAST_TIME), UTC):%Y-%m-%d %H:%M:%S} UTC"

@@ -138,7 +138,7 @@ async def _send(
         return reply
     if reply["error"] == "NodeDown":
         await session.call("get", node)  # raises for an unknown member
-    raise _failure_of(reply, f"{actor} on {node}")
+    raise failure_of(reply, f"{actor} on {node}", "`clusterkit -d NODE actors` lists the actors of a node")
 
 
 async def _send_through(
@@ -207,11 +207,12 @@ def read_json(text: str | None) -> Any:
         raise usage(f"{one_line(text)[:60]}: invalid JSON ({error})", hint) from None
 
 
-def _failure_of(reply: Mapping[str, Any], what: str) -> Failure:
+def failure_of(reply: Mapping[str, Any], what: str, advice: str = "") -> Failure:
+    """Create the failure for the error that a call returned. ``advice`` helps to find an unknown actor."""
     exit_code, code = _FAILURES.get(reply["error"], (ExitCode.REFUSED, "refused"))
     hint = "the handler may have run" if reply["executed"] == "maybe" else "the handler did not run"
-    if code == "not-found":
-        hint = f"{hint}; `clusterkit -d NODE actors` lists the actors of a node"
+    if code == "not-found" and advice:
+        hint = f"{hint}; {advice}"
     return Failure(exit_code, code, f"{what}: {reply['error']}: {reply['message']}", hint)
 
 
@@ -275,10 +276,14 @@ async def ask_class(name: str, limit: int, session: "NodeSession") -> list[Repor
     """Return the report of each member that hosts a class. Raises `Failure` if no member does."""
     found = await session.call("actors_by_key", name, limit)
     if not found["members"]:
-        known = ", ".join(found["classes"])
-        hint = f"the members host {known}" if known else "no member has called node.actors"
-        raise Failure(ExitCode.REFUSED, "not-found", f"no member hosts actors of class {name!r}", hint)
+        raise unknown_class(name, found["classes"])
     return list(found["members"])
+
+
+def unknown_class(name: str, classes: Sequence[str]) -> Failure:
+    """Create the failure for a class of actors by key that no member hosts."""
+    hint = f"the members host {', '.join(classes)}" if classes else "no member has called node.actors"
+    return Failure(ExitCode.REFUSED, "not-found", f"no member hosts actors of class {name!r}", hint)
 
 
 def show_class(members: Sequence[Report]) -> str:

@@ -4,7 +4,6 @@ import shlex
 import sys
 import threading
 from collections.abc import Mapping
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -13,7 +12,7 @@ from clusterkit.cli.ask.failure import ExitCode, Failure
 from clusterkit.cli.ask.output import print_answer, short_json, wants_json
 from clusterkit.cli.ask.session import answer, target_of
 from clusterkit.cli.ask.settings import Settings
-from clusterkit.cli.ask.tables import counted, span, table
+from clusterkit.cli.ask.tables import counted, format_time, span, table
 from clusterkit.cli.suggestions import SuggestingGroup
 from clusterkit.core.text import one_line, without_controls
 from clusterkit.errors import RemoteError, UnknownJob
@@ -208,7 +207,9 @@ def show_job(data: Fields) -> str:
     traceback = job.pop("traceback") or ""
     for field, value in job.items():
         if value not in (None, [], {}):
-            text = _time(value) if field.endswith("_at") else value if isinstance(value, str) else short_json(value)
+            text = (
+                format_time(value) if field.endswith("_at") else value if isinstance(value, str) else short_json(value)
+            )
             lines.append(f"{field:<12} {one_line(text)}")
     return "\n".join([*lines, *map(without_controls, traceback and ["", *traceback.splitlines()])])
 
@@ -218,7 +219,7 @@ def show_schedules(data: Fields) -> str:
     rows = [
         (
             *(row[field] for field in ("name", "job", "expression", "timezone")),
-            _time(row["next_at"]),
+            format_time(row["next_at"]),
             ", ".join(row["members"]) or "none: it does not run",
         )
         for row in data["schedules"]
@@ -228,7 +229,3 @@ def show_schedules(data: Fields) -> str:
         if rows
         else "there are no schedules"
     )
-
-
-def _time(moment: float | None) -> str:
-    return "-" if moment is None else f"{datetime.fromtimestamp(moment, UTC):%Y-%m-%d %H:%M:%S} UTC"

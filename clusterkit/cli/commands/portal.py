@@ -1,5 +1,6 @@
 """``clusterkit portal``: serves keys and values, alone or as a member of a ring."""
 
+import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -67,6 +68,11 @@ _MEMBER = "for example: clusterkit portal a@10.0.0.1:7022 --ring prod --seed 10.
         metavar="NAME",
         help="Host name that browsers use to reach --http, if it is not this machine's name; repeatable.",
     ),
+    click.option(
+        "--http-token-file",
+        metavar="FILE",
+        help="Require this bearer token for --http.  [default: CLUSTERKIT_HTTP_TOKEN or CLUSTERKIT_HTTP_TOKEN_FILE]",
+    ),
     click.option("--ring", envvar="CLUSTERKIT_RING", metavar="ID", help="Join this ring, and serve its keys."),
     CONFIG_OPTION,
     click.option(
@@ -103,7 +109,7 @@ def portal(
 
     check_packages("`clusterkit portal`", {"google.protobuf": "protobuf"})
     raise_file_limit()
-    more = _transfer(http, names)
+    more = _transfer(http, names, options.pop("http_token_file"))
     if ring is None:
         _check_alone()
         servers = [portal_server(portal, _choose_tls(tls, tls_of(settings, options))), *more]
@@ -120,10 +126,13 @@ def portal(
     return run_member(plan, [portal_server(portal, _choose_tls(tls, plan.tls)), *more])
 
 
-def _transfer(http: str | None, names: tuple[str, ...]) -> "Sequence[Server]":
+def _transfer(http: str | None, names: tuple[str, ...], token_file: str | None = None) -> "Sequence[Server]":
     """Return the HTTP server that manages workers, if ``--http`` was given."""
     if http is None:
+        if token_file is not None:
+            raise usage("--http-token-file needs --http HOST:PORT", "it does not protect the keys: use --tls for that")
         return []
+    from clusterkit.cli.ask.http_token import find_token
     from clusterkit.cli.run.cache import read_http
     from clusterkit.cli.run.packages import check_packages
 
@@ -132,7 +141,7 @@ def _transfer(http: str | None, names: tuple[str, ...]) -> "Sequence[Server]":
     check_packages("--http", {"psutil": "psutil"})
     from clusterkit.cli.run.transfer import transfer_server
 
-    return [transfer_server(*address, names)]
+    return [transfer_server(*address, names, find_token(token_file, os.environ))]
 
 
 def _choose_tls(wanted: bool | None, given: "TLS | None") -> "TLS | None":

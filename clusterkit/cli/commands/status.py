@@ -30,8 +30,7 @@ _MINUTE = 60.0
 _MIN_WIDTH = 30  # columns needed to wrap a problem; on a narrower terminal, wrapping is left to the terminal
 
 
-def _threshold(name: str, text: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    variable = f"CLUSTERKIT_SLOW_{name.upper()}"
+def _threshold(name: str, variable: str, text: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     return click.option(f"--slow-{name}", name, envvar=variable, type=Duration(0), metavar="SECONDS", help=text)
 
 
@@ -45,10 +44,14 @@ def _threshold(name: str, text: str) -> Callable[[Callable[..., Any]], Callable[
     metavar="MINUTES",
     help="Include problems from the last MINUTES, or from a duration such as 30s or 1h.",
 )
-@_threshold("handler", "Report handlers that have run for this long.  [default: their timeout]")
-@_threshold("lock", "Report locks that have been held for this long.  [default: 5m]")
-@_threshold("subscriber", "Report subscribers with an unread message of this age.  [default: 30s]")
-@_threshold("job", "Report jobs that have waited for this long.  [default: 5m]")
+@_threshold(
+    "handler", "CLUSTERKIT_SLOW_HANDLER", "Report handlers that have run for this long.  [default: their timeout]"
+)
+@_threshold("lock", "CLUSTERKIT_SLOW_LOCK", "Report locks that have been held for this long.  [default: 5m]")
+@_threshold(
+    "subscriber", "CLUSTERKIT_SLOW_SUBSCRIBER", "Report subscribers with an unread message of this age.  [default: 30s]"
+)
+@_threshold("job", "CLUSTERKIT_SLOW_JOB", "Report jobs that have waited for this long.  [default: 5m]")
 @click.option("--strict", is_flag=True, help="Also exit with 1 if the cluster needs attention.")
 @click.pass_obj
 def status(settings: Settings, /, minutes: float, strict: bool, **given: float | None) -> int:

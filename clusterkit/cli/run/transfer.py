@@ -14,20 +14,20 @@ _SHARE = 1 / 8  # of the open file limit; the Portal takes up to a half, and its
 _GRACE = 0.5  # seconds for running requests to finish
 
 
-def transfer_server(host: str, port: int, names: Collection[str] = ()) -> Server:
+def transfer_server(host: str, port: int, names: Collection[str] = (), token: str | None = None) -> Server:
     """Return the server that creates, lists and stops workers over HTTP. ``names`` are other names of ``host``."""
 
     @asynccontextmanager
     async def serve(store: AnyStore) -> AsyncIterator[str]:
         async with Transfer(StoreKeys(store)) as transfer:
-            server = HttpServer(transfer_app(transfer, names=(host, *names)), host, port, share=_SHARE)
+            server = HttpServer(transfer_app(transfer, names=(host, *names), token=token), host, port, share=_SHARE)
             bound = await server.start()
             address = format_host_port(host, bound)
             line = f"manages workers on http://{address}"
-            if not is_loopback(address):
-                line += (
-                    "\n  anyone who can connect can start and stop workers: use a firewall or an authenticating proxy"
-                )
+            if token is not None:
+                line += " with a bearer token"
+            elif not is_loopback(address):
+                line += "\n  anyone who can connect can start and stop workers: use --http-token-file, or a firewall"
             try:
                 yield line
             finally:

@@ -15,9 +15,9 @@ _MAX_NUMBER = 2**63
 def describe_workers(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]) -> list[dict[str, Any]]:
     """Describe the workers that should run, and those that are still being stopped.
 
-    ``state`` is "starting", "running", "waiting" (for its next try), "failed", "done", "stopping", "lost" (its host is
-    gone), or "homeless" (no host can run it). The result is valid JSON whatever a host reports, because values of the
-    wrong type are omitted.
+    ``state`` is "starting", "running", "waiting" (for its next try), "failed", "done", "stopping", "restarting",
+    "lost" (its host is gone), or "homeless" (no host can run it). The result is valid JSON whatever a host reports,
+    because values of the wrong type are omitted.
 
     >>> describe_workers({"resize-1": Worker("resize")}, {})
     [{'id': 'resize-1', 'taskName': 'resize', 'host': '', 'state': 'homeless'}]
@@ -32,7 +32,8 @@ def describe_workers(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHos
 
 def _describe(name: str, worker: Worker, hosts: Mapping[str, AgentHost]) -> dict[str, Any]:
     if worker.done:
-        return _row(name, worker.task, worker.host, "failed" if worker.failure else "done", {"why": worker.failure})
+        state = "restarting" if worker.restart else "failed" if worker.failure else "done"
+        return _row(name, worker.task, worker.host, state, {"why": worker.failure})
     if fault := fault_of_id(name):
         return _row(name, worker.task, worker.host, "failed", {"why": fault})
     if worker.host not in hosts:

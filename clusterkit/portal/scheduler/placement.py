@@ -10,6 +10,7 @@ Rules:
 - A worker that may run only once stays on the host that accepted it. A worker with an invalid id gets no host.
 - A host that cannot start anything, for example because its disk is full, reports no tasks and only its running
   workers, so its other workers move.
+- A worker that is restarted keeps its host, whose agent never starts it before its old process has exited.
 - The result depends only on the arguments, so several Transfers reach the same decision.
 
 The caller writes each move conditionally on the record that it has read. After reading that record, it fetches the
@@ -48,6 +49,17 @@ def place(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]) -> dict
 def _needs_host(name: str, worker: Worker, hosts: Mapping[str, AgentHost]) -> bool:
     host = hosts.get(worker.host)
     return (host is None or worker.task not in host.tasks) and not (worker.done or worker.once or fault_of_id(name))
+
+
+def stopped_for_restart(workers: Mapping[str, Worker], hosts: Mapping[str, AgentHost]) -> list[str]:
+    """Return the restarting workers that their hosts no longer report.
+
+    >>> workers = {name: Worker("resize", "one", done=True, restart=True) for name in ("resize-1", "resize-2")}
+    >>> stopped_for_restart(workers, {"one": AgentHost("a", workers={"resize-1": {"state": "stopping"}})})
+    ['resize-2']
+    """
+    reported = {worker for host in hosts.values() for worker in host.workers}
+    return [name for name, worker in workers.items() if worker.restart and name not in reported]
 
 
 def may_leave(name: str, worker: Worker, host: AgentHost | None) -> bool:

@@ -41,11 +41,13 @@ class Worker:
     """Why it failed, if it finished without success."""
     once: bool = False
     """Whether it may have started and must not start again, because its task has ``restart = "never"``."""
+    restart: bool = False
+    """Whether it starts again once its host has stopped it. ``done`` is set too, so agents of any release stop it."""
 
     def pack(self) -> str:
         """Return the JSON text, without fields that have their default."""
         fields = {"task": self.task, "host": self.host, "agent": self.agent, "done": self.done}
-        fields |= {"failure": self.failure, "once": self.once}
+        fields |= {"failure": self.failure, "once": self.once, "restart": self.restart}
         return to_json({name: value for name, value in fields.items() if value})
 
     @classmethod
@@ -56,7 +58,8 @@ class Worker:
         if not (task and is_name(task) and is_name(host) and is_name(agent)):
             return None
         failure = readable(found.get("failure", ""))
-        return cls(task, host, agent, found.get("done") is True, failure, found.get("once") is True)
+        done, once, restart = (found.get(flag) is True for flag in ("done", "once", "restart"))
+        return cls(task, host, agent, done, failure, once, done and restart)
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,7 +39,7 @@ class Roster:
     >>> roster.step(0.0, records, "run 1")
     Orders(start={}, signals={})
     >>> roster.records_to_write(records, "run 1")
-    {'resize-1': Worker(task='resize', host='one', agent='run 1', done=False, failure='', once=False)}
+    {'resize-1': Worker(task='resize', host='one', agent='run 1', done=False, failure='', once=False, restart=False)}
     >>> list(roster.step(0.1, roster.records_to_write(records, "run 1"), "run 1").start)
     ['resize-1']
     """

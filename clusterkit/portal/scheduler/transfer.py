@@ -17,7 +17,7 @@ from clusterkit.errors import ClusterError, ConfigError, Conflict, NoOffer, NoQu
 from clusterkit.portal.keys import PortalKeys
 from clusterkit.portal.scheduler.mirror import Mirror, wait
 from clusterkit.portal.scheduler.overview import describe_hosts, describe_workers
-from clusterkit.portal.scheduler.placement import may_leave, place
+from clusterkit.portal.scheduler.placement import may_leave, place, stopped_for_restart
 from clusterkit.portal.scheduler.records import HOSTS, REQUESTS, WORKERS, AgentHost, Worker, read_object
 from clusterkit.portal.scheduler.requests import REMEMBERED, RequestProgress, WorkerRequest, progress_of, read_request
 from clusterkit.runtime import Tasks, now, uninterrupted, until
@@ -46,7 +46,7 @@ class Created:
 
 
 class Transfer:
-    """Creates, lists and stops workers.
+    """Creates, lists, stops and restarts workers.
 
     Use it as ``async with Transfer(keys) as transfer: await transfer.create("resize", 3)``.
     """
@@ -220,6 +220,28 @@ class Transfer:
             )
         return [name for name in names if name in found]
 
+    async def restart(self, worker: str) -> bool:
+        """Stop a worker's process and start a new one on the same host. Return False if there is no such worker.
+
+        This returns when the request is in the Portal, and any Transfer then completes it. A worker that has failed or
+        is done starts again too. Raises `ConfigError` for a worker that may run only once, and `NoQuorum` during a
+        `failure`.
+        """
+        self._check_available()
+        while True:
+            item = await self._do(self._keys.get(WORKERS + worker)) if worker in self._workers.values else None
+            if item is None or (record := Worker.read(item.value)) is None:
+                return False
+            if record.once:
+                raise ConfigError(f'{worker} has restart = "never": to run it again, stop it and create it again')
+            seen = self._workers.versions.get(worker)
+            if await self._write({worker: (Worker(record.task, record.host, done=True, restart=True), item.version)}):
+                break
+        deadline = now() + _TIMEOUT  # from here on, `workers` must not describe the former process
+        while self._workers.versions.get(worker) in (seen, item.version) and now() < deadline and not self.is_ending:
+            await self.wait_for_change(self.changes, _PAUSE)
+        return True
+
     async def _write(self, records: Mapping[str, tuple[Worker, str]]) -> tuple[str, ...]:
         """Write each record conditionally on its version, and return the workers whose write succeeded."""
 
@@ -254,7 +276,7 @@ class Transfer:
     async def _place(self) -> None:
         """Move the workers that need another host. A record must be read before the report of its previous host."""
         workers, versions = dict(self._workers.values), dict(self._workers.versions)
-        moves = place(workers, self._hosts.values)
+        moves, stopped = place(workers, self._hosts.values), stopped_for_restart(workers, self._hosts.values)
         reports: dict[str, AgentHost | None] = {"": None}
         for host in {workers[name].host for name in moves} - {""}:
             if host in self._hosts.values or now() >= self._began + _SETTLED:
@@ -271,6 +293,7 @@ class Transfer:
             for name, host in moves.items()
             if (former := workers[name].host) in reports and may_leave(name, workers[name], reports[former])
         }
+        await self._write({name: (Worker(workers[name].task, workers[name].host), versions[name]) for name in stopped})
         for name in await self._write(new):
             logger.info(
                 "worker %s moves from %s to %s", name, *map(one_line, (workers[name].host or "no host", moves[name]))

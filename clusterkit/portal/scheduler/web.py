@@ -5,17 +5,20 @@ nor read anything; see `_check_origin`.
 """
 
 import asyncio
+import hmac
 import json
 import logging
 import platform
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from hashlib import sha256
 from http import HTTPStatus
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, TypeAlias
 from urllib.parse import urlsplit
 
+from clusterkit.core.checks import check_token
 from clusterkit.errors import ClusterError, ConfigError, NoOffer
 from clusterkit.portal.scheduler.records import readable
 from clusterkit.portal.scheduler.requests import read_request
@@ -49,16 +52,18 @@ _HEADERS = {
 }
 
 
-def transfer_app(transfer: Transfer, *, names: Collection[str] = ()) -> Starlette:
-    """Return an ASGI app that creates, lists and stops workers. docs/scheduler.md lists its paths.
+def transfer_app(transfer: Transfer, *, names: Collection[str] = (), token: str | None = None) -> Starlette:
+    """Return an ASGI app that creates, lists, stops and restarts workers. docs/scheduler.md lists its paths.
 
     The app answers requests addressed to an IP address, ``localhost``, this machine's name, or one of ``names``, so
-    list any other host names that browsers use. There is no authentication: anyone who can reach the app can start and
-    stop workers.
+    list any other host names that browsers use.
+
+    With a ``token``, every request under ``/manage/`` needs the header ``Authorization: Bearer TOKEN``. Without one,
+    anyone who can reach the app can start and stop workers. Raises `ConfigError` if the token is too short.
 
     Call `Transfer.end_streams` before you stop the server, because the server waits for open responses.
     """
-    front = _SchedulerFront(transfer, frozenset(name.lower() for name in names))
+    front = _SchedulerFront(transfer, frozenset(name.lower() for name in names), token)
     routes = [
         *(Route(path, front.page(file)) for path, file in _FILES.items()),
         Route("/manage/workers", front.checked(front.workers)),
@@ -66,6 +71,7 @@ def transfer_app(transfer: Transfer, *, names: Collection[str] = ()) -> Starlett
         Route("/manage/events", front.checked(front.events)),
         Route("/manage/create", front.checked(front.create), methods=["POST"]),
         Route("/manage/stop", front.checked(front.stop), methods=["POST"]),
+        Route("/manage/restart", front.checked(front.restart), methods=["POST"]),
     ]
     return Starlette(routes=routes, exception_handlers={HTTPException: _unknown_path})
 
@@ -90,6 +96,8 @@ class _SchedulerHttpError(Exception):
 
     def response(self) -> Response:
         headers = {"Retry-After": "1"} if self.status is HTTPStatus.SERVICE_UNAVAILABLE else {}
+        if self.status is HTTPStatus.UNAUTHORIZED:
+            headers["WWW-Authenticate"] = "Bearer"
         return JSONResponse({"code": self.code, "message": str(self)}, self.status, {**_HEADERS, **headers})
 
 
@@ -106,8 +114,9 @@ async def _unknown_path(request: Request, error: Exception) -> Response:
 class _SchedulerFront:
     """Answers the requests of the app."""
 
-    def __init__(self, transfer: Transfer, names: Collection[str]) -> None:
+    def __init__(self, transfer: Transfer, names: Collection[str], token: str | None) -> None:
         self._transfer = transfer
+        self._digest = None if token is None else sha256(check_token(token).encode()).digest()
         self._names = names
 
     def page(self, file: str) -> Handler:
@@ -121,11 +130,13 @@ class _SchedulerFront:
         return serve
 
     def checked(self, handle: Handler) -> Handler:
-        """Wrap a handler so that it refuses cross-site requests and turns errors into responses."""
+        """Wrap a handler so that it refuses unauthorized and cross-site requests, and turns errors into responses."""
 
         async def answer(request: Request) -> Response:
             try:
                 _check_host(request, self._names)
+                if self._digest is not None:
+                    _check_bearer(request, self._digest)
                 if request.method == "POST":
                     _check_origin(request, self._names)
                 if not self._transfer.is_ready:
@@ -207,6 +218,16 @@ class _SchedulerFront:
             raise _SchedulerHttpError(HTTPStatus.NOT_FOUND, "unknown-worker", message)
         return JSONResponse({"stopped": stopped} | ({"unknown": unknown} if unknown else {}), headers=_HEADERS)
 
+    async def restart(self, request: Request) -> Response:
+        """Restart one worker, and describe it as it was before."""
+        data = await _read_json(request)
+        if not isinstance(data, dict) or not isinstance(name := data.get("worker"), str):
+            raise ConfigError('name the worker, as in {"worker": "resize-1"}')
+        former = next((row for row in self._transfer.workers() if row["id"] == name), None)
+        if former is None or not await self._transfer.restart(name):
+            raise _SchedulerHttpError(HTTPStatus.NOT_FOUND, "unknown-worker", f"unknown worker: {readable(name)}")
+        return JSONResponse({"former": former}, headers=_HEADERS)
+
 
 async def _read_json(request: Request) -> Any:
     """Read a body of limited size."""
@@ -229,6 +250,15 @@ async def _read_json(request: Request) -> Any:
 def _read_integer(digits: str) -> int | str:
     """Keep an overlong number as a string, so that the error message can name its field."""
     return int(digits) if len(digits) <= _MAX_DIGITS else digits
+
+
+def _check_bearer(request: Request, digest: bytes) -> None:
+    """Refuse a request without the token. Comparing digests in constant time hides the token's length as well."""
+    scheme, _, given = request.headers.get("authorization", "").partition(" ")
+    if scheme.lower() != "bearer":
+        raise _SchedulerHttpError(HTTPStatus.UNAUTHORIZED, "unauthorized", "this Transfer needs a bearer token")
+    if not hmac.compare_digest(sha256(given.strip().encode()).digest(), digest):
+        raise _SchedulerHttpError(HTTPStatus.UNAUTHORIZED, "unauthorized", "the bearer token is wrong")
 
 
 def _check_host(request: Request, names: Collection[str]) -> None:

@@ -4,7 +4,7 @@ from math import inf, nan
 
 import pytest
 
-from clusterkit.core.checks import check_count, check_seconds
+from clusterkit.core.checks import check_count, check_seconds, check_token
 from clusterkit.errors import ConfigError
 
 
@@ -27,3 +27,10 @@ def test_invalid_values_are_refused_by_name(value) -> None:
 def test_zero_and_infinity_allow_nothing_else(value) -> None:
     with pytest.raises(ConfigError, match="ttl"):
         check_seconds("ttl", value, allow_zero=True, allow_infinite=True)
+
+
+@pytest.mark.parametrize("token", [None, "", "x" * 15, "x" * 1_025, "x" * 16 + "\n", "é" * 16])
+def test_a_token_is_long_enough_and_fits_into_a_header(token):
+    assert check_token("x" * 16) == "x" * 16
+    with pytest.raises(ConfigError):
+        check_token(token)

@@ -102,11 +102,13 @@ function tell(text, isBad = false) {
   find("notice").textContent = text
 }
 
+const authorization = () => sessionStorage.getItem("token") ? {Authorization: `Bearer ${sessionStorage.getItem("token")}`} : {}
+
 async function send(path, data, headers = {}) {
   try {
     const response = await fetch(path, {
       method: "POST",
-      headers: {"Content-Type": "application/json", ...headers},
+      headers: {"Content-Type": "application/json", ...authorization(), ...headers},
       body: JSON.stringify(data),
     })
     const answer = await response.json()
@@ -140,12 +142,32 @@ find("start").onsubmit = async event => {
 }
 find("start").onchange = () => { key = newKey() }
 
-const source = new EventSource("manage/events")  // it connects again by itself
-source.onmessage = event => show(JSON.parse(event.data))
-source.onerror = async () => {
-  put(find("summary"), "Connection lost. Trying again ...")
-  if (source.readyState !== EventSource.CLOSED) return
-  setTimeout(() => location.reload(), 2000)
-  const refusal = await fetch("manage/hosts").then(response => response.json(), () => ({}))  // it has the cause
-  if (refusal.message) put(find("summary"), `State unknown: ${refusal.message}`)
+// EventSource cannot send a header, so the stream is read with fetch
+async function follow() {
+  const response = await fetch("manage/events", {headers: authorization()})
+  find("login").hidden = response.status !== 401
+  if (!response.ok) {
+    const {message} = await response.json()
+    put(find("summary"), response.status === 401 ? `Not signed in: ${message}` : `State unknown: ${message}`)
+    if (response.status === 401) await new Promise(entered => find("login").addEventListener("submit", entered, {once: true}))
+    return response.status === 401
+  }
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader()
+  for (let rest = "", part; !(part = await reader.read()).done;) {
+    const events = (rest + part.value).split("\n\n")
+    rest = events.pop()
+    for (const event of events) if (event.startsWith("data: ")) show(JSON.parse(event.slice(6)))
+  }
+  throw new Error("the stream has ended")
+}
+
+find("login").onsubmit = event => {
+  event.preventDefault()
+  sessionStorage.setItem("token", find("token").value.trim())
+  find("token").value = ""
+}
+
+for (;;) {
+  const hasNewToken = await follow().catch(() => put(find("summary"), "Connection lost. Trying again ..."))
+  if (!hasNewToken) await new Promise(later => setTimeout(later, 1000))
 }

@@ -10,9 +10,9 @@ import httpx
 import pytest
 from fastapi.openapi.models import OpenAPI
 
-from clusterkit.errors import NoQuorum
+from clusterkit.errors import ConfigError, NoQuorum
 from clusterkit.portal.keys import StoreKeys
-from clusterkit.portal.scheduler.records import AgentHost
+from clusterkit.portal.scheduler.records import AgentHost, Worker
 from clusterkit.portal.scheduler.transfer import CREATE_WORKER, Transfer
 from clusterkit.portal.scheduler.web import transfer_app
 from clusterkit.store.local import LocalStore
@@ -22,14 +22,16 @@ URL = "http://127.0.0.1:8080"
 
 
 @asynccontextmanager
-async def service(*tasks: str) -> AsyncIterator[tuple[httpx.AsyncClient, StoreKeys, Transfer]]:
+async def service(
+    *tasks: str, token: str | None = None
+) -> AsyncIterator[tuple[httpx.AsyncClient, StoreKeys, Transfer]]:
     """A Transfer, and one host that has these tasks."""
     async with LocalStore() as store:
         keys = StoreKeys(store)
         if tasks:
             await keys.set("hosts/one", AgentHost("x", frozenset(tasks), 2).pack())
         async with Transfer(keys) as transfer:
-            app = httpx.ASGITransport(transfer_app(transfer, names=["ops.example"]))
+            app = httpx.ASGITransport(transfer_app(transfer, names=["ops.example"], token=token))
             async with httpx.AsyncClient(transport=app, base_url=URL) as client:
                 await eventually(lambda: transfer.is_ready)
                 yield client, keys, transfer
@@ -179,7 +181,9 @@ async def test_the_pages_load_nothing_from_elsewhere() -> None:
             assert "http:" not in answer.text
             assert "https:" not in answer.text
         document = OpenAPI.model_validate((await client.get("/openapi.json")).json())
-    assert set(document.paths or {}) == {f"/manage/{name}" for name in ("create", "stop", "workers", "hosts", "events")}
+    assert set(document.paths or {}) == {
+        f"/manage/{name}" for name in ("create", "stop", "restart", "workers", "hosts", "events")
+    }
 
 
 async def test_a_stream_has_all_and_then_each_change() -> None:
@@ -264,3 +268,36 @@ async def test_without_a_quorum_no_state_is_reported(monkeypatch: pytest.MonkeyP
                 await transfer.create("resize", 2)
         await eventually(lambda: transfer.is_ready)
         assert (await client.get("/manage/workers")).json()["workers"][0]["state"] == "starting"
+
+
+async def test_a_token_protects_every_request_about_workers() -> None:
+    token = "the-token-of-this-test"
+    async with service("resize", token=token) as (client, _, transfer):
+        paths = (await client.get("/openapi.json")).json()["paths"]
+        for header in (b"", b"Bearer", b"Bearer \xff", f"Basic {token}".encode(), f"Bearer {token[:-1]}".encode()):
+            for path, [method] in paths.items():
+                answer = await client.request(method, path, headers={b"Authorization": header})
+                assert (answer.status_code, answer.headers["www-authenticate"]) == (401, "Bearer")
+        client.headers["Authorization"] = f"bearer {token}"
+        assert (await create(client, 1))[0] == 201
+        for weak in ("", "short", "a token with spaces", b"bytes" * 5):
+            with pytest.raises(ConfigError):
+                transfer_app(transfer, token=weak)
+
+
+async def test_a_restart_waits_until_the_host_has_stopped_the_worker() -> None:
+    async with service("resize") as (client, keys, transfer):
+        running = {"resize-1": {"task": "resize", "state": "running", "pid": 7}}
+        await keys.set("workers/resize-1", Worker("resize", "one", "x").pack())
+        await keys.set("workers/job-1", Worker("resize", "one", "x", once=True).pack())
+        await keys.set("hosts/one", AgentHost("x", frozenset({"resize"}), 2, running).pack())
+        await eventually(lambda: [row["state"] for row in transfer.workers()] == ["starting", "running"])
+        for body, status in (({"worker": "job-1"}, 422), ({"worker": "\0"}, 404), ({"worker": 1}, 422), ([], 422)):
+            assert (await client.post("/manage/restart", json=body)).status_code == status
+        assert (await client.post("/manage/restart", json={"worker": "resize-1"})).json()["former"]["pid"] == 7
+        assert transfer.workers()[1]["state"] == "restarting"
+        stored = '{"task":"resize","host":"one","done":true,"restart":true}'
+        assert (await keys.get("workers/resize-1")).value == stored
+        await keys.set("hosts/one", AgentHost("x", frozenset({"resize"}), 2).pack())
+        await eventually(lambda: transfer.workers()[1]["state"] == "starting")
+        assert Worker.read((await keys.get("workers/resize-1")).value) == Worker("resize", "one")

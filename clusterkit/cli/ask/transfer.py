@@ -1,0 +1,99 @@
+"""A client for the HTTP interface of a Transfer. It follows no redirect and uses no proxy, so its token goes nowhere else."""
+
+import json
+import ssl
+from contextlib import closing
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from typing import Any
+from urllib.parse import quote, urlsplit
+
+from clusterkit.cli.ask.failure import ExitCode, Failure, no_answer, usage
+from clusterkit.cli.ask.http_token import FILE_VARIABLE, VARIABLE
+
+_MAX_BODY = 64 << 20  # bytes
+_ADDRESS = "give the address of `clusterkit portal --http` with --url"
+_TOKEN = f"give the Transfer's token with --token-file, {VARIABLE} or {FILE_VARIABLE}"
+_FAILURES = {
+    HTTPStatus.UNAUTHORIZED: (ExitCode.COOKIE, "token", _TOKEN),
+    HTTPStatus.NOT_FOUND: (ExitCode.REFUSED, "not-found", "`clusterkit workers` lists the workers"),
+    HTTPStatus.MISDIRECTED_REQUEST: (ExitCode.REFUSED, "refused", "start the Portal with --http-name NAME"),
+    HTTPStatus.UNPROCESSABLE_ENTITY: (ExitCode.USAGE, "usage", ""),
+    HTTPStatus.SERVICE_UNAVAILABLE: (ExitCode.UNREACHABLE, "unreachable", "try again, or ask another Transfer"),
+}
+
+
+class TransferClient:
+    """Sends requests to the Transfer at ``url``. ``ca`` is a file of trusted certificates. Methods raise `Failure`."""
+
+    def __init__(self, url: str, token: str | None, timeout: float, ca: str | None = None) -> None:
+        try:
+            parts = urlsplit(url if "://" in url else f"http://{url}")
+            self._host, self._port = parts.hostname or "", parts.port
+            self._host.encode("idna")
+        except ValueError as error:
+            raise usage(f"invalid --url: {error}", "for example http://127.0.0.1:8080") from None
+        if parts.scheme not in ("http", "https") or not self._host or "@" in parts.netloc or parts.query:
+            raise usage("--url must be http:// or https://, a host, and an optional port and path", _ADDRESS)
+        self._where = f"{parts.scheme}://{parts.netloc}"
+        self._prefix = f"{quote(parts.path.rstrip('/'), safe='/%', errors='surrogateescape')}/manage/"
+        self._headers = {"Content-Type": "application/json"} | ({"Authorization": f"Bearer {token}"} if token else {})
+        self._timeout = timeout
+        try:
+            self._tls = ssl.create_default_context(cafile=ca) if parts.scheme == "https" else None
+        except OSError as error:
+            raise Failure(ExitCode.COOKIE, "tls", f"cannot use --tls-ca {ca}: {error.strerror or error}") from None
+
+    def workers(self) -> list[dict[str, Any]]:
+        """List the workers."""
+        rows = self.send("workers").get("workers")
+        if not isinstance(rows, list) or not all(isinstance(row, dict) and "state" in row for row in rows):
+            raise self._not_a_transfer("its answer has no list of workers")
+        return rows
+
+    def send(self, path: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
+        """Post a body to a path under ``/manage/``, or get that path. Return the answer."""
+        status, content = self._exchange(path, body)
+        try:
+            answer = json.loads(content)
+        except (ValueError, RecursionError):
+            answer = None
+        if not isinstance(answer, dict):
+            if status in (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT):
+                raise Failure(ExitCode.UNREACHABLE, "unreachable", f"{self._where} answers with status {status}")
+            raise self._not_a_transfer(f"it answers with status {status} and no JSON object")
+        if status in (HTTPStatus.OK, HTTPStatus.CREATED):
+            return answer
+        if answer.get("code") == "unknown-path" and path == "restart":
+            message = f"the Transfer at {self._where} runs an older release, which cannot restart workers"
+            raise Failure(ExitCode.WRONG, "wrong-protocol", message, "upgrade that Portal")
+        if "message" not in answer or answer.get("code") == "unknown-path":
+            raise self._not_a_transfer(f"it answers {self._prefix}{path} with status {status}")
+        exit_code, code, hint = _FAILURES.get(status, (ExitCode.REFUSED, "refused", ""))  # type: ignore[call-overload]
+        raise Failure(exit_code, code, str(answer["message"]), hint)
+
+    def _exchange(self, path: str, body: dict[str, Any] | None) -> tuple[int, bytes]:
+        try:
+            with closing(self._connect()) as connection:
+                method, data = ("GET", None) if body is None else ("POST", json.dumps(body))
+                connection.request(method, self._prefix + path, data, self._headers)
+                response = connection.getresponse()
+                return response.status, response.read(_MAX_BODY)
+        except TimeoutError:
+            raise no_answer(self._where, self._timeout) from None
+        except ssl.SSLError as error:
+            hint = "check the scheme of --url, or name the server's CA with --tls-ca"
+            raise Failure(ExitCode.COOKIE, "tls", f"TLS with {self._where} failed: {error}", hint) from None
+        except OSError as error:
+            message = f"cannot reach {self._where}: {error.strerror or error}"
+            raise Failure(ExitCode.UNREACHABLE, "unreachable", message, _ADDRESS) from None
+        except HTTPException as error:
+            raise self._not_a_transfer(f"{type(error).__name__}") from None
+
+    def _connect(self) -> HTTPConnection:
+        if self._tls is None:
+            return HTTPConnection(self._host, self._port or 80, self._timeout)
+        return HTTPSConnection(self._host, self._port or 443, timeout=self._timeout, context=self._tls)
+
+    def _not_a_transfer(self, why: str) -> Failure:
+        return Failure(ExitCode.WRONG, "wrong-protocol", f"{self._where} is not a Transfer: {why}", _ADDRESS)
