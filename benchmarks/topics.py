@@ -16,7 +16,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from statistics import median
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from benchmarks import report, servers
 from benchmarks.side_by_side import rate, take_turns
@@ -59,12 +59,15 @@ async def subscribe(system: str, port: str, name: str) -> None:
             async for each in channel.listen():
                 note(each["data"])
     else:
+
+        async def on_message(message: Any) -> None:  # nats-py's callbacks are much faster than its iterator
+            note(message.data)
+
         client = await servers.library("nats").connect(f"nats://127.0.0.1:{port}")
-        subscription = await client.subscribe(TOPIC, pending_msgs_limit=-1, pending_bytes_limit=-1)
+        await client.subscribe(TOPIC, cb=on_message, pending_msgs_limit=-1, pending_bytes_limit=-1)
         await client.flush()
         print("ready", flush=True)
-        async for each in subscription.messages:
-            note(each.data)
+        await asyncio.Event().wait()
 
 
 class Publisher(NamedTuple):

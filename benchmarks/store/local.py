@@ -43,7 +43,7 @@ async def compare(folder: Path, rounds: int, seconds: float) -> str:
     with closing(sqlite3.connect(folder / "plain.sqlite", isolation_level=None)) as db:
         async with LocalStore(folder / "store.sqlite") as store:
             plain, keys = Plain(db), cycle(KEYS)
-            puts = partial(store.put, value=VALUE), partial(plain.put, value=VALUE)
+            puts = [partial(put, value=VALUE) for put in (store.put, plain.put)]
             for put in puts:
                 await rate(put, KEYS, 60.0, callers=64)
             rows = {"put, one caller": (puts, 1), "put, 64 callers": (puts, 64), "get": ((store.get, plain.get), 1)}

@@ -38,7 +38,8 @@ async def measure(keys: int) -> str:
     async with AsyncExitStack() as stack:
         node, others = await stack.enter_async_context(cluster(None, MEMBERS))
         store, before = node.store("benchmark"), mean([await memory_of(member) for member in others])
-        await rate(lambda key: store.put(key, VALUE, timeout=servers.START_TIMEOUT), names, inf, callers=2_000)
+        await rate(lambda key: store.put(key, VALUE), names[:2_000], inf, callers=16)  # creates the partitions
+        await rate(lambda key: store.put(key, VALUE), names, inf, callers=2_000)
         used = mean([await memory_of(member) for member in others]) - before
         former, start = holders(node), time.perf_counter()
         await another(stack, node, None, f"m{MEMBERS}")
