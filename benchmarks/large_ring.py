@@ -8,10 +8,11 @@ cost, and `benchmarks.scale` shows what happens under overload. A message is one
 """
 
 import asyncio
+import gc
 import logging
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable
-from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
@@ -55,6 +56,8 @@ class Phase(NamedTuple):
     """Bytes sent."""
     cpu: float
     """Real seconds, which include the simulator's own work."""
+    busiest: int
+    """The most bytes that any one member sent."""
 
 
 class Result(NamedTuple):
@@ -177,11 +180,15 @@ class Ring:
         async with asyncio.timeout(TIMEOUT):
             end = await action()
         cpu = time.process_time() - cpu
-        sizes = [
-            int(facts[1]) for at, kind, facts in islice(self.sim.trace, first, None) if kind == "data" and at <= end
-        ]
+        messages, sent = 0, Counter[str]()
+        for at, kind, facts in islice(self.sim.trace, first, None):
+            if kind == "data" and at <= end:
+                messages += 1
+                sent[str(facts[0]).partition(">")[0]] += int(facts[1])
         members = len(self.sim.running)
-        return Phase(end - start, len(sizes) / members, sum(sizes) / members, cpu / members)
+        return Phase(
+            end - start, messages / members, sent.total() / members, cpu / members, max(sent.values(), default=0)
+        )
 
     async def check(self) -> None:
         """Raise `RuntimeError` unless the store has all its keys and replicas."""
@@ -219,7 +226,7 @@ async def measure(size: int) -> Result:
             ("a join", ring.join),
             ("a power failure", ring.crash),
             ("removing the failed member", ring.remove),
-            (f"rolling restart of {RESTARTED} members", ring.restart),
+            (f"restarting {RESTARTED} in turn", ring.restart),
         ):
             phases[name] = await ring.measure(action)
         await ring.check()
@@ -230,23 +237,38 @@ async def measure(size: int) -> Result:
 
 
 def table(results: dict[int, Result]) -> str:
-    """Return the figures with one column for each size of ring."""
+    """Return a table of the phases, and a table of the verdicts and partitions."""
 
-    def row(label: str, cell: Callable[[Result], str]) -> list[str]:
-        return [label, *map(cell, results.values())]
-
-    def cost(name: str, result: Result) -> str:
-        phase = result.phases[name]
-        return f"{phase.seconds:.1f} s, {phase.messages:,.0f} messages, {phase.size / 1000:,.1f} kB, {phase.cpu * 1000:.0f} ms"
+    def cells(phase: Phase) -> list[str]:
+        figures = phase.messages, phase.size / 1000, phase.busiest / 1000, phase.cpu * 1000
+        return [f"{phase.seconds:.1f}", *map(report.figure, figures)]
 
     def spread(counts: list[int]) -> str:
         return f"{min(counts)} to {max(counts)}, mean {sum(counts) / len(counts):.1f}"
 
-    rows = [row(name, partial(cost, name)) for name in next(iter(results.values())).phases]
-    rows.append(row('false "down" verdicts', lambda result: str(result.false_verdicts)))
-    rows.append(row("replicas per member", lambda result: spread(result.replicas)))
-    rows.append(row("partitions led per member", lambda result: spread(result.leaders)))
-    return report.markdown(("time until settled, and cost per member", *(f"{size} members" for size in results)), rows)
+    phases = report.markdown(
+        (
+            "phase",
+            "settled after, s",
+            "messages per member",
+            "kB per member",
+            "kB of the busiest",
+            "CPU per member, ms",
+        ),
+        (
+            [f"{name}, {size} members", *cells(result.phases[name])]
+            for name in next(iter(results.values())).phases
+            for size, result in results.items()
+        ),
+    )
+    rings = report.markdown(
+        ("members", 'false "down" verdicts', "replicas per member", "partitions led per member"),
+        (
+            [str(size), str(result.false_verdicts), spread(result.replicas), spread(result.leaders)]
+            for size, result in results.items()
+        ),
+    )
+    return f"{phases}\n\n{rings}"
 
 
 def main() -> None:
@@ -257,6 +279,7 @@ def main() -> None:
     options = parser.parse_args()
     if min(options.members) < RESTARTED + 2:
         parser.error(f"a ring needs at least {RESTARTED + 2} members")
+    gc.set_threshold(100_000)  # or the collector spends much of the time on the connections of the mesh
     logging.basicConfig(level=logging.ERROR)
     results = {size: simulate(measure, size, seed=options.seed) for size in options.members}
     report.publish("large-ring", table(results), options)
