@@ -1,4 +1,4 @@
-"""`Sweeper`: deletes free registers from the voters' files, so that lock names that are used once take no space for good.
+"""`Sweeper`: deletes free registers from the voters' files, so that unused lock names do not take space forever.
 
 A voter cannot simply delete a free register: another voter may still have an older state, which would come back. So a
 sweep runs one proposal for a batch of registers, and needs every voter instead of a majority:

@@ -48,7 +48,7 @@ class Slot(NamedTuple):
 
 
 class Floor(NamedTuple):
-    """What a voter keeps of all the free registers that it has deleted: their highest promise and version.
+    """The highest promise and version among the free registers that a voter has deleted.
 
     The promise refuses late proposals for those registers, and the version keeps their fencing tokens growing.
     """
