@@ -4,6 +4,7 @@ import os
 import re
 import shlex
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import click
@@ -12,6 +13,7 @@ import pytest
 from clusterkit.cli.ask.failure import Failure
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.main import cli
+from clusterkit.sync.shared import SharedNode
 from tests.certificates import Authority
 from tests.conftest import COOKIE
 from tests.support import forked
@@ -45,6 +47,22 @@ INSTALLED = set(re.findall(r"^([\w-]+)==", (ROOT / "tests" / "requirements.txt")
 """The packages that the suite runs with."""
 
 
+@pytest.fixture
+def _closing_shared_nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Close the module-level nodes and back ends of a page, which would keep their group's node open until exit."""
+    created, init = [], SharedNode.__init__
+
+    def remember(self, *arguments, **settings):
+        init(self, *arguments, **settings)
+        created.append(self)
+
+    monkeypatch.setattr(SharedNode, "__init__", remember)
+    yield
+    for shared in created:
+        shared.close()
+
+
+@pytest.mark.usefixtures("_closing_shared_nodes")
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_the_python_of_a_page_runs(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     if page != ROOT / "README.md":  # which needs no setting

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import logging
-import re
 import threading
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -430,7 +429,7 @@ async def test_a_callback_of_an_actor_is_named_too(start_node: NodeFactory) -> N
 
 async def test_a_node_has_a_watchdog_unless_it_is_told_otherwise_and_closes_it(start_node: NodeFactory) -> None:
     def watchdogs() -> list[str]:
-        return [thread.name for thread in threading.enumerate() if re.search(r"(?<!-\d)/watchdog$", thread.name)]
+        return [thread.name for thread in threading.enumerate() if thread.name.endswith("/watchdog")]
 
     await start_node("b", config=replace(QUICK, watchdog=None))
     assert watchdogs() == []
@@ -452,7 +451,7 @@ async def test_a_node_that_cannot_start_leaves_no_watchdog(start_node: NodeFacto
 async def test_in_a_simulation_the_watchdog_is_off() -> None:
     async with isolated(Lab(), config=Config(watchdog=0.1)) as ref:
         assert await ref.call(Lab.block, 0.2) == "done"
-        assert not [thread for thread in threading.enumerate() if re.search(r"(?<!-\d)/watchdog$", thread.name)]
+        assert not [thread for thread in threading.enumerate() if thread.name.endswith("/watchdog")]
 
 
 async def test_a_process_that_was_stopped_blames_no_handler() -> None:

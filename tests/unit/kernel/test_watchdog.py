@@ -103,8 +103,7 @@ def blocks() -> None:
 
 
 def watchdogs() -> list[str]:
-    """Leave out members of groups: a `sync.Node` of an earlier test lives until the process exits."""
-    return [thread.name for thread in threading.enumerate() if re.search(r"(?<!-\d)/watchdog$", thread.name)]
+    return [thread.name for thread in threading.enumerate() if thread.name.endswith("watchdog")]
 
 
 async def test_the_handler_that_blocks_is_logged_at_once_with_its_stack(caplog: pytest.LogCaptureFixture) -> None:
