@@ -80,23 +80,8 @@ class _Channel:
             logger.error("an event has reached only the clients of this server: %s", error)
 
 
-class _ForkSafe:
-    """Gives a manager a new identity in a forked child.
-
-    A manager ignores messages with its own ``host_id``, which the workers of ``gunicorn --preload`` would otherwise share.
-    """
-
-    def give_up(self) -> None:
-        """Stop using the identity of the parent process."""
-        self.host_id = os.urandom(16).hex()  # noqa: TID251 - there is no event loop here
-
-
-class Manager(_ForkSafe, PubSubManager):
-    """The client manager of a ``socketio.Server`` or of Flask-SocketIO, with ``async_mode="threading"``.
-
-    ``channel``, ``write_only``, ``logger`` and ``json`` are as in ``socketio.RedisManager``. The other keywords are ``role``
-    and the settings of a `Node`.
-    """
+class _ManagerBase:
+    """The parts that both managers share. It comes before the library's manager among their base classes."""
 
     name = "clusterkit"
 
@@ -111,9 +96,25 @@ class Manager(_ForkSafe, PubSubManager):
         role: Role | None = None,
         **settings: Unpack[Settings],
     ) -> None:
-        super().__init__(channel=channel, write_only=write_only, logger=logger, json=json)
+        super().__init__(channel=channel, write_only=write_only, logger=logger, json=json)  # type: ignore[call-arg]
         self._channel = _Channel(group, channel, role, write_only, settings)
         give_up_in_children(self)
+
+    def give_up(self) -> None:
+        """Take a new identity in a forked child.
+
+        A manager ignores messages with its own ``host_id``, which the workers of ``gunicorn --preload`` would otherwise
+        share.
+        """
+        self.host_id = os.urandom(16).hex()  # noqa: TID251 - there is no event loop here
+
+
+class Manager(_ManagerBase, PubSubManager):
+    """The client manager of a ``socketio.Server`` or of Flask-SocketIO, with ``async_mode="threading"``.
+
+    ``channel``, ``write_only``, ``logger`` and ``json`` are as in ``socketio.RedisManager``. The other keywords are ``role``
+    and the settings of a `Node`.
+    """
 
     def initialize(self) -> None:
         """Begin to receive. The server calls this when its first client connects."""
@@ -131,25 +132,8 @@ class Manager(_ForkSafe, PubSubManager):
             yield self._channel.waiting.get()
 
 
-class AsyncManager(_ForkSafe, AsyncPubSubManager):
+class AsyncManager(_ManagerBase, AsyncPubSubManager):
     """The client manager of a ``socketio.AsyncServer``, with the arguments of `Manager`."""
-
-    name = "clusterkit"
-
-    def __init__(
-        self,
-        group: str,
-        channel: str = "socketio",
-        write_only: bool = False,
-        logger: logging.Logger | None = None,
-        json: Any = None,
-        *,
-        role: Role | None = None,
-        **settings: Unpack[Settings],
-    ) -> None:
-        super().__init__(channel=channel, write_only=write_only, logger=logger, json=json)
-        self._channel = _Channel(group, channel, role, write_only, settings)
-        give_up_in_children(self)
 
     def initialize(self) -> None:
         """Begin to receive. The server calls this when its first client connects."""
