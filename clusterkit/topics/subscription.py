@@ -1,4 +1,4 @@
-"""One subscriber of a topic: an async iterator over messages, with a bounded queue of its own."""
+"""One subscriber of a topic: an async iterator over messages, with its own bounded queue."""
 
 from asyncio import AbstractEventLoop
 from collections.abc import Awaitable, Callable
@@ -17,7 +17,7 @@ from clusterkit.topics.queue import MessageQueue
 
 @dataclass(frozen=True, slots=True)
 class TopicMessage:
-    """A message as a subscriber gets it. All subscribers of a node share ``value``: do not change it."""
+    """A received message. All subscribers on a node share the same ``value`` object, so do not modify it."""
 
     topic: str
     value: Any
@@ -25,10 +25,10 @@ class TopicMessage:
     """The name of the node that published it."""
 
     stamp: int
-    """Its place in time, comparable over all nodes: greater than the stamp of each message that its publisher had seen."""
+    """A timestamp that is comparable across nodes. It is greater than that of every message its publisher had seen."""
 
     incarnation: int = 0
-    """The run of the node that published it. The stamps of one run only grow; after a restart they follow the clock."""
+    """The incarnation of the publisher. Stamps increase within an incarnation, and restart from the wall clock."""
 
     @property
     def sent_at(self) -> float:
@@ -39,8 +39,8 @@ class TopicMessage:
 class Subscription(EventStream[TopicMessage]):
     """The messages of a topic: ``async with topic.subscribe() as messages: async for message in messages``.
 
-    A `Lagged` stands wherever messages are missing. The iteration ends when the node closes. Read it from one task only:
-    a second one that would wait gets `UsageError`.
+    A `Lagged` marks each place where messages are missing. The iteration ends when the node closes. Only one task may
+    read a subscription: a second task that would have to wait gets `UsageError`.
     """
 
     def __init__(
@@ -57,22 +57,22 @@ class Subscription(EventStream[TopicMessage]):
         self.topic = topic
         self.name = name
         self.keeps_packed = False
-        """Whether values arrive as bytes, for a client. Set before it begins; not part of the public interface."""
+        """Whether values stay packed, to be relayed to a client. Set it before entering. Not part of the public interface."""
         self._messages = queue
         self._begin = begin
         self._has_begun = False
         self._early: MessageQueue[tuple[NodeRun, int, TopicMessage]] | None = None
-        self._until: dict[NodeRun, int] = {}  # messages up to these numbers were among the older ones
+        self._until: dict[NodeRun, int] = {}  # by publisher: the number of the last message that the history covers
 
     def __repr__(self) -> str:
         return f"<Subscription to {self.topic!r}: {self.unread} messages unread>"
 
     async def __aenter__(self) -> Self:
-        """Subscribe. Every message that is published from now on arrives.
+        """Subscribe to every message that is published from now on.
 
-        Waits until all members know of it, up to `Config.call_timeout`. Members that are down or silent learn of it when
-        they can be reached again; then a `Lagged` says that their messages may be missing. Raises `UsageError` if this
-        subscription was entered before.
+        Waits up to `Config.call_timeout` until all members know about the subscription. A member that is down or does
+        not answer learns about it when it is reachable again, and a `Lagged` then reports that its messages may be
+        missing. Raises `UsageError` if this subscription has already been entered.
         """
         if self._has_begun:
             raise UsageError(f"{self!r} was entered before; call subscribe() again")
@@ -95,17 +95,17 @@ class Subscription(EventStream[TopicMessage]):
 
     @property
     def oldest(self) -> TopicMessage | None:
-        """The oldest unread message, apart from those of the topic's history. It stays in the queue."""
+        """The oldest unread message, not counting the topic's history. It stays in the queue."""
         return self._messages.oldest
 
     @property
     def missed(self) -> int:
-        """How many messages are known to be missing, in all its `Lagged`."""
+        """The total number of messages that are known to be missing."""
         return self._messages.missed
 
     @property
     def has_ended(self) -> bool:
-        """Whether it takes no more messages."""
+        """Whether it has stopped accepting messages."""
         return self._closed
 
     @property
@@ -114,11 +114,11 @@ class Subscription(EventStream[TopicMessage]):
         return self._messages.has_history
 
     def hold(self) -> None:
-        """Keep new messages aside until `release`, because older ones come first."""
+        """Buffer new messages until `release`, so that the history can be delivered first."""
         self._early = MessageQueue(self._messages.limit, "oldest")
 
     def release(self, older: list[TopicMessage | Lagged], until: dict[NodeRun, int]) -> None:
-        """Begin with older messages. New ones up to the numbers in ``until`` are among them, and are dropped."""
+        """Queue the history, then the buffered messages. Messages up to the numbers in ``until`` are duplicates."""
         early, self._early, self._until = self._early, None, until
         self._messages.begin_with(older)
         while early is not None and (item := early.take()) is not None:
@@ -128,7 +128,7 @@ class Subscription(EventStream[TopicMessage]):
                 self.receive(*item)
 
     def wake(self) -> None:
-        """Let the reader look again."""
+        """Wake the task that is waiting for a message."""
         self._arrival.wake()
 
     def put(self, event: TopicMessage) -> None:
@@ -146,7 +146,7 @@ class Subscription(EventStream[TopicMessage]):
     ) -> bool:
         """Add a message, and return False if the queue drops it.
 
-        The reader goes on in the next turn of the event loop, or when the caller resumes ``woken``.
+        The reader resumes in the next iteration of the event loop, or when the caller resumes the waiters in ``woken``.
         """
         if self._early is not None:
             self._early.put((publisher, number, message))
@@ -154,7 +154,7 @@ class Subscription(EventStream[TopicMessage]):
         if self._until and publisher in self._until:
             if number <= self._until[publisher]:
                 return True
-            del self._until[publisher]  # the numbers of one publisher grow
+            del self._until[publisher]  # a publisher's numbers only increase, so no duplicate can follow
         is_queued = self._messages.offer(message)
         if not (arrival := self._arrival).is_done:
             if woken is None:

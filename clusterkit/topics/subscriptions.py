@@ -1,4 +1,4 @@
-"""The subscribers of one node: how they begin and end, and which messages each of them gets."""
+"""The subscriptions of one node: starting and ending them, and delivering messages to them."""
 
 import asyncio
 from collections import defaultdict
@@ -25,7 +25,7 @@ from clusterkit.topics.subscription import Subscription, TopicMessage
 from clusterkit.wire.payload import PayloadError, decode
 from clusterkit.wire.signatures import UNTYPED
 
-_MAX_CACHED = 65_536  # topics whose subscribers are remembered: a pattern may match any number
+_MAX_CACHED = 65_536  # topics whose subscribers are cached; a pattern may match any number of topics
 _MAX_LOSSES = 64
 
 
@@ -44,8 +44,8 @@ class Subscriptions:
         self._earlier = earlier
         self._numbers: dict[Subscription, int] = {}
         self._by_topic: defaultdict[str, dict[int, Subscription]] = defaultdict(dict)  # by topic or pattern
-        self._patterns: dict[str, None] = {}  # those of them that are patterns
-        self._matching: dict[str, tuple[Subscription, ...]] = {}  # by topics that had messages
+        self._patterns: dict[str, None] = {}  # the keys of `_by_topic` that are patterns
+        self._matching: dict[str, tuple[Subscription, ...]] = {}  # a cache of `_find`, by topic
         self._packed = 0  # subscriptions with `keeps_packed`
         self._is_closed = False
 
@@ -67,35 +67,35 @@ class Subscriptions:
         woken: list[Waiter] | None = None,
         exclude: Subscription | None = None,
     ) -> bool:
-        """Give a message to all subscribers of its topic but ``exclude``. Return whether one has it in its queue."""
+        """Deliver a message to all subscribers of its topic except ``exclude``. Return whether any queued it."""
         subscriptions = self._matching.get(topic) or self._find(topic)
         if topic in self._history.topics:
             self._history.add(topic, KeptMessage(*publisher, number, stamp, value, self._kernel.loop.time()))
             if not subscriptions:
                 self._interrupt([topic])
         if exclude is not None:
-            subscriptions = tuple(each for each in subscriptions if each is not exclude)
+            subscriptions = tuple(subscriber for subscriber in subscriptions if subscriber is not exclude)
         is_taken = False
-        if self._packed and (packed := [each for each in subscriptions if each.keeps_packed]):
+        if self._packed and (packed := [subscriber for subscriber in subscriptions if subscriber.keeps_packed]):
             relayed = TopicMessage(topic, value, publisher[0], stamp, publisher[1])
-            is_taken = sum(each.receive(publisher, number, relayed, woken) for each in packed) > 0
-            subscriptions = tuple(each for each in subscriptions if not each.keeps_packed)
+            is_taken = sum(subscriber.receive(publisher, number, relayed, woken) for subscriber in packed) > 0
+            subscriptions = tuple(subscriber for subscriber in subscriptions if not subscriber.keeps_packed)
         if not subscriptions:
             return is_taken
         message = self.unpack(topic, publisher, stamp, value)
         if message is None:
-            for each in subscriptions:
-                each.put_gap(1)
+            for subscriber in subscriptions:
+                subscriber.put_gap(1)
             return is_taken
-        for each in subscriptions:
-            if each.receive(publisher, number, message, woken):
+        for subscriber in subscriptions:
+            if subscriber.receive(publisher, number, message, woken):
                 is_taken = True
         return is_taken
 
     def check_own(self, subscription: object) -> None:
-        """Raise `UsageError` unless a subscription is one of this node, or has ended."""
+        """Raise `UsageError` unless a subscription belongs to this node or has ended."""
         if not isinstance(subscription, Subscription) or not (subscription in self._numbers or subscription.has_ended):
-            raise UsageError(f"exclude is {subscription!r:.80}: give a subscription that was entered on this node")
+            raise UsageError(f"exclude is {subscription!r:.80}: pass a subscription that was entered on this node")
 
     def _find(self, topic: str) -> tuple[Subscription, ...]:
         """Return the subscriptions that get the messages of a topic."""
@@ -110,7 +110,7 @@ class Subscriptions:
         return tuple(found)
 
     def unpack(self, topic: str, publisher: NodeRun, stamp: int, value: bytes) -> TopicMessage | None:
-        """Return a message as subscribers get it; None if this node cannot read its value."""
+        """Decode a message for subscribers. If its value cannot be read, report a dead letter and return None."""
         try:
             return TopicMessage(topic, decode(value, "value", UNTYPED.result), publisher[0], stamp, publisher[1])
         except PayloadError as error:
@@ -122,18 +122,18 @@ class Subscriptions:
         self._history.interrupt(topics, (self._kernel.id.name, self._kernel.id.incarnation))
 
     def put_gap(self, topic: str, missed: int) -> None:
-        """Give a `Lagged` to all subscribers of a topic."""
+        """Send a `Lagged` to all subscribers of a topic."""
         self._interrupt([topic])
         for subscription in self._matching.get(topic) or self._find(topic):
             subscription.put_gap(missed)
 
     def put_gap_everywhere(self) -> None:
-        """Give a `Lagged` to all subscribers: a member may have published something while it was out of the ring."""
+        """Send a `Lagged` to all subscribers, because a member may have published while it was out of the ring."""
         self._interrupt(self._history.topics)
         for subscription in self._numbers:
             subscription.put_gap(0)
 
-    # -- beginning and ending
+    # -- starting and ending
 
     def new(
         self,
@@ -143,7 +143,7 @@ class Subscriptions:
         history: int,
         check_open: Callable[[], None],
     ) -> Subscription:
-        """Make a subscription, which begins when it is entered, with up to ``history`` earlier messages."""
+        """Create a subscription. It starts when it is entered, with up to ``history`` earlier messages."""
 
         async def begin(entered: Subscription) -> None:
             check_open()
@@ -210,17 +210,17 @@ class Subscriptions:
                 self._peers.sender.send_soon(peer)
 
     def _forget_matching(self, topic: str) -> None:
-        """Forget which subscriptions get the messages of a topic, or of all topics for a pattern."""
+        """Invalidate the cached subscribers of a topic, or of all topics if it is a pattern."""
         if is_pattern(topic):
             self._matching.clear()
         else:
             self._matching.pop(topic, None)
 
     async def _inform(self, subscription: Subscription, deadline: float) -> set[str]:
-        """Wait until all other members know the subscribers of this node, and this node theirs.
+        """Wait until this node and all other members know each other's subscribers.
 
-        Returns the members that did not answer in time. They, and those that are down, learn of the subscribers later:
-        see `TopicPeer.report_late`.
+        Returns the members that did not answer in time. These members, and any that are down, learn about the
+        subscribers later; see `TopicPeer.report_late`.
         """
         done: asyncio.Future[None] = self._kernel.loop.create_future()
         waiting: set[str] = set()
@@ -246,18 +246,18 @@ class Subscriptions:
         return waiting
 
     def close(self) -> None:
-        """End all subscriptions after the messages in their queues, also those that begin later."""
+        """End all subscriptions, including any that start later. Their queued messages can still be read."""
         self._is_closed = True
         for subscription in list(self._numbers):
             subscription.close()
             self._end(subscription)
 
-    # -- for people
+    # -- inspection
 
     def of(self, topic: str) -> Mapping[int, Subscription]:
-        """Return the subscriptions to a topic or pattern itself, by number."""
+        """Return the subscriptions to exactly this topic or pattern, by number."""
         return self._by_topic.get(topic, {})
 
     def unread(self) -> list[int]:
-        """Return how many messages wait for each subscriber. O(subscribers)."""
+        """Return the number of unread messages of each subscriber. O(subscribers)."""
         return [subscription.unread for subscription in self._numbers]
