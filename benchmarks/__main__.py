@@ -54,6 +54,8 @@ BENCHMARKS = {
     "many-keys": Benchmark("store.many_keys", OTHERS, 130),
     "large-values": Benchmark("message_path large", OTHERS, 45),
     "actor-memory": Benchmark("message_path actors", OTHERS, 25),
+    "dashboard": Benchmark("dashboard", OTHERS, 55),
+    "scale": Benchmark("scale", WHEN_NAMED, 300),
     "large-ring": Benchmark("large_ring", WHEN_NAMED, 600),
     "soak": Benchmark("soak", WHEN_NAMED, 3_650),
 }

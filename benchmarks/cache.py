@@ -111,7 +111,7 @@ async def compare(rounds: int, seconds: float) -> str:
 
 
 def main() -> None:
-    parser = report.parser(__doc__, rounds=25, seconds=0.08)
+    parser = report.parser(__doc__, rounds=45, seconds=0.05)
     parser.add_argument("--own", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.own:

@@ -18,14 +18,14 @@ from asyncio.subprocess import PIPE
 from functools import partial
 from pathlib import Path
 
+from benchmarks import report
 from benchmarks.servers import COOKIE, process, read_line
-from benchmarks.side_by_side import machine, markdown, rate, take_turns, verdict
+from benchmarks.side_by_side import rate, take_turns
 from clusterkit import GenServer, Node, call
 from tests.integration.browser import CHROMIUM, chromium
 
 CALLERS = 32
 TURN = 2.0  # seconds; the slowest of the page's requests is repeated this often
-LEAST = 0.97
 
 
 class Echo(GenServer):
@@ -50,7 +50,7 @@ async def serve(seed: str) -> None:
         await asyncio.Event().wait()
 
 
-async def measure(rounds: int, folder: Path) -> None:
+async def measure(rounds: int, folder: Path) -> str:
     async with Node("caller@127.0.0.1:0", cookie=COOKIE) as node:
         await node.ring.join("benchmark")
         port, environment = str(node.id.port), os.environ | {"CLUSTERKIT_COOKIE": COOKIE}
@@ -81,21 +81,14 @@ async def measure(rounds: int, folder: Path) -> None:
                 {"closed": partial(turn, "about:blank", "!document.title"), "open": opened}, rounds
             )
     rows = [
-        [
-            title,
-            *(f"{of.median(name):,.0f}" for name in ("closed", "open")),
-            f"{share:.3f}",
-            verdict(share, least=LEAST),
-        ]
+        [title, *turns.of(field).cells("open", "closed")]
         for field, title in (("wall", "calls per second"), ("cpu", "calls per CPU second of the members"))
-        if (share := (of := turns.of(field)).ratio("open", "closed"))
     ]
-    print(machine(), markdown(["", "closed", "open", "open / closed", "goal"], rows), sep="\n\n")
+    return report.markdown(["", "page open", "page closed", "open / closed"], rows)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=8)
+    parser = report.parser(__doc__, rounds=8)
     parser.add_argument("--serve", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.serve:
@@ -104,7 +97,8 @@ def main() -> None:
         sys.exit("this benchmark needs a browser: apt-get install chromium")
     else:
         with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
-            asyncio.run(measure(options.rounds, Path(folder)))
+            table = asyncio.run(measure(options.rounds, Path(folder)))
+        report.publish("dashboard", table, options)
 
 
 if __name__ == "__main__":

@@ -207,7 +207,7 @@ async def compare(folder: Path, rounds: int, seconds: float) -> str:
 
 
 def main() -> None:
-    parser = report.parser(__doc__, rounds=25, seconds=0.08)
+    parser = report.parser(__doc__, rounds=31, seconds=0.05)
     parser.add_argument("--voter", nargs=3, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.voter:

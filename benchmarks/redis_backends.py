@@ -162,7 +162,7 @@ async def compare(is_in_memory: bool) -> str:
 
 
 def main() -> None:
-    parser = report.parser(__doc__, rounds=25, seconds=0.1)
+    parser = report.parser(__doc__, rounds=51, seconds=0.05)
     parser.add_argument("--memory", action="store_true", help="keep the stores in memory instead of SQLite")
     parser.add_argument("--only", default="", help="measure only the rows whose label contains this")
     parser.add_argument("--worker", type=int, help=argparse.SUPPRESS)

@@ -157,7 +157,7 @@ async def compare(systems: list[str], rounds: int, seconds: float) -> str:
 
 
 def main() -> None:
-    parser = report.parser(__doc__, rounds=31, seconds=0.1)
+    parser = report.parser(__doc__, rounds=45, seconds=0.06)
     parser.add_argument("--member", nargs=3, help=argparse.SUPPRESS)
     options = parser.parse_args()
     logging.basicConfig(level=logging.ERROR)

@@ -173,7 +173,7 @@ async def compare(kinds: list[str], rounds: int, seconds: float) -> str:
 
 
 def main(arguments: list[str]) -> None:
-    options = report.parser(__doc__, rounds=41, seconds=0.08).parse_args(arguments)
+    options = report.parser(__doc__, rounds=65, seconds=0.05).parse_args(arguments)
     erl, uvloop = servers.installed("erl"), servers.installed("uvloop")
     kinds = [kind for kind, is_installed in (("erlang", erl), ("asyncio", True), ("uvloop", uvloop)) if is_installed]
     report.publish("calls", asyncio.run(compare(kinds, options.rounds, options.seconds)), options, erl + uvloop)

@@ -96,7 +96,7 @@ async def in_memory(rounds: int, seconds: float, *, has_redis: bool) -> str:
 
 
 def main() -> None:
-    options = report.parser(__doc__, rounds=31, seconds=0.12).parse_args()
+    options = report.parser(__doc__, rounds=51, seconds=0.08).parse_args()
     etcd, redis = servers.installed("etcd", "aetcd"), servers.installed("redis-server", "redis", "hiredis")
     tables = [
         asyncio.run(on_disk(options.rounds, options.seconds, has_etcd=bool(etcd))),

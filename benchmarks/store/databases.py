@@ -7,7 +7,6 @@ is made faster by not resetting a connection after each use.
 
 import argparse
 import asyncio
-import importlib.util
 import json
 import os
 import sqlite3
@@ -16,6 +15,7 @@ import tempfile
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
+from importlib import import_module
 from itertools import cycle
 from typing import Any
 
@@ -104,25 +104,15 @@ async def compare(postgres_url: str, rounds: int, seconds: float) -> str:
     )
 
 
-def postgres_support() -> Any:
-    """Load the tests' module for PostgreSQL by its path, because vectorclock installs a package named ``tests``."""
-    spec = importlib.util.spec_from_file_location("postgres", report.ROOT / "tests" / "support" / "postgres.py")
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
 def main() -> None:
-    parser = report.parser(__doc__, rounds=25, seconds=0.15)
+    parser = report.parser(__doc__, rounds=35, seconds=0.12)
     parser.add_argument("--worker", type=json.loads, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.worker:
         asyncio.run(work(options.worker))
         return
     rivals = servers.require("redis-server", "redis", "hiredis", "asyncpg")
-    postgres = postgres_support()
+    postgres = import_module("tests.support.postgres")
     if not postgres.which("initdb"):
         sys.exit("PostgreSQL is not installed. On Debian or Ubuntu, run: apt-get install postgresql")
     with postgres.run_postgres(durable=True) as server:

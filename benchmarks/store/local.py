@@ -58,7 +58,7 @@ async def compare(folder: Path, rounds: int, seconds: float) -> str:
 
 
 def main() -> None:
-    options = report.parser(__doc__, rounds=31, seconds=0.08).parse_args()
+    options = report.parser(__doc__, rounds=51, seconds=0.05).parse_args()
     with tempfile.TemporaryDirectory() as folder:
         table = asyncio.run(compare(Path(folder), options.rounds, options.seconds))
     report.publish("local-store", table, options, [f"SQLite {sqlite3.sqlite_version}"])

@@ -151,7 +151,7 @@ async def measure(folder: Path, rounds: int, seconds: float, *, has_etcd: bool) 
 
 
 if __name__ == "__main__":
-    options = report.parser(__doc__, rounds=15, seconds=0.1).parse_args()
+    options = report.parser(__doc__, rounds=31, seconds=0.05).parse_args()
     rivals = servers.installed("etcd", "aetcd")
     with tempfile.TemporaryDirectory() as made:
         table = asyncio.run(measure(Path(made), options.rounds, options.seconds, has_etcd=bool(rivals)))

@@ -1,0 +1,12 @@
+"""The benchmarks of docs/benchmarks.md. `benchmarks.report` shows how to write one."""
+
+import sys
+from importlib.machinery import ModuleSpec
+from importlib.util import module_from_spec
+from pathlib import Path
+
+# Some benchmarks import helpers from the folder `tests`. The rival vectorclock installs a package with that name, which
+# Python would prefer, because the folder has no __init__.py.
+_tests = ModuleSpec("tests", None, is_package=True)
+_tests.submodule_search_locations = [str(Path(__file__).parents[1] / "tests")]
+sys.modules.setdefault("tests", module_from_spec(_tests))
