@@ -39,6 +39,10 @@ _GRACE = 2.0  # seconds that concurrent handlers and deferred replies get to fin
 _HEAD_START = 1.0  # seconds that ``terminate`` waits until the changes of answered calls are written
 
 
+Confirmed = tuple[int, str | None]
+"""An epoch, and a confirmation of the store's leader that a sender made in it. See `clusterkit.keyed.grants`."""
+
+
 class ClassContext(NamedTuple):
     """The objects that the activations of one class share."""
 
@@ -55,7 +59,9 @@ class Activation(Process):
 
     dispatcher = KeyedDispatcher
 
-    def __init__(self, context: ClassContext, key: str, shown: str, *args: Any, **kwargs: Any) -> None:
+    def __init__(
+        self, context: ClassContext, key: str, shown: str, confirmed: Confirmed | None, *args: Any, **kwargs: Any
+    ) -> None:
         super().__init__(*args, **kwargs)
         self.key = key
         self.state = ActorState(context.persistence, self.actor, key, shown, self._written)
@@ -64,6 +70,7 @@ class Activation(Process):
         """The error of a failed alarm, if it has stopped this activation."""
         self._context = context
         self._shown = shown
+        self._confirmed = confirmed
         self._epoch = -1  # the epoch in which the state was last compared with the store
         self._save_timer: asyncio.TimerHandle | None = None
         self._grace_timer: asyncio.TimerHandle | None = None
@@ -90,7 +97,8 @@ class Activation(Process):
     async def _load(self) -> None:
         self._epoch = await self._wait_for_handover()
         if self._context.options.save != "never" and not self.mailbox.closing:
-            await self.state.load()
+            (epoch, confirmation), self._confirmed = self._confirmed or (-1, None), None
+            await self.state.load(confirmation if epoch == self._context.handover.epoch else None)
             self.set_alarm_clock()
 
     async def _wait_for_handover(self) -> int:

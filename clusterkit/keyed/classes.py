@@ -15,6 +15,7 @@ from clusterkit.errors import ConfigError, UsageError
 from clusterkit.keyed.actors import Actors, proxy_class
 from clusterkit.keyed.alarms import takes_alarms
 from clusterkit.keyed.casts import CastOutbox
+from clusterkit.keyed.grants import Grants
 from clusterkit.keyed.holder import ClassHolder
 from clusterkit.keyed.imports import ActorImports
 from clusterkit.keyed.options import ActorOptions, Save
@@ -144,7 +145,7 @@ class ActorClasses:
             node, kernel = self._node, self._node.kernel
             store = SnapshotStore(node.store, name, kernel.config.call_timeout)
             owners = ActorOwners(node, name, store.ring_key)
-            sender = KeySender(node, name, owners)
+            sender = KeySender(node, name, owners, Grants(kernel, name, owners, store))
             casts = CastOutbox(kernel, sender, Tasks(f"casts/{kernel.id.name}", self._tasks, logged=False))
             routes = self._routes[name] = ClassRoutes(store, owners, sender, casts)
         return routes

@@ -60,6 +60,11 @@ class KeyHandover:
                 self._unsettled[name] = member.node
                 self._look(name)
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether no other member can be running a key of this node."""
+        return not self._unsettled
+
     def note_absences(self, member: str, absences: int) -> None:
         """Begin an epoch if a member has considered this node down. A paused process sees no change by itself."""
         if self._absences.get(member, 0) != absences:

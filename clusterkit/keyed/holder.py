@@ -1,7 +1,7 @@
 """The actors of one class on one member. They start on their first message, and stop when they are idle or move.
 
 Messages do not pass through this module. A sender asks once where a key runs, and then calls that activation like any
-other actor.
+other actor. With a grant (`clusterkit.keyed.grants`) it need not even ask.
 """
 
 import asyncio
@@ -10,9 +10,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from heapq import nlargest, nsmallest
-from itertools import count, islice
+from itertools import islice
 from typing import Any, Literal
 
+from clusterkit.actors.ending import ENDS_ALL
 from clusterkit.actors.gen_server import GenServer, running
 from clusterkit.actors.handlers import call
 from clusterkit.actors.host import Host
@@ -21,9 +22,11 @@ from clusterkit.actors.signals import NORMAL, SHUTDOWN, reason_text
 from clusterkit.core.foreign_errors import printable
 from clusterkit.core.text import one_line
 from clusterkit.errors import CallCycle, GivenUp, NoQuorum, StateUnreadable
+from clusterkit.kernel.chosen_names import add_alias, remove_alias
 from clusterkit.kernel.mailbox import Mailbox
+from clusterkit.kernel.request import Request
 from clusterkit.kernel.turns import cycle_text
-from clusterkit.keyed.activation import Activation, ClassContext
+from clusterkit.keyed.activation import Activation, ClassContext, Confirmed
 from clusterkit.keyed.alarms import AlarmClock
 from clusterkit.keyed.crashes import CrashHistory
 from clusterkit.keyed.handover import KeyHandover
@@ -31,14 +34,20 @@ from clusterkit.keyed.options import ActorOptions
 from clusterkit.keyed.owners import ActorOwners
 from clusterkit.keyed.state import Persistence
 from clusterkit.runtime import Tasks, now
+from clusterkit.wire.payload import decode
 
 logger = logging.getLogger("clusterkit.actors")
 
 Location = tuple[Literal["here", "elsewhere", "ending", "full"], str]
 """Where a key runs. "here" comes with the name of its activation, and "elsewhere" with the name of its owner."""
 
+NOTICES = "clusterkit.starts."
+"""With the name of a class: the receiver of the notices for it."""
+NUMBERS = 10_000  # in one grant
+
 _SWEEP = 5.0  # maximum seconds between two searches for idle actors
 _BATCH = 200
+_MAX_ALIASES = 128  # of one activation; further senders ask for its name
 _ASKS_AGAIN = 0.25  # seconds within which a sender that still waits for a key asks again
 _YOUNG = 1.0  # seconds that a new actor is kept for its first message
 _SPARE = 0.05  # the fraction of a limit that is freed in one go, because finding the oldest actors scans them all
@@ -135,12 +144,14 @@ class ClassHolder(GenServer):
         self._running: dict[str, Activation] = {}
         self._moving: set[str] = set()  # keys that run here and have another owner
         self._evicted: set[str] = set()  # keys that are stopping to make room
-        self._runs = count(1)
+        self._aliases: dict[str, list[str]] = {}  # by key: the names that senders chose when it was already running
+        self._last_number = 0  # of an activation or a grant
         self._is_closed = False
         self._crashes = CrashHistory()
         self._start_errors: dict[str, tuple[float, Exception]] = {}  # by key, with their times
         self._usage = Usage(self._running)
         owners.on_change.append(self._holders_changed)
+        node.kernel.inbound.handlers[NOTICES + name] = self._start_noticed
 
     async def init(self) -> None:
         """Start checking for idle actors and for alarms."""
@@ -176,6 +187,36 @@ class ClassHolder(GenServer):
                 raise CallCycle(cycle_text(activation.mailbox, chain), target=activation.mailbox.shown, chain=chain)
             self._host.kernel.deadlocks.note_wait(chain[-1], activation.mailbox, _ASKS_AGAIN)
         return "ending", ""
+
+    @call
+    async def locate_and_grant(self, request: list[Any]) -> list[Any]:
+        """Like `locate`. Unless the caller has a grant of this epoch, add one if possible: its epoch and first number.
+
+        The arguments are one list, because only then does an earlier release answer with `NoSuchMethod`.
+        """
+        key, waited, absences, epoch = request
+        location = await self.locate(key, waited, absences)
+        if epoch == self._handover.epoch or not self._handover.is_settled:
+            return [*location]
+        self._last_number += NUMBERS
+        return [*location, self._handover.epoch, self._last_number - NUMBERS + 1]
+
+    def _start_noticed(self, notice: Request, _: object) -> None:
+        """Make a key's actor reachable under the number that a sender has chosen, if nothing stands in the way."""
+        try:
+            key, number, epoch, absences, confirmation = decode(notice.args)
+            self._handover.note_absences(notice.peer.name, absences)
+            if epoch != self._handover.epoch or self._is_closed or not self._owners.is_mine(key):
+                return
+            if (activation := self._running.get(key)) is None:
+                self._start(key, number, (epoch, confirmation))
+            elif len(aliases := self._aliases.setdefault(key, [])) < _MAX_ALIASES:
+                aliases.append(f"{shown_key(self._name, key)}#{number}")
+                add_alias(self._host.kernel, aliases[-1], activation.mailbox)
+        except ENDS_ALL:
+            raise
+        except BaseException as error:  # noqa: BLE001 - the sender is refused, and gets the error from `locate`
+            logger.debug("an actor of %s did not start on notice: %s", self._name, one_line(reason_text(error)))
 
     @call
     async def has_released(self, key: str) -> bool:
@@ -216,6 +257,10 @@ class ClassHolder(GenServer):
         """Return the actor of a key, and start it if necessary. Return None if there is no room for it."""
         if (activation := self._running.get(key)) is not None:
             return activation
+        self._last_number += 1
+        return self._start(key, self._last_number, None)
+
+    def _start(self, key: str, number: int, confirmed: Confirmed | None) -> Activation | None:
         shown = shown_key(self._name, key)
         if (crash := self._crashes.blocking(key, now())) is not None:
             if crash.is_unreadable:
@@ -228,10 +273,8 @@ class ClassHolder(GenServer):
             return None
         actor = self._context.persistence.schema.new()
         actor.key = key
-        make = partial(Activation, self._context, key, shown)
-        run = self._host.spawn(
-            actor, f"{shown}#{next(self._runs)}", parent=running(self), on_end=self._ended, make=make
-        )
+        make = partial(Activation, self._context, key, shown, confirmed)
+        run = self._host.spawn(actor, f"{shown}#{number}", parent=running(self), on_end=self._ended, make=make)
         assert isinstance(run, Activation)
         self._running[key] = run
         return run
@@ -287,6 +330,8 @@ class ClassHolder(GenServer):
     def _ended(self, process: Process, reason: object) -> bool:
         assert isinstance(process, Activation)
         del self._running[process.key]
+        for alias in self._aliases.pop(process.key, ()):
+            remove_alias(self._host.kernel, alias)
         self._moving.discard(process.key)
         self._evicted.discard(process.key)
         fault = self._fault(process, reason)

@@ -1,7 +1,7 @@
 """Sends a message to the actor of a key, wherever it runs.
 
-The sender asks the owner for the name of the key's current activation, and remembers it. From then on a message is an
-ordinary call. It is resent only if it has provably not been handled, so no handler runs twice for it.
+The sender asks the owner for the name of the key's current activation, or chooses it (`clusterkit.keyed.grants`), and
+remembers it. From then on a message is an ordinary call. It is resent only if it has provably not been handled, so no handler runs twice for it.
 """
 
 import asyncio
@@ -13,10 +13,20 @@ from typing import Any
 from clusterkit.actors.host import Host
 from clusterkit.core.backoff import Backoff
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import CallError, CallTimeout, MailboxFull, NodeDown, NoSuchServer, ServerDown, TooManyActors
+from clusterkit.errors import (
+    CallError,
+    CallTimeout,
+    MailboxFull,
+    NodeDown,
+    NoSuchMethod,
+    NoSuchServer,
+    ServerDown,
+    TooManyActors,
+)
 from clusterkit.kernel.address import Address
 from clusterkit.kernel.turns import inherited
 from clusterkit.keyed.copies import copied
+from clusterkit.keyed.grants import Grants
 from clusterkit.keyed.handover import FIRST_PAUSE, LONGEST_PAUSE
 from clusterkit.keyed.holder import Location, shown_key
 from clusterkit.keyed.owners import ActorOwners
@@ -82,12 +92,13 @@ class Route:
 class KeySender:
     """The routes from this node to the actors of one class."""
 
-    def __init__(self, node: Host, name: str, owners: ActorOwners) -> None:
+    def __init__(self, node: Host, name: str, owners: ActorOwners, grants: Grants) -> None:
         self.name = name
         self.is_closing = False
         self._kernel = node.kernel
         self._ring = node.ring
         self._owners = owners
+        self._grants = grants
         self._routes: dict[str, Route] = {}
         self._tickets = count(1)
         self._now = clock()
@@ -169,6 +180,8 @@ class KeySender:
                 await route.wait(ticket, deadline)
             except TimeoutError:
                 raise self._not_found(key, "ending") from None
+            if route.address is None and since == inf:  # after a refusal, only the owner can say what has happened
+                route.address = self._grants.start(key)
             if route.address is None:
                 route.address = await self.locate(key, deadline, since)
             return route.address
@@ -206,14 +219,25 @@ class KeySender:
     async def _ask(self, member: NodeId, key: str, deadline: float, since: float) -> Location:
         arguments = key, self._now() - since, self._owners.absences(member.name)
         try:
-            location: Location = await self._kernel.call(
-                self._owners.address(member), "locate", arguments, {}, deadline - self._now()
-            )
+            where, name, *grant = await self._request(member, arguments, deadline)
         except (*_GONE, CallTimeout) as error:
             if not error.target.startswith(self._owners.server):
                 raise  # the actor's `init` raised it
             return "elsewhere", ""
-        return location
+        if grant:
+            self._grants.add(member, *grant)
+        return where, name
+
+    async def _request(self, member: NodeId, arguments: tuple[Any, ...], deadline: float) -> Any:
+        holder = self._owners.address(member)
+        if holder.node is not None:
+            try:
+                request = [*arguments, self._grants.epoch(member)]
+                return await self._kernel.call(holder, "locate_and_grant", (request,), {}, deadline - self._now())
+            except NoSuchMethod as error:  # an earlier release
+                if not error.target.startswith(self._owners.server):
+                    raise
+        return await self._kernel.call(holder, "locate", arguments, {}, deadline - self._now())
 
     def _not_found(self, key: str, where: str) -> CallError:
         shown, owner = shown_key(self.name, key), self._owners.find(key)

@@ -97,7 +97,7 @@ def pack_snapshot(snapshot: ActorSnapshot) -> bytes:
     saves, fields, types, alarms = snapshot
     if alarms or type(fields) is DetailedFields:
         types = {**types, **_details(snapshot)}
-    times = {tag: alarm[:2] for tag, alarm in alarms.items()}
+    times = {tag: alarm[:2] for tag, alarm in alarms.items()} if alarms else {}
     packed: bytes = msgpack.packb((FORMAT, saves, fields, types, times), buf_size=256)  # the default is 256 KiB
     return packed
 

@@ -21,6 +21,7 @@ from clusterkit.keyed.snapshot import ActorSnapshot, Alarm
 from clusterkit.keyed.storage import SnapshotStore
 from clusterkit.runtime import Tasks
 from clusterkit.store.client.pending import report_to
+from clusterkit.store.protocol.entries import from_fields
 from clusterkit.store.protocol.operations import OK, Outcome
 
 logger = logging.getLogger("clusterkit.actors")
@@ -76,11 +77,11 @@ class ActorState:
         """Whether a write is in flight."""
         return self._writing is not None
 
-    async def load(self) -> None:
-        """Restore the actor's saved state. Raises `StateUnreadable` and `NoQuorum`."""
+    async def load(self, confirmation: str | None = None) -> None:
+        """Restore the actor's saved state, as `SnapshotStore.read` returns it. Raises `StateUnreadable` and `NoQuorum`."""
         schema = self._persistence.schema
         try:
-            snapshot, self._version = await self._persistence.store.read(self._key)
+            snapshot, self._version = await self._persistence.store.read(self._key, confirmation)
         except ValueError as error:
             raise self._unreadable(error) from None
         if snapshot is None:
@@ -153,7 +154,7 @@ class ActorState:
         fields = schema.pack(self._actor, self._unknown, (self._captured or self._latest).fields)
         for warning in schema.take_warnings():
             logger.warning("%s", one_line(warning))
-        return Capture(fields, dict(self.alarms), self.is_deleted)
+        return from_fields(Capture, (fields, self.alarms.copy(), self.is_deleted))
 
     def _refuse_capture(self, error: Exception) -> None:
         self.save_captured()  # the changes of earlier handlers are still written
@@ -164,7 +165,7 @@ class ActorState:
         self._captured = None
         if not self._differs(capture):
             return self._writing is None
-        self._latest = ActorSnapshot(self._latest.saves + 1, capture.fields, self._types, capture.alarms)
+        self._latest = from_fields(ActorSnapshot, (self._latest.saves + 1, capture.fields, self._types, capture.alarms))
         self._deletes = capture.is_deleted
         if self._writing is None:
             self._write()

@@ -7,6 +7,7 @@ write, so it cannot undo an addition by a later activation.
 
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from functools import lru_cache
 
 from clusterkit.errors import Conflict, NoQuorum
 from clusterkit.keyed.snapshot import ActorSnapshot, pack_snapshot, unpack_snapshot
@@ -15,12 +16,18 @@ from clusterkit.store.client.places import key_places
 from clusterkit.store.limits import pack
 from clusterkit.store.names import MAX_NAME
 from clusterkit.store.protocol.entries import from_fields
-from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome
+from clusterkit.store.protocol.follower import confirm_read
+from clusterkit.store.protocol.operations import OK, KeyOperation, Outcome, outcome_of
 from clusterkit.store.protocol.placement import USUAL_COPIES
+from clusterkit.store.replication.member import StoreMember
+from clusterkit.store.ring import RingBackend
+from clusterkit.store.store import item_of
 from clusterkit.store.stores import StoreFactory
+from clusterkit.wire.payload import decode_plain
 
 STATES, ALARMS = "clusterkit.actors.", "clusterkit.alarms."
 MAX_CLASS_NAME = MAX_NAME - len(STATES)
+_RECENT_KEYS = 256  # whose partitions are remembered, because each save needs it again
 _SHARE = 0.8  # of a call's timeout, so that the caller gets NoQuorum before it times out
 
 
@@ -32,7 +39,8 @@ class SnapshotStore:
         self._timeout = _SHARE * call_timeout
         self._states = stores.find(STATES + name, USUAL_COPIES, self._timeout)
         self._index = stores.find(ALARMS + name, USUAL_COPIES, self._timeout)
-        self._place = key_places(STATES + name, USUAL_COPIES)
+        self._place = lru_cache(_RECENT_KEYS)(key_places(STATES + name, USUAL_COPIES))
+        self._is_checked = False  # whether a read has passed the checks of a store's first operation
         self.ring_key = self._states.ring_key
 
     @property
@@ -44,15 +52,44 @@ class SnapshotStore:
         """Return the version of a key's snapshot."""
         return (await self._states.item(key)).version
 
-    async def read(self, key: str) -> tuple[ActorSnapshot | None, str]:
+    def confirmation(self, key: str) -> str | None:
+        """Return this member's confirmation of the leader of a key's partition, if it has a replica."""
+        if (member := self._member()) is None:
+            return None
+        read = from_fields(KeyOperation, ("get", self._place(key)[1], "", None, None, None, b"", None))
+        return confirm_read(member.machine.context, read).version
+
+    def _member(self) -> StoreMember | None:
+        backend = self._stores.backend
+        return backend.service.member if type(backend) is RingBackend and hasattr(backend, "service") else None
+
+    async def read(self, key: str, confirmation: str | None = None) -> tuple[ActorSnapshot | None, str]:
         """Return the snapshot of a key, if it has one, and its version. Raises `ValueError`.
+
+        With another member's `confirmation`, the read counts as having begun when that was made.
 
         After two rings have merged, each may have contributed a snapshot. The one with the longer history wins.
         """
-        item = await self._states.item(key)
+        if confirmation and self._is_checked and (outcome := self._read_here(key, confirmation)):
+            if outcome[1] is None:
+                return None, outcome[2]
+            item = item_of(outcome, decode_plain, None)
+        else:
+            item = await self._states.item(key)
+            self._is_checked = True
         if not item.exists:
             return None, item.version
         return max(map(unpack_snapshot, (item.value, *item.siblings)), key=lambda found: found.saves), item.version
+
+    def _read_here(self, key: str, confirmation: str) -> Outcome | None:
+        """Read a key if this member leads its partition and needs no confirmation but this one."""
+        member, (whole, part) = self._member(), self._place(key)
+        if member is None or (leader := member.leaders.get(part)) is None or not leader.is_confirmed_by(confirmation):
+            return None
+        if (entry := leader.replica.entries.get(whole)) is not None and entry.expires is not None:
+            return None
+        self._stores.backend.operations["get", OK] += 1
+        return outcome_of(entry, 0.0)
 
     def write(self, key: str, snapshot: ActorSnapshot, version: str, callback: OnOutcome) -> None:
         """Start replacing one version of a snapshot, when the index needs no change. Raises `MessageTooLarge`."""

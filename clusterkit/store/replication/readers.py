@@ -51,7 +51,8 @@ class Readers:
 
     async def _ask_all(self, method: Callable[..., Any], seconds: float, *arguments: Any) -> list[Any]:
         """Return the replies of the members that gave one."""
-        asked = (self._ask(name, method, seconds, *arguments) for name in self.names)
+        names = sorted(self.names, key=self._node.kernel.id.name.__eq__)  # this member last, while the others work
+        asked = (self._ask(name, method, seconds, *arguments) for name in names)
         return [reply for reply in await asyncio.gather(*asked, return_exceptions=True) if isinstance(reply, list)]
 
     # -- keys
