@@ -36,7 +36,7 @@ STEADY = ("a", "b")
 RESTARTING = ("c", "d", "e")  # c is a lock voter, so it keeps its name
 SAMPLES = 48
 SAMPLE_INTERVAL = 4.0  # the least number of seconds between two samples
-TIMEOUT = 600.0  # seconds for a member to start or stop, and for the store to recover
+TIMEOUT = 600.0  # seconds for a member to start, stop or take a sample, and for the last restart to finish
 
 
 class Soak:
@@ -97,9 +97,8 @@ class Soak:
             shutil.rmtree(self._folder / name)
             self._names[place] = new_name
         await (await self._start(place)).reported("working", timeout=TIMEOUT)
-        async with asyncio.timeout(TIMEOUT):
-            while not (await persist(partial(self._ask, "store", "status")))["can_stop"]:
-                await asyncio.sleep(1)
+        while not (await persist(partial(self._ask, "store", "status")))["can_stop"]:
+            await asyncio.sleep(1)
 
     async def _remove(self, name: str) -> None:
         if await self._ask("has", name):
@@ -173,7 +172,7 @@ async def run(options: argparse.Namespace, folder: Path) -> tuple[str, bool]:
         soak = Soak(processes, folder, options.rate)
         await soak.start()
         start, duration = time.time(), 60 * options.minutes
-        async with asyncio.TaskGroup() as tasks:
+        async with asyncio.timeout(duration + TIMEOUT), asyncio.TaskGroup() as tasks:
             tasks.create_task(soak.keep_sampling(start + duration))
             tasks.create_task(soak.keep_restarting(options.restart_every, start + duration))
         acknowledged, lost = await persist(soak.check_writes)
