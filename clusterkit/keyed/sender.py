@@ -35,6 +35,7 @@ from clusterkit.wire.signatures import Signature
 
 _GONE = (NoSuchServer, ServerDown, NodeDown)  # the activation or its member has stopped
 _MAX_ROUTES = 200_000
+_ROUTE_IDLE = 120.0  # seconds after which an unused route is dropped; by default its actor has stopped by then
 _MAX_QUEUE = 10_000  # messages that wait for one key
 
 
@@ -47,11 +48,12 @@ class Route:
     activation, and all are sent in ticket order.
     """
 
-    __slots__ = ("_sleepers", "address", "in_flight", "queue")
+    __slots__ = ("_sleepers", "address", "in_flight", "queue", "used_at")
 
     def __init__(self) -> None:
         self.address: Address | None = None
         self.in_flight = 0
+        self.used_at = 0.0
         self.queue: list[int] = []  # tickets, in order
         self._sleepers: dict[int, asyncio.Future[None]] = {}
 
@@ -102,6 +104,7 @@ class KeySender:
         self._routes: dict[str, Route] = {}
         self._tickets = count(1)
         self._now = clock()
+        self._sweep_at = 0.0
         owners.on_change.append(self._close_routes)
 
     async def call(
@@ -117,7 +120,7 @@ class KeySender:
         """Call the actor of a key and return its answer. A ``ticket`` is a queue position from `reserve`."""
         route = self._routes.get(key) or self._new_route(key)
         began, address, refused_since = self._now(), route.address, inf
-        deadline = began + timeout
+        route.used_at, deadline = began, began + timeout
         if ticket or address is None or route.queue:
             ticket, address = ticket or self.reserve(key), None
         else:
@@ -153,6 +156,10 @@ class KeySender:
         return ticket
 
     def _new_route(self, key: str) -> Route:
+        if (time := self._now()) >= self._sweep_at:
+            self._sweep_at, oldest_use = time + _ROUTE_IDLE / 2, time - _ROUTE_IDLE
+            for idle in [key for key, route in self._routes.items() if route.used_at < oldest_use and route.is_unused]:
+                del self._routes[idle]
         if len(self._routes) >= _MAX_ROUTES:
             for oldest in list(islice(self._routes, _MAX_ROUTES // 10)):
                 if self._routes[oldest].is_unused:
