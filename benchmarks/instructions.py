@@ -5,9 +5,9 @@
 
 Two nodes in one process, over TCP on the loopback. What is counted is what the process
 itself executes, at both ends together and without the kernel. The program runs under
-callgrind once with a base load of every kind, and once for each row with more of that
-kind; the difference, over the number of additional calls, is the figure: start-up,
-handshake, warm-up and shutdown cancel out. Needs valgrind, and git for ``--against``.
+callgrind, first with a base load of every kind as a warm-up, and then with the load of
+each row. callgrind reports its count before and after each of these, so start-up,
+handshake and shutdown are not counted. Needs valgrind, and git for ``--against``.
 
 A program under valgrind is some fifty times slower and its timers are not, so each
 would be counted fifty times as often as a user pays for it. Therefore the loop's clock
@@ -51,8 +51,8 @@ class Row:
     """One kind of load."""
 
     callers: int  # 0 = casts
-    base: int  # operations in every run
-    more: int  # additional operations in the run that is compared with the base
+    base: int  # operations of the warm-up
+    more: int  # operations that are counted
     turn: float  # seconds that a turn of the loop takes outside valgrind under this load
 
 
@@ -61,6 +61,7 @@ ROWS = {
     "call, 64 callers": Row(callers=64, base=1_280, more=12_800, turn=110e-6),
     "cast, one call at the end": Row(callers=0, base=2_000, more=20_000, turn=1.2e-3),
 }
+_MARK = os.getppid  # callgrind reports its count at each call of this function, which nothing else here uses
 _START = 50e-6  # seconds a turn until the first load
 
 
@@ -152,21 +153,23 @@ async def load(echo: Ref[Echo], row: Row, count: int, turns: Turns) -> None:
     await (calls(echo, count, row.callers) if row.callers else casts(echo, count))
 
 
-async def program(more: str, turns: Turns) -> None:
-    """The base load of every kind, then more of one kind or of none."""
+async def program(turns: Turns) -> None:
+    """The warm-up, then the load of each row between two marks."""
     async with cluster() as echo:
         for row in ROWS.values():
             await load(echo, row, row.base, turns)
-        if more:
-            await load(echo, ROWS[more], ROWS[more].more, turns)
+        _MARK()
+        for row in ROWS.values():
+            await load(echo, row, row.more, turns)
+            _MARK()
 
 
-def run_program(more: str) -> None:
+def run_program() -> None:
     """Be the program."""
     assert Path(clusterkit.__file__).is_relative_to(Path.cwd()), "this is not the tree that was to be counted"
     loop = TurnLoop()
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
-        runner.run(program(more, loop.turns))
+        runner.run(program(loop.turns))
 
 
 # -- counting
@@ -185,9 +188,9 @@ def extract(folder: Path, revision: str | None) -> None:
         shutil.copy(ROOT / "benchmarks" / name, folder / "benchmarks")
 
 
-def run_in(folder: Path, more: str, under: tuple[str, ...] = ()) -> str:
-    """Run the program on the tree in that folder; return what it wrote to stderr."""
-    command = [*under, sys.executable, "-m", "benchmarks.instructions", "--program", more]
+def run_in(folder: Path, under: tuple[str, ...] = ()) -> None:
+    """Run the program on the tree in that folder."""
+    command = [*under, sys.executable, "-m", "benchmarks.instructions", "--program"]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     said = subprocess.run(
         command,
@@ -201,13 +204,11 @@ def run_in(folder: Path, more: str, under: tuple[str, ...] = ()) -> str:
     )
     if said.returncode:
         sys.exit(f"{' '.join(command)} in {folder} failed:\n{said.stderr}")
-    return said.stderr
 
 
-def instructions(folder: Path, more: str) -> int:
-    """Count what one run of the program executes."""
-    callgrind = ("valgrind", "--tool=callgrind", "--callgrind-out-file=/dev/null")
-    found = re.search(r"Collected : (\d+)", run_in(folder, more, callgrind))
+def count_in(report: Path) -> int:
+    """Return the instructions in one report of callgrind."""
+    found = re.search(r"^totals: (\d+)", report.read_text(), re.MULTILINE)
     assert found is not None
     return int(found[1])
 
@@ -217,9 +218,10 @@ def measure(revision: str | None) -> dict[str, float]:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         extract(folder, revision)
-        run_in(folder, "")  # it works, and its modules are compiled
-        base = instructions(folder, "")
-        return {row: (instructions(folder, row) - base) / ROWS[row].more for row in ROWS}
+        run_in(folder)  # it works, and its modules are compiled
+        run_in(folder, ("valgrind", "--tool=callgrind", f"--dump-before={_MARK.__name__}", "--callgrind-out-file=out"))
+        _, *reports = sorted(folder.glob("out.*"))  # the first one has the start-up
+        return {row: count_in(report) / ROWS[row].more for row, report in zip(ROWS, reports, strict=True)}
 
 
 def table(now: dict[str, float], before: dict[str, float] | None) -> None:
@@ -235,8 +237,7 @@ def table(now: dict[str, float], before: dict[str, float] | None) -> None:
             print(f"{row:28}{count:12,.0f}")
             continue
         ratio = count / before[row]
-        judged = f"  {verdict(ratio, most=MOST)}" if ROWS[row].callers else ""
-        print(f"{row:28}{before[row]:12,.0f}{count:12,.0f}{ratio:8.3f}{judged}")
+        print(f"{row:28}{before[row]:12,.0f}{count:12,.0f}{ratio:8.3f}  {verdict(ratio, most=MOST)}")
 
 
 def main() -> None:
@@ -244,10 +245,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--against", metavar="REVISION", help="a git revision to compare this tree with")
     parser.add_argument("--revision", help="count this git revision and not this tree")
-    parser.add_argument("--program", metavar="ROW", choices=["", *ROWS], help=argparse.SUPPRESS)
+    parser.add_argument("--program", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
-    if options.program is not None:
-        run_program(options.program)
+    if options.program:
+        run_program()
         return
     if shutil.which("valgrind") is None:
         sys.exit("no `valgrind` on this machine: apt-get install valgrind")

@@ -44,6 +44,7 @@ from clusterkit.wire.messages import Code
 logger = logging.getLogger("clusterkit.actors")
 
 _default_mailbox = cache(Mailbox)
+_set_ambient = AMBIENT.set  # Python 3.11 would create a bound method for each message
 _NO_TASKS: Mapping[Request, object] = {}
 
 
@@ -240,7 +241,7 @@ class Process:
     def _begin(self, request: Request) -> None:
         """Start a turn. Until it finishes, only concurrent handlers may handle other requests."""
         self.current = request
-        self.since = self.kernel.loop.time()
+        self.since = self.kernel.now()
         self._turns += 1
         request.holder = self
         AMBIENT.set(request)
@@ -254,26 +255,31 @@ class Process:
 
     async def _in_turn(self) -> None:
         """Handle requests one by one. Used for actors without concurrent or cancellable handlers."""
-        inbox, handlers, telemetry = self.mailbox, self.handlers, self.kernel.telemetry
+        inbox, handlers, telemetry, time = self.mailbox, self.handlers, self.kernel.telemetry, self.kernel.now
         while True:
             too_many = self._running and len(self._running) >= inbox.limit and not inbox.has_system
             if too_many or (request := inbox.take()) is None:
                 if self._control is not None:
                     self._stop_if_done()
-                AMBIENT.set(None)  # an idle actor does not keep its last request and reply
+                _set_ambient(None)  # an idle actor does not keep its last request and reply
                 await inbox.arrival
                 continue
             if request.kind >= STOP:
                 self._take_control(request)
                 continue
-            self._begin(request)
+            # `_begin` and `_end` are inlined here, because the two calls make a cast 3 % slower.
+            self.current, self.since, request.holder = request, time(), self
+            self._turns += 1
+            _set_ambient(request)
             if request.kind != CALL:
                 await handlers.other(request)
             elif telemetry.calls:
                 await handlers.observed(request)
             else:
                 await handlers.call(request)
-            self._end(request)
+            if request not in self._running:
+                request.holder = None
+            self.current = None
             if self.continues:
                 await self._go_on()
 

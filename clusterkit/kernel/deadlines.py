@@ -8,6 +8,7 @@ from asyncio import AbstractEventLoop, TimerHandle
 from collections.abc import Callable
 from contextvars import Context, copy_context
 from heapq import heappop, heappush
+from math import floor
 from typing import Generic, TypeVar
 
 T = TypeVar("T")
@@ -36,7 +37,7 @@ class Deadlines(Generic[T]):
 
     def add(self, item: T, deadline: float) -> dict[T, None]:
         """Add an item with a finite deadline on the loop's clock, and return its slot."""
-        tick = int(deadline * _TICKS_PER_SECOND) + 1
+        tick = floor(deadline * _TICKS_PER_SECOND) + 1
         slot = self._slots.get(tick)
         if slot is None:
             slot = self._new_slot(tick)

@@ -111,12 +111,12 @@ class Inbound:
         Raises `ProtocolError` at the first malformed one.
         """
         woken: list[Waiter] = []
-        self._cancels.clear()
         try:
             self._deliver(link, messages, woken)
             if self._cancels:
                 self._cancel(link)
         except BaseException:
+            self._cancels.clear()
             for waiter in woken:
                 waiter.resume_later()
             raise

@@ -18,6 +18,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from itertools import count
+from math import floor
 from threading import get_ident
 from typing import Any, get_args
 
@@ -65,7 +66,7 @@ from clusterkit.wire.messages import Code, Op, pack, pack_error, pack_ring
 from clusterkit.wire.payload import Packed, PayloadError, decode, encode
 from clusterkit.wire.pieces import LargeMessage
 from clusterkit.wire.proof import Party, Role
-from clusterkit.wire.session import Fate, Lane, Outgoing
+from clusterkit.wire.session import Cast, Fate, Lane, Outgoing
 from clusterkit.wire.signatures import UNTYPED, Signature
 
 logger = logging.getLogger("clusterkit.kernel")
@@ -74,8 +75,9 @@ protect_loggers()
 _RENEW_TIMEOUT = 2.0
 _ERROR_HEAD = 64  # bytes of an ERROR message besides its payload
 # Plain ints for the path of every message, because looking up an enum member costs 100 ns.
-_REQUEST_LANE, _REPLY_LANE, _CONTROL_LANE = int(Lane.REQUEST), int(Lane.REPLY), int(Lane.CONTROL)
+_REPLY_LANE, _CONTROL_LANE = int(Lane.REPLY), int(Lane.CONTROL)
 _NEW, _REPLY = int(Fate.NEW), int(Op.REPLY)
+_ambient = AMBIENT.get  # Python 3.11 would create a bound method for each call
 _PACKED: type = Packed  # takes the place of a tuple of arguments
 
 
@@ -138,7 +140,7 @@ class Kernel:
         self._numbers = count(1)
         self.new_number: Callable[[], int] = self._numbers.__next__  # for a call or a monitor; never reused
         self._deadlines = Deadlines[Call](self.loop, lambda call: call.expire(me))
-        self._now = clock()
+        self.now = clock()
         self._large = LargeSender(self)
         self._inner = InnerCalls(self.loop)
         self.deadlocks = DeadlockDetector(self)
@@ -204,11 +206,11 @@ class Kernel:
         inherited deadline. With `Packed` arguments, the reply stays packed too.
         """
         loop = self.loop
-        if get_ident() != self.home.thread or task_of(self.loop) is None:
+        if get_ident() != self.home.thread or task_of(loop) is None:
             self.home.check()
-        now = self._now()
+        now = self.now()
         deadline, chain = now + timeout, None
-        if AMBIENT.get() is not None:
+        if _ambient() is not None:
             deadline, chain = inherited(deadline)
         call = Call(loop, address, handler, chain)
         try:
@@ -330,11 +332,11 @@ class Kernel:
         call.link = link
         if ((connection := link.connection) is None or not connection.open) and link.down:
             raise call.node_down(link.why, "no")
-        number = call.number = self.new_number()
+        number = call.number = next(self._numbers)
         limit = link.max_body
         packed = encode(args, "args", signature.arguments, limit)
         named = encode(kwargs, "kwargs", signature.named, limit) if kwargs else None
-        fields: tuple[Any, ...] = (CALL, number, address.to, handler, int((deadline - now) * 1000), packed)
+        fields: tuple[Any, ...] = (CALL, number, address.to, handler, floor((deadline - now) * 1000), packed)
         if call.chain is not None:
             fields += (named, call.chain)
         elif kwargs:
@@ -436,7 +438,8 @@ class Kernel:
             self.pushback.check(link, address, handler)
         if size > limit or not packed or (kwargs and not named):  # only a `Detached` payload is empty
             return self._large.cast(link, LargeMessage(fields), address, handler, self._deadline(timeout))
-        message = Outgoing(body, _REQUEST_LANE)
+        message = Cast()
+        message.body, message.fate = body, _NEW
         flow: Flow = link.flows.get(to) or self.pushback.new_flow(link, to)
         if flow.is_held or not link.send(message):
             return send_when_room(self, link, message, address, handler, self._deadline(timeout))

@@ -77,7 +77,7 @@ class Arrival(Waiter):
         if not self.is_done:  # the other task would never be resumed, and could not even be cancelled
             raise UsageError("another task is already waiting for these messages; read them from only one task")
         self.is_done = False
-        return super().__await__()
+        return Waiter.__await__(self)  # `super()` would create two objects for each message
 
 
 class Inbox:
@@ -126,19 +126,31 @@ class Inbox:
 
     # -- in
 
-    def put(self, request: Request) -> bool:
-        """Add to the user lane. Returns False if the mailbox is closing, or is full and does not drop messages."""
-        if (self._room_left <= 0 or self.size >= self.max_bytes) and not self._has_room():
+    def put(self, request: Request, is_admitted: bool = False) -> bool:
+        """Add to the user lane. Returns False if the mailbox is closing, or is full and does not drop messages.
+
+        With ``is_admitted``, the caller has checked the limits.
+        """
+        if (self._room_left <= 0 or self.size >= self.max_bytes) and not (is_admitted or self._has_room()):
             return self._overflowed(request)
-        self._append(request)
+        self._room_left -= 1
+        if self._user is _NONE:
+            self._user = deque()
+        self._user.append(request)
+        if request.packed and type(request) is not LargeRequest:
+            request.size = size = len(request.args) + len(request.kwargs) if request.kwargs else len(request.args)
+            self.size += size
+        else:
+            request.size = 0
+        if not self.arrival.is_done:
+            self.arrival.wake()
         return True
 
     def put_anyway(self, request: Request) -> bool:
         """Add a message sent before its node learned that this mailbox blocks. Returns False far beyond the limit."""
         if self.closing or self._room_left <= -_AHEAD or self.size >= self.max_bytes + _AHEAD_SIZE:
             return False
-        self._append(request)
-        return True
+        return self.put(request, is_admitted=True)
 
     async def put_when_room(self, request: Request, deadline: float) -> bool:
         """Wait in line for room, then add. Returns False at the deadline or when the mailbox closes."""
@@ -185,15 +197,6 @@ class Inbox:
         self._system.append(request)
         self.wake()
 
-    def _append(self, request: Request) -> None:
-        self._room_left -= 1
-        if self._user is _NONE:
-            self._user = deque()
-        self._user.append(request)
-        request.size = 0 if type(request) is LargeRequest else request.packed_size
-        self.size += request.size
-        self.arrival.wake()
-
     def wake(self) -> None:
         """Wake the reader."""
         self.arrival.wake()
@@ -227,8 +230,7 @@ class Inbox:
             oldest = self._pull(at)
             if not self._was_gone(oldest):
                 self._dropped(oldest, text)
-        self._append(request)
-        return True
+        return self.put(request, is_admitted=True)
 
     def _first(self, wanted: Callable[[Request], bool]) -> int | None:
         return next((at for at, request in enumerate(self._user) if wanted(request)), None)
@@ -347,8 +349,7 @@ class Inbox:
     def _admit(self, request: Request) -> bool:
         if self._is_full:
             return False
-        self._append(request)
-        return True
+        return self.put(request, is_admitted=True)
 
     def shut(self) -> None:
         """Accept nothing new. Queued requests stay; senders that wait for room are turned away."""

@@ -125,11 +125,6 @@ class Request(Outgoing):
     def __repr__(self) -> str:
         return f"<Request {self.handler!r} from {self.peer}>"
 
-    @property
-    def packed_size(self) -> int:
-        """The bytes of its payload; 0 if that is not packed."""
-        return len(self.args) + len(self.kwargs or b"") if self.packed else 0
-
     def forget_caller(self, number: int) -> None:
         """Record that the call with this number on the request's link was cancelled, so no turn waits for it."""
         if self.kind == CALL and self.number == number:
@@ -150,3 +145,8 @@ class LargeRequest(Request):
     """A request that arrived in pieces. A mailbox counts its bytes separately, so it cannot displace all others."""
 
     __slots__ = ()
+
+    @property
+    def packed_size(self) -> int:
+        """The bytes of its payload."""
+        return len(self.args) + len(self.kwargs or b"")

@@ -90,9 +90,10 @@ class Connection:
         self._tasks = Tasks("connection")
         self.flushing = False
         self.busy = False  # more than one message in this iteration of the loop, or the last
+        self._wrote_alone = False  # a message was written without waiting, and nothing has arrived since
         self._stalled = False
         self.bytes_in = self.bytes_out = 0  # of records
-        self._unchecked = 0  # bytes written since the last check of the unsent bytes
+        self._check_at = _CHECKED  # the value of `bytes_out` at which the unsent bytes are checked next
         self.held = 0  # messages queued since the last record of this iteration
         self.share_at = SHARE
         self.closed = False  # cut, or ended
@@ -136,14 +137,14 @@ class Connection:
         """Handle incoming bytes. Everything sent in the meantime, such as replies, is written as one record."""
         self.bytes_in += len(data)
         channel, time = self.channel, self._now()
-        before = self.flushing, self.busy
-        self.flushing = True
+        flushing, busy = self.flushing, self.busy
+        self.flushing, self._wrote_alone = True, False
         try:
             if self.closed:
                 raise self._over()
             for effect in channel.receive(data, time):
                 if type(effect) is Deliver:
-                    self._deliver(effect.messages)
+                    self._deliver(effect)
                 else:
                     self._special(effect)
                 if self.closed:
@@ -153,7 +154,7 @@ class Connection:
             self._stop()
             raise
         finally:
-            self.flushing, self.busy = before
+            self.flushing, self.busy = flushing, busy
         self.held, self.share_at = 0, SHARE
         self._flush(time)
         if self._watch is None and channel.inside_record:
@@ -220,15 +221,18 @@ class Connection:
 
         If the last iteration had only one message, write immediately. A single caller that waits for each reply then
         saves an iteration at both ends, while the messages of many callers still share records.
+
+        Finding out when an iteration ends takes another iteration. So after an immediate write, the iteration counts
+        as ended when the peer sends something, and a message before that counts as the second of the same iteration.
         """
         if self.flushing:
             self.busy = True
-            return
-        self.flushing = True
-        self._loop.call_soon(self._iteration_ended)
-        if not self.busy:
+        elif self.busy or self._wrote_alone:
+            self.flushing, self.busy, self._wrote_alone = True, self._wrote_alone, False
+            self._loop.call_soon(self._iteration_ended)
+        else:
+            self._wrote_alone = True
             self._flush(self._now())
-        self.busy = False
 
     def share(self) -> None:
         """Send a record in the middle of a long iteration, so that the other process can start early."""
@@ -253,15 +257,14 @@ class Connection:
             return
         self.bytes_out += len(record)
         stream.write(record)
-        self._unchecked += len(record)
-        if self._unchecked >= _CHECKED:
-            self._unchecked = 0
+        if self.bytes_out >= self._check_at:
+            self._check_at = self.bytes_out + _CHECKED
             self._stalled = stream.unsent > _HIGH_WATER
         if self._stalled or self._watch is None:
             self._look(time)  # a blocked write must make progress from now on
         if self._stalled:
             self._tasks.spawn(self._drain(), "drain")
-        elif channel.wants_write:  # one record in each iteration, so that reading continues
+        elif channel.has_more and channel.wants_write:  # one record in each iteration, so that reading continues
             self.flush_soon()
         elif self._settling is not None:
             self._settle()
@@ -288,8 +291,8 @@ class Connection:
         if (at := self.channel.ack_at) > self._now():
             self._ack = self._loop.call_at(at, self._ack_due)
             return
-        self.channel.acknowledge_late()
-        self.flush_soon()
+        self.channel.acknowledge()
+        self._flush(self._now())
 
     def _look(self, time: float) -> None:
         if self._watch is not None:

@@ -27,7 +27,7 @@ class Inflow(asyncio.BufferedProtocol):
         self._allow(_HANDSHAKE)
         self._unread = b""
         self._take: Callable[[bytes], object] | None = None
-        self._reader: asyncio.Future[None] | None = None  # what `read` or `pour` waits for
+        self._reader: asyncio.Future[None] = self._loop.create_future()  # what `read` or `pour` waits for
         self._writers: list[asyncio.Future[None]] = []  # what `drain` and `closed` wait for
         self._is_full = False  # the transport's write buffer
         self._has_ended = False  # no more bytes will arrive
@@ -47,19 +47,19 @@ class Inflow(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         """Pass the bytes that arrived to the callback, or keep them for the reader."""
         data = self._buffer[:nbytes].tobytes()
-        reader = self._reader
-        if self._take is not None and reader is not None and not reader.done():
+        take = self._take
+        if take is not None and not self._reader.done():
             try:
-                self._take(data)
+                take(data)
             except Exception as error:  # noqa: BLE001 - `pour` raises it
-                if not reader.done():
-                    reader.set_exception(error)
+                if not self._reader.done():
+                    self._reader.set_exception(error)
             return
         self._unread += data
         self._allow(self._allowed - nbytes)
         if self._allowed <= 0:
             self.pause()
-        _wake(reader)
+        _wake(self._reader)
 
     def eof_received(self) -> bool:
         """Wake the reader. The connection stays open for writing."""
@@ -139,10 +139,7 @@ class Inflow(asyncio.BufferedProtocol):
     async def _wait_to_read(self) -> None:
         if not self._has_ended:
             self._reader = self._loop.create_future()
-            try:
-                await self._reader
-            finally:
-                self._reader = None
+            await self._reader
 
     # -- writing
 
@@ -170,8 +167,8 @@ class Inflow(asyncio.BufferedProtocol):
             self._writers.remove(writer)
 
 
-def _wake(waiter: asyncio.Future[None] | None) -> None:
-    if waiter is not None and not waiter.done():
+def _wake(waiter: asyncio.Future[None]) -> None:
+    if not waiter.done():
         waiter.set_result(None)
 
 

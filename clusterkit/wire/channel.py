@@ -31,7 +31,7 @@ FIRST_FLUSH = 1 << 10  # for a new connection, so that it delivers something eve
 OVERHEAD = 128  # maximum bytes of a record in addition to one message
 _MAX_ELEMENTS = 65_535
 _unpack: Callable[..., Any] = msgpack.unpackb
-_RING = [int(Op.RING)]  # a ring message begins with these elements
+_RING = int(Op.RING)  # the first element of a ring message
 _ACK_MESSAGES = 1_024
 _ACK_SIZE = 64 << 10
 _RING_MESSAGES = 64  # single ring messages left unacknowledged; an idle cluster sends only probes
@@ -81,11 +81,10 @@ class Ponged:
     token: int
 
 
-@dataclass(slots=True)  # not frozen, which would make it four times slower to create
-class Deliver:
+class Deliver(list[Any]):
     """Messages in order. They count as received."""
 
-    messages: list[Any]
+    __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,6 +123,8 @@ class Channel:
         if not initiator:
             mine, theirs = theirs, mine
         self.opened = False
+        self.has_more = False
+        """Whether the last record may have left something to write. This is read faster than `wants_write`."""
         self._writer = RecordWriter(mine)
         self._reader = RecordReader(theirs, limit)
         self._initiator = initiator
@@ -209,7 +210,7 @@ class Channel:
         if self.ack_at is None and (
             count > 1
             or self._unreported >= _RING_MESSAGES
-            or not (type(first := messages[0]) is list and first[:1] == _RING)
+            or not (type(first := messages[0]) is list and first and first[0] == _RING)
         ):
             self.ack_at = now + self._health.ack_delay
         return Deliver(messages)
@@ -251,6 +252,7 @@ class Channel:
         """Return the next record, or None. It has at most 64 KiB plus one message."""
         if self._resume:  # the first record contains only the RESUME
             record, self._resume = self._writer.seal([self._resume]), b""
+            self.has_more = True
             return record
         if not self.opened or self._ended:
             return None
@@ -263,7 +265,7 @@ class Channel:
         if self._unreported and (
             bodies or urgent or self._goodbye or self._unreported >= _ACK_MESSAGES or self._unreported_size >= _ACK_SIZE
         ):
-            self._acknowledge()
+            self.acknowledge()
         if bodies:
             if self._watch_from is None:
                 self._watch_from = now
@@ -279,19 +281,17 @@ class Channel:
         record = self._writer.seal(urgent)
         urgent.clear()
         self._written_size += len(record)
+        self.has_more = session.has_more or bool(self._pongs)
         return record
 
-    def _acknowledge(self) -> None:
+    def acknowledge(self) -> None:
+        """Put the due acknowledgement into the next record."""
         if self._unreported:
             self._urgent.append(_pack_ack(9, _ACK, self._session.received))
         self._unreported = self._unreported_size = 0
         self.ack_at = None
 
     # -- health
-
-    def acknowledge_late(self) -> None:
-        """Put the due acknowledgement into the next record."""
-        self._acknowledge()
 
     @property
     def inside_record(self) -> bool:
@@ -360,5 +360,7 @@ class Channel:
 def _data_head(bodies: list[bytes]) -> bytes:
     """Return the header of a DATA part. The messages are not joined here, so that they are copied only once."""
     count = len(bodies)
-    size = len(bodies[0]) if count == 1 else sum(map(len, bodies))
+    if count == 1:
+        return _pack_few(len(bodies[0]) + 2, _DATA, 0x91)
+    size = sum(map(len, bodies))
     return _pack_few(size + 2, _DATA, 0x90 | count) if count < 16 else _pack_many(size + 4, _DATA, 0xDC, count)

@@ -40,13 +40,18 @@ class Kind(IntEnum):
 
 _BODY_SIZE = {Kind.RESUME: 28, Kind.ACK: 8, Kind.PING: 8, Kind.PONG: 8, Kind.GOODBYE: 1}
 _GOODBYE = int(Kind.GOODBYE)
-_DATA = int(Kind.DATA)
+_DATA, _ACK = int(Kind.DATA), int(Kind.ACK)
 
+_FIRST = (FIRST_LENGTH, FIRST_LENGTH)  # bounds of ``len`` for the first record
+_SMALL = 4 << 10  # bytes that are faster to copy than to pass to the MAC separately
 _NOTHING = (1, 0)  # bounds of ``len`` after an error: every length is invalid
 
 Part = tuple[int, bytes]
 
-_read_length, _pack_length, _pack_number = Struct(">I").unpack_from, Struct(">I").pack, Struct(">Q").pack
+_read_length, _pack_length = Struct(">I").unpack_from, Struct(">I").pack
+_read_heads = Struct(">5s8xIB").unpack_from  # the head of an ACK, and the length and kind of the part after it
+_ACK_HEAD = _pack_length(9) + bytes((_ACK,))
+_pack_signed_head = Struct(">QI").pack  # the number and the length of a record
 
 
 class _Mac:
@@ -56,11 +61,15 @@ class _Mac:
         self._keyed = hmac.new(key, digestmod="sha256")
         self._number = 0
 
-    def next(self, length: bytes, payload: bytes | memoryview) -> bytes:
+    def next(self, payload: bytes | memoryview) -> bytes:
         """Return the tag of the next record, over its number, length and payload."""
         mac = self._keyed.copy()
-        mac.update(_pack_number(self._number) + length)
-        mac.update(payload)
+        head = _pack_signed_head(self._number, size := len(payload))
+        if size <= _SMALL:
+            mac.update(head + payload)
+        else:
+            mac.update(head)
+            mac.update(payload)
         self._number += 1
         return mac.digest()[:TAG_SIZE]
 
@@ -83,8 +92,7 @@ class RecordWriter:
     def seal(self, parts: Iterable[bytes]) -> bytes:
         """Return the next record, made of the results of `part`, whole or cut anywhere."""
         payload = b"".join(parts)
-        length = _pack_length(len(payload))
-        return b"".join((length, payload, self._mac.next(length, payload)))
+        return b"".join((_pack_length(len(payload)), payload, self._mac.next(payload)))
 
 
 class RecordReader:
@@ -95,16 +103,13 @@ class RecordReader:
 
     def __init__(self, key: bytes, limit: int) -> None:
         self._mac = _Mac(key)
-        self._bounds = (FIRST_LENGTH, FIRST_LENGTH)
+        self._bounds = _FIRST
         self._limit = limit
         self._chunks: list[bytes] = []
         self._have = 0
         self._need = 4
-
-    @property
-    def inside_record(self) -> bool:
+        self.inside_record = False
         """Whether only a part of a record has arrived."""
-        return bool(self._chunks)
 
     def feed(self, data: bytes) -> Iterator[list[Part]]:
         """Yield the parts of each record that ``data`` completes.
@@ -112,13 +117,14 @@ class RecordReader:
         Raises `InvalidChecksum` for a wrong tag, and `ProtocolError` for an invalid length or structure; its ``proven``
         is True if the sender has the key. Records before the error have been yielded. After it, nothing more is read.
         """
-        if self._chunks:  # a long record is collected in chunks and joined once
+        if self.inside_record:  # a long record is collected in chunks and joined once
             self._chunks.append(data)
             self._have += len(data)
             if self._have < self._need:
                 return
             data = b"".join(self._chunks)
             self._chunks.clear()
+            self.inside_record = False
         start, end = 0, len(data)
         while start < end:
             stop = start + 4
@@ -131,36 +137,44 @@ class RecordReader:
                 stop += length + TAG_SIZE
             if stop > end:
                 self._chunks.append(data[start:])
-                self._have, self._need = end - start, stop - start
+                self._have, self._need, self.inside_record = end - start, stop - start, True
                 return
             try:
-                parts = self._open(data, start, stop)
+                parts = self._open(data, start + 4, stop - TAG_SIZE)
             except ProtocolError:
                 self._bounds = _NOTHING
                 raise
             yield parts
             start = stop
 
-    def _open(self, data: bytes, start: int, stop: int) -> list[Part]:
-        payload_end = stop - TAG_SIZE
-        expected = self._mac.next(data[start : start + 4], memoryview(data)[start + 4 : payload_end])
-        if not hmac.compare_digest(expected, data[payload_end:stop]):
+    def _open(self, data: bytes, at: int, payload_end: int) -> list[Part]:
+        """Check the record whose payload begins at ``at``, and return its parts."""
+        expected = self._mac.next((data if len(data) <= _SMALL else memoryview(data))[at:payload_end])
+        if not hmac.compare_digest(expected, data[payload_end : payload_end + TAG_SIZE]):
             raise InvalidChecksum("INVALID_CHECKSUM")
-        parts: list[Part] = []
-        at = start + 4
-        while at < payload_end:
-            body = at + 5
-            end = body - 1 + _read_length(data, at)[0]  # the tag follows, so these bytes exist
-            if end < body or end > payload_end:
-                raise ProtocolError("the parts do not fill their record exactly", proven=True)
-            parts.append((data[body - 1], data[body:end]))
-            at = end
-        if self._bounds[0] == FIRST_LENGTH:
+        head, length, kind = _read_heads(data, at)  # the tag follows, so these bytes exist
+        if head == _ACK_HEAD and kind == _DATA and 0 < length == payload_end - at - 17 and self._bounds is not _FIRST:
+            # An ACK and DATA, as in nearly every record. This shortcut makes a call 2 % faster.
+            return [(_ACK, data[at + 5 : at + 13]), (_DATA, data[at + 18 : payload_end])]
+        parts = _split(data, at, payload_end)
+        if self._bounds is _FIRST:
             self._bounds = (MIN_LENGTH, self._limit)
             _check_first(parts)
         elif len(parts) > 1 or parts[0][0] != _DATA:
             _check_later(parts)
         return parts
+
+
+def _split(data: bytes, at: int, payload_end: int) -> list[Part]:
+    parts: list[Part] = []
+    while at < payload_end:
+        body = at + 5
+        end = body - 1 + _read_length(data, at)[0]  # the tag follows, so these bytes exist
+        if end < body or end > payload_end:
+            raise ProtocolError("the parts do not fill their record exactly", proven=True)
+        parts.append((data[body - 1], data[body:end]))
+        at = end
+    return parts
 
 
 def _check_first(parts: list[Part]) -> None:

@@ -62,6 +62,14 @@ class Outgoing:
         self.fate: int = _NEW
 
 
+class Cast(Outgoing):
+    """A cast or an info. Its sender sets ``body`` and ``fate``, because an ``__init__`` makes a cast 2 % slower."""
+
+    __slots__ = ()
+    __init__ = object.__init__
+    lane, by_name = int(Lane.REQUEST), False
+
+
 class Notice(Outgoing):
     """A message of the runtime itself. Its loss is not reported, because both sides learn of the event another way."""
 
@@ -111,21 +119,15 @@ class Outbox:
     control: int = 256 << 10
 
 
-@dataclass(slots=True)
-class Written:
-    """The messages of one record, in order. ``held`` and ``size`` exclude control messages."""
+# The messages of one record, their number and bytes without control messages, and the bytes of the control messages.
+# A plain tuple, because an object for every record would make a call 1 % slower.
+_Written = tuple[list[Outgoing], int, int, int]
 
-    messages: list[Outgoing]
-    held: int
-    size: int
-    control_size: int
 
-    @classmethod
-    def of(cls, messages: list[Outgoing]) -> "Written":
-        """Count messages one by one."""
-        held = [len(message.body) for message in messages if message.lane != _CONTROL]
-        control_size = sum(len(message.body) for message in messages if message.lane == _CONTROL)
-        return cls(messages, len(held), sum(held), control_size)
+def _counted(messages: list[Outgoing]) -> _Written:
+    held = [len(message.body) for message in messages if message.lane != _CONTROL]
+    control_size = sum(len(message.body) for message in messages if message.lane == _CONTROL)
+    return messages, len(held), sum(held), control_size
 
 
 class Session:
@@ -139,6 +141,7 @@ class Session:
         self.written = 0
         self.size = 0  # bytes held, without control
         self.peer_limit = 0  # the maximum size of the peer's received records; 0 before its RESUME
+        self.has_more = False  # the last `take` left messages in the queues
         self._bounds = bounds
         self._max_messages = bounds.messages
         self._max_size = bounds.size
@@ -147,7 +150,7 @@ class Session:
         self._control_size = 0
         # Lists, because an empty deque takes 760 bytes. Elements are removed once per record, not one by one.
         self._lanes: tuple[list[Outgoing], ...] = ([], [], [], [])  # by `Lane`
-        self._unacked: list[Written] = []
+        self._unacked: list[_Written] = []
         self._again: list[Outgoing] = []  # written on an earlier link; sent before new messages
 
     # -- sending
@@ -161,7 +164,7 @@ class Session:
     @property
     def unacked(self) -> int:
         """The number of messages written and not acknowledged."""
-        return sum(len(record.messages) for record in self._unacked) + len(self._again)
+        return sum(len(messages) for messages, *_ in self._unacked) + len(self._again)
 
     def __len__(self) -> int:
         """Return the number of queued and unacknowledged messages, without control."""
@@ -240,11 +243,12 @@ class Session:
         """
         control, reply, request, stream = self._lanes
         count = len(reply) + len(request)
+        self.has_more = False
         if not (self._again or self._withdrawn or control or stream) and count <= _SHORT:
             if count == 1:  # a lone call, or its reply
                 message = (reply or request).pop()
                 message.fate = _WRITTEN
-                self._unacked.append(Written([message], 1, len(message.body), 0))
+                self._unacked.append(([message], 1, len(message.body), 0))
                 self.written += 1
                 return [message.body]
             messages = [*reply, *request]
@@ -256,12 +260,13 @@ class Session:
                 reply.clear()
                 request.clear()
                 if messages:
-                    self._unacked.append(Written(messages, len(messages), size, 0))
+                    self._unacked.append((messages, len(messages), size, 0))
                     self.written += len(messages)
                 return bodies
         if messages := self._take_some(soft, hard):
-            self._unacked.append(Written.of(messages))
+            self._unacked.append(_counted(messages))
             self.written += len(messages)
+        self.has_more = self.has_queued
         return [message.body for message in messages]
 
     def _take_some(self, soft: int, hard: int) -> list[Outgoing]:
@@ -291,20 +296,28 @@ class Session:
         """Forget the messages that the peer has received; raises `ProtocolError` for an impossible number."""
         if not self.acked <= received <= self.written:
             raise ProtocolError(f"ACK {received} outside {self.acked}..{self.written}", proven=True)
-        left, unacked, finished = received - self.acked, self._unacked, 0
-        while left:
-            record = unacked[finished]
-            if len(record.messages) > left:
-                unacked[finished] = Written.of(record.messages[left:])
-                record = Written.of(record.messages[:left])
-            else:
-                finished += 1
-            left -= len(record.messages)
-            self._held -= record.held
-            self.size -= record.size
-            self._control_size -= record.control_size
-        del unacked[:finished]
+        if received < self.written:
+            records = self._take_records(received - self.acked)
+        else:
+            records, self._unacked = self._unacked, []
+        for _, held, size, control_size in records:
+            self._held -= held
+            self.size -= size
+            self._control_size -= control_size
         self.acked = received
+
+    def _take_records(self, count: int) -> list[_Written]:
+        """Remove and return the records of the oldest ``count`` unacknowledged messages; the last may be split."""
+        whole = 0
+        while len(messages := self._unacked[whole][0]) <= count:
+            count -= len(messages)
+            whole += 1
+        records = self._unacked[:whole]
+        del self._unacked[:whole]
+        if count:
+            records.append(_counted(messages[:count]))
+            self._unacked[0] = _counted(messages[count:])
+        return records
 
     def _release(self, message: Outgoing) -> None:
         if message.lane == _CONTROL:
@@ -371,5 +384,5 @@ class Session:
         return written, queued
 
 
-def _messages_of(records: Iterable[Written]) -> list[Outgoing]:
-    return [message for record in records for message in record.messages]
+def _messages_of(records: Iterable[_Written]) -> list[Outgoing]:
+    return [message for messages, *_ in records for message in messages]

@@ -145,7 +145,7 @@ class End:
                 if isinstance(effect, Resumed):
                     self._channel.open(self.session, effect.theirs)
                 elif isinstance(effect, Deliver):
-                    self.delivered += effect.messages
+                    self.delivered += effect
         except ConnectionError as error:  # ProtocolError is one
             self.error = error
             return b""

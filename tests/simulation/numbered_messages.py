@@ -184,7 +184,7 @@ def still_waiting(node: Node) -> Iterator[str]:
     kernel = node.kernel
     for link in kernel.links:
         session, peer = link.session, link.peer.name
-        written = [message for record in session._unacked for message in record.messages]
+        written = [message for messages, *_ in session._unacked for message in messages]
         kept = [*written, *session._again, *(message for lane in session._lanes for message in lane)]
         probing = sum(len(message.body) for message in kept if message.lane == Lane.CONTROL)  # which never rests
         if others := [message for message in kept if message.lane != Lane.CONTROL]:

@@ -106,7 +106,7 @@ def channel(data: bytes) -> object:
         if isinstance(effect, Resumed):
             receiver.open(session, effect.theirs)
         elif isinstance(effect, Deliver):
-            for message in effect.messages:
+            for message in effect:
                 check(message)
     return session
 

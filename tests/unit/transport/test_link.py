@@ -52,7 +52,7 @@ async def test_a_long_turn_goes_in_parts() -> None:
         b.batches.clear()
         put(link, *range(3 * SHARE))
         await asyncio.sleep(SOON)
-        assert [len(batch) for batch in b.batches] == [1, SHARE, 2 * SHARE - 1]
+        assert [len(batch) for batch in b.batches] == [1, 1 + SHARE, 2 * SHARE - 2]
 
 
 async def test_who_comes_later_does_not_overtake_those_who_wait_but_replies_do() -> None:
@@ -372,3 +372,17 @@ async def test_a_peer_that_owes_a_reply_and_is_silent_is_cut_and_down() -> None:
         [(name, why)] = a.of("down")
         assert (name, why) == ("b", "nothing heard for 15 s while an answer was due")
         assert a.of("closed") == [("b", why, 0)]
+
+
+async def test_a_message_after_each_answer_needs_no_further_iteration(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with Stage() as stage:
+        a, b = await stage.floors("a", "b")
+        link = await a.open_to(b)
+        await asyncio.sleep(SOON)
+        monkeypatch.setattr(link.connection, "_iteration_ended", None)  # scheduling it would fail
+        for number in range(3):
+            put(link, number)
+            assert not link.session.has_queued
+            await asyncio.sleep(0.1)  # the acknowledgement arrives
+        monkeypatch.undo()
+        assert b.batches == [[0], [1], [2]]

@@ -173,7 +173,7 @@ def test_a_turn_writes_64_kib_and_one_message_at_most() -> None:
 
 def delivered(effects: list[Effect]) -> list[int]:
     """How many messages each batch has."""
-    return [len(effect.messages) for effect in effects if isinstance(effect, Deliver)]
+    return [len(effect) for effect in effects if isinstance(effect, Deliver)]
 
 
 def grown(both: tuple[End, End]) -> tuple[End, End]:
@@ -200,7 +200,7 @@ def test_no_record_is_longer_than_the_peer_accepts(most: int) -> None:
     delivered = 0
     while record := one.write():
         assert len(record) - 20 <= most
-        delivered += sum(len(effect.messages) for effect in other.read(record) if isinstance(effect, Deliver))
+        delivered += sum(len(effect) for effect in other.read(record) if isinstance(effect, Deliver))
     assert delivered == 9
 
 
@@ -273,9 +273,9 @@ def test_it_goes_alone_when_nothing_else_does() -> None:
     one.put("a")
     other.read(one.write(), now=1.0)
     assert other.write(now=1.019) == b""
-    other.channel.acknowledge_late()
+    other.channel.acknowledge()
     assert kinds(other.write(now=1.019), 1, KEYS.by_responder) == [Kind.ACK]
-    other.channel.acknowledge_late()
+    other.channel.acknowledge()
     assert other.write(now=9.0) == b""
 
 
@@ -460,7 +460,7 @@ def test_a_write_that_moves_while_more_is_written_is_not_cut() -> None:
         one.put(bytes(110_000))
         unsent += len(record := one.write()) - (100_000 if turn else 0)
         other.read(record)
-        other.channel.acknowledge_late()
+        other.channel.acknowledge()
         one.read(other.write(), now=100.0 + 5 * turn)
         one.channel.watch(100.0 + 5 * turn, unsent)
 
@@ -544,6 +544,6 @@ def test_another_message_has_ring_messages_acknowledged_too() -> None:
     one.put([2, "to", "handler", b""])
     other.read(one.write(), now=1.5)
     assert (other.channel.ack_at, one.channel.held, one.channel.awaits) == (1.52, 1, True)
-    other.channel.acknowledge_late()
+    other.channel.acknowledge()
     one.read(other.write(now=1.52))
     assert (one.session.unacked, one.channel.awaits) == (0, False)

@@ -21,7 +21,7 @@ from clusterkit.wire.handshake import (
 )
 from clusterkit.wire.proof import Party, RecordKeys, Role, Status, expand, opening, prepare_cookies, proof
 from clusterkit.wire.record import Kind, RecordWriter, part
-from clusterkit.wire.session import Lane, Outbox, Outgoing, Resume, Session, Written
+from clusterkit.wire.session import Lane, Outbox, Outgoing, Resume, Session, _counted
 
 VECTORS = """
 PRK          5f0407b34441b48acef7821652686dd5659a0fc17f4d23382ce2724370d0ea76
@@ -192,7 +192,7 @@ def test_the_last_record_of_the_second_meeting() -> None:
     _, other = Meeting(NODE_A, NODE_B, NEXT_COOKIE, (0x33, 0x44)).channels()
     b = Session(7, Outbox())
     b.peer, b.received, b.written, b.acked = 3, 3, 1, 0
-    b._unacked.append(Written.of([Outgoing(NIL, Lane.REQUEST)]))
+    b._unacked.append(_counted([Outgoing(NIL, Lane.REQUEST)]))
     effects = []
     for effect in other.receive(V["again.I0"] + V["again.I1"] + V["again.I2"], 0.0):
         if isinstance(effect, Resumed):
