@@ -71,7 +71,7 @@ async def respond(
 async def _exchange(
     stream: Stream, machine: Initiator | Responder, challenged: Callable[[], None] = lambda: None
 ) -> Effect | None:
-    """Read and write messages until the machine has an outcome or a question, and return that."""
+    """Read and write messages until the machine has an outcome or a request, and return that."""
     event: Event
     try:
         async with asyncio.timeout_at(machine.next_deadline):
