@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from clusterkit.actors.host import Host
-from clusterkit.admin.saved_state import describe_snapshot, readable
+from clusterkit.admin.saved_state import describe_snapshot, readable, size_in_reply
 from clusterkit.admin.sending import describe_failure
 from clusterkit.errors import CallError, StateUnreadable
 from clusterkit.keyed.classes import ActorClasses, StoreHost, check_class_name
@@ -78,7 +78,14 @@ async def call_key(
     started = now()
     try:
         reply = await actors.routes_to(name).sender.call(key, handler, packed[0], packed[1], timeout, UNTYPED)
-        answer = {"ok": True, "value": readable(parse(bytes(reply)))}
+        answer = _describe_reply(bytes(reply), node.kernel.config.message_limit - _ROW)
     except Exception as error:  # noqa: BLE001 - the actor's error is returned as data
         answer = describe_failure(error)
     return answer | {"seconds": now() - started}
+
+
+def _describe_reply(reply: bytes, room: int) -> dict[str, Any]:
+    if len(reply) <= room and size_in_reply(value := readable(parse(reply))) <= room:
+        return {"ok": True, "value": value}
+    message = f"the handler has finished, but its reply of {len(reply):,} bytes is too large to be shown"
+    return {"ok": False, "error": "MessageTooLarge", "message": message, "executed": "maybe"}

@@ -71,6 +71,7 @@ def test_an_actor_by_key_is_called_and_read(nodes, place):
     assert "remind?[2J" in actor("-o", "table", "alarms", "Cart", key).out
     assert actor("call", "Cart", key, "pad", "500000").data is None
     assert actor("state", "Cart", key).data["blob"] == repr(bytes(500_000))
+    assert "MessageTooLarge" in actor("call", "Cart", key, "dump").error[2]
     assert "ValueError" in actor("call", "Cart", key, "add", '"fig"', "-1").error[2]
     assert actor("alarms", "--", "Cart", ODD).data == []  # its handler hangs
     for command in (("call", "Crat", key, "add"), ("state", "Crat", key), ("alarms", "Crat", key)):

@@ -28,6 +28,10 @@ class Cart(GenServer):
     async def first_day(self) -> date:
         return min(self.days)
 
+    @call
+    async def dump(self) -> bytes:
+        return self.blob
+
     @cast
     async def pad(self, size: int) -> None:
         self.blob = bytes(size)

@@ -85,3 +85,15 @@ def test_a_history_comes_first_and_does_not_count_against_the_limit():
     assert (len(queue), queue.missed, queue.has_history) == (3, 1, True)
     assert [queue.take() for _ in range(5)] == [Lagged(1), "a", "b", "c", None]
     assert not queue.has_history
+
+
+def test_the_oldest_message_and_the_causes_of_losses():
+    queue, losses = MessageQueue(2, "drop_oldest"), []
+    queue.on_loss = lambda *loss: losses.append(loss)
+    queue.begin_with(["history"])
+    assert queue.oldest is None
+    for message in "abc":
+        queue.put(message)
+    queue.put_gap(0)
+    queue.put_gap(5)
+    assert (queue.oldest, losses) == ("b", [("dropped", 1), ("missed", 5)])

@@ -5,7 +5,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clusterkit.portal.scheduler.placement import may_leave, place
+from clusterkit.portal.scheduler.placement import may_leave, place, stopped_for_restart
 from clusterkit.portal.scheduler.records import AgentHost, Worker
 
 HOSTS = ("one", "two", "three")
@@ -82,3 +82,10 @@ def test_without_a_host_that_has_the_task_a_worker_stays() -> None:
 def test_run_once_workers_and_invalid_ids_get_no_other_host() -> None:
     workers = {"a-1": Worker("a", "gone", "x", once=True), "../a": Worker("a"), "a-2": Worker("a", "gone", "x")}
     assert place(workers, {"one": AgentHost("y", frozenset({"a"}))}) == {"a-2": "one"}
+
+
+def test_a_restarting_worker_stays_until_no_host_reports_it():
+    workers = {"w-1": Worker("w", "one", done=True, restart=True), "w-2": Worker("w", "one", done=True)}
+    hosts = {"one": AgentHost("a", workers={"w-1": {}}), "two": AgentHost("b", frozenset({"w"}))}
+    assert (place(workers, hosts), stopped_for_restart(workers, hosts)) == ({}, [])
+    assert stopped_for_restart(workers, {"two": hosts["two"]}) == ["w-1"]
