@@ -1,6 +1,6 @@
 """HashRing compared with uhashring: ``python -m benchmarks.hash_ring``.
 
-Both rings have 128 virtual nodes per node and the same random names. Keys are random, and are hashed in the call.
+Both rings have 128 virtual nodes per node and the same random names. Each of 1,000 keys is hashed in the call.
 "3 replicas" asks for keys that were looked up before, so HashRing answers from its cache.
 """
 
@@ -10,6 +10,7 @@ import random
 import tracemalloc
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from benchmarks import report, servers
 from benchmarks.side_by_side import Turn, rate_of_batch, take_turns
@@ -17,7 +18,7 @@ from clusterkit.hashring.ring import HashRing
 
 VNODES = 128
 SIZES = (10, 100, 1000)
-OPERATIONS = ("find", "3 replicas", "insert and remove")
+KEYS = [f"key:{number}" for number in range(1_000)] * 8
 
 
 def batch(call: Callable[[str], object], arguments: list[str]) -> Turn:
@@ -42,44 +43,53 @@ def megabytes_of(make: Callable[[], object]) -> float:
     return held / 1e6
 
 
-async def compare(size: int, rounds: int) -> list[list[str]]:
-    """Return the rows for rings of ``size`` nodes. The rival gets fewer keys where it is slow."""
-    chance = random.Random(size)
+def change(insert: Callable[[str], object], remove: Callable[[str], object], name: str) -> None:
+    insert(name)
+    remove(name)
+
+
+def makers(size: int) -> tuple[Callable[[], Any], Callable[[], Any]]:
+    """Return functions that build our ring and the rival's, with the same random names."""
+    chance, rival = random.Random(size), servers.library("uhashring").HashRing
     names = [f"node-{chance.getrandbits(48):012x}" for _ in range(size)]
-    keys = [f"key:{chance.getrandbits(64)}" for _ in range(5000)]
+    return partial(HashRing, names), partial(rival, dict.fromkeys(names, 1), vnodes=VNODES)
+
+
+def turns_of(size: int) -> dict[str, tuple[Turn, Turn]]:
+    """Return our turn and the rival's for each operation. The rival gets fewer keys where it is slow."""
+    ours, theirs = (make() for make in makers(size))
+    changed, their_changed = (make() for make in makers(size))  # other rings, because a change empties the cache
     joiners = [f"joiner-{number}" for number in range(max(1, 100 // size))]
-    make_ours = partial(HashRing[str], names)
-    make_theirs = partial(servers.library("uhashring").HashRing, dict.fromkeys(names, 1), vnodes=VNODES)
-    ours, theirs = make_ours(), make_theirs()
-
-    def change(insert: Callable[[str], object], remove: Callable[[str], object], name: str) -> None:
-        insert(name)
-        remove(name)
-
-    contestants = {
-        ("find", "ours"): batch(ours.find, keys),
-        ("find", "theirs"): batch(theirs.get_node, keys),
-        ("3 replicas", "ours"): batch(lambda key: ours.range(key, 3), keys),
-        ("3 replicas", "theirs"): batch(lambda key: list(theirs.range(key, size=3)), keys[: max(50, 20_000 // size)]),
-        ("insert and remove", "ours"): batch(partial(change, ours.insert, ours.remove), joiners),
-        ("insert and remove", "theirs"): batch(partial(change, theirs.add_node, theirs.remove_node), joiners),
+    return {
+        "find": (batch(ours.find, KEYS), batch(theirs.get_node, KEYS)),
+        "3 replicas": (
+            batch(lambda key: ours.range(key, 3), KEYS),
+            batch(lambda key: list(theirs.range(key, size=3)), KEYS[: 40_000 // size]),
+        ),
+        "insert and remove": (
+            batch(partial(change, changed.insert, changed.remove), joiners),
+            batch(partial(change, their_changed.add_node, their_changed.remove_node), joiners),
+        ),
     }
-    rows = []
-    for row in OPERATIONS:  # one after another, because a change empties the cache
-        turns = await take_turns({side: contestants[row, side] for side in ("ours", "theirs")}, rounds)
-        rows.append([f"{row}, {size:,} nodes", *turns.cells("ours", "theirs")])
-    held = [megabytes_of(make) for make in (make_ours, make_theirs)]
-    memory = [*(report.figure(each, "MB") for each in held), report.ratio(held[1] / held[0])]
-    return [*rows, [f"memory, {size:,} nodes", *memory]]
+
+
+async def compare(rounds: int) -> str:
+    """Return the table."""
+    by_size = {size: turns_of(size) for size in SIZES}
+    pairs = {f"{name}, {size:,} nodes": by_size[size][name] for name in by_size[SIZES[0]] for size in SIZES}
+    turns = await take_turns({(row, side): pairs[row][side] for row in pairs for side in (0, 1)}, rounds)
+    rows = [[row, *turns.cells((row, 0), (row, 1))] for row in pairs]
+    for size in SIZES:
+        ours, theirs = map(megabytes_of, makers(size))
+        cells = report.figure(ours, "MB"), report.figure(theirs, "MB"), report.ratio(theirs / ours)
+        rows.append([f"memory, {size:,} nodes", *cells])
+    return report.markdown(["per second, or memory", "clusterkit", "uhashring", "ratio"], rows)
 
 
 def main() -> None:
-    options = report.parser(__doc__, rounds=31).parse_args()
+    options = report.parser(__doc__, rounds=61).parse_args()
     rivals = servers.require("uhashring")
-    by_size = [asyncio.run(compare(size, options.rounds)) for size in SIZES]
-    rows = [row for operation in zip(*by_size, strict=True) for row in operation]
-    table = report.markdown(["per second, or memory", "clusterkit", "uhashring", "ratio"], rows)
-    report.publish("hash-ring", table, options, rivals)
+    report.publish("hash-ring", asyncio.run(compare(options.rounds)), options, rivals)
 
 
 if __name__ == "__main__":

@@ -2,8 +2,8 @@
 
 All contestants keep running, and each gets one short turn per round. A figure is the median of a contestant's turns. A
 ratio is the median of the ratios within each round, so it can differ slightly from the ratio of two figures. Two runs
-agree best with many short turns (50 of 0.05 s), and with the two sides of a ratio listed next to each other.
-`benchmarks.report` has a complete example.
+agree best with many short turns (50 of 0.05 s), with all rows of a table in the same rounds, and with the two sides of a
+ratio listed next to each other. `benchmarks.report` has a complete example.
 """
 
 import asyncio

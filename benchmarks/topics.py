@@ -22,12 +22,12 @@ from benchmarks import report, servers
 from benchmarks.side_by_side import rate, take_turns
 from clusterkit import Config, Lagged, Node
 
-SYSTEMS = ("clusterkit", "Redis", "NATS")
+SYSTEMS = ("Redis", "clusterkit", "NATS")  # in the order of their turns
 TOPIC = "benchmark"
 MESSAGE, END = b"m" * 64, b"end of a turn"
 CALLERS = 64
 MESSAGES = {4: 1_000, 16: 500}  # in one turn, by the number of subscribers
-PACED, PACE = 25, 300  # messages in one turn for the delay, and per second
+PACED, PACE = 15, 300  # messages in one turn for the delay, and per second
 CONFIG = Config(watchdog=None)
 
 
@@ -159,7 +159,7 @@ async def compare(subscribers: int, rounds: int) -> list[list[str]]:
     """Return the rows for one number of subscribers."""
     async with AsyncExitStack() as stack:
         systems = {}
-        for system, start in zip(SYSTEMS, (on_clusterkit, on_redis, on_nats), strict=True):
+        for system, start in zip(SYSTEMS, (on_redis, on_clusterkit, on_nats), strict=True):
             publisher = await stack.enter_async_context(start())
             command = sys.executable, "-m", "benchmarks.topics", "--subscribe", system, str(publisher.port)
             processes = [
@@ -169,22 +169,23 @@ async def compare(subscribers: int, rounds: int) -> list[list[str]]:
             for process in processes:
                 await servers.read_line(process)
             systems[system] = Contestant(publisher, processes)
-        rows = []
-        for label, turn, unit in (
-            ("deliveries per second, acknowledged", partial(Contestant.deliveries, acknowledged=True), ""),
-            ("deliveries per second, not acknowledged", partial(Contestant.deliveries, acknowledged=False), ""),
-            ("time until all have a message", Contestant.delay, "ms"),
-        ):
-            turns = await take_turns(
-                {name: partial(turn, systems[name]) for name in ("Redis", "clusterkit", "NATS")}, rounds
-            )
-            redis, nats = (turns.cells("clusterkit", rival, unit, is_time=bool(unit)) for rival in SYSTEMS[1:])
-            rows.append([f"{subscribers} subscribers: {label}", *redis, *nats[1:]])
-        return rows
+        ways: dict[str, Callable[[Contestant], Awaitable[float]]] = {
+            "deliveries per second, acknowledged": partial(Contestant.deliveries, acknowledged=True),
+            "deliveries per second, not acknowledged": partial(Contestant.deliveries, acknowledged=False),
+            "time until all have a message": Contestant.delay,
+        }
+        contestants = {(way, system): partial(ways[way], systems[system]) for way in ways for system in SYSTEMS}
+        turns = await take_turns(contestants, rounds)
+    rows = []
+    for way in ways:
+        is_time = way.startswith("time")
+        cells = partial(turns.cells, (way, "clusterkit"), unit="ms" if is_time else "", is_time=is_time)
+        rows.append([f"{subscribers} subscribers: {way}", *cells((way, "Redis")), *cells((way, "NATS"))[1:]])
+    return rows
 
 
 def main() -> None:
-    parser = report.parser(__doc__, rounds=17)
+    parser = report.parser(__doc__, rounds=25)
     parser.add_argument("--subscribe", nargs=3, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.subscribe:
