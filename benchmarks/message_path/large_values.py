@@ -41,10 +41,9 @@ async def take_turn(
 
 async def measure(rounds: int, seconds: float) -> str:
     """Return the table."""
-    rows = []
+    rows, values = [], {size: os.urandom(MB) * size for size in SIZES}
     async with cluster("asyncio") as echo:
-        for size in SIZES:
-            value = os.urandom(MB) * size
+        for size, value in values.items():
             ways = {"argument": partial(echo.call, Echo.keep, value), "result": partial(echo.call, Echo.kept)}
             turns = await take_turns({way: partial(take_turn, echo, ways[way], size, seconds) for way in ways}, rounds)
             rows += [
