@@ -240,7 +240,7 @@ class Voter(GenServer):
                     await asyncio.sleep(_FREE_FOR)
                     free = await self._free()
                     await self._sweeper.sweep({key: slot for key, slot in free.items() if before.get(key) == slot})
-            except FAILURES as error:
+            except Exception as error:  # noqa: BLE001 - it must keep voting; a voter of an earlier release answers TypeError
                 logger.debug("voter %s could not delete free registers: %s", self._name, error)
 
     async def _free(self) -> dict[str, Slot]:

@@ -148,3 +148,22 @@ async def test_the_voters_delete_names_that_are_no_longer_used(voters: Voters, m
     await voters.stop("a", "b", "c")
     await voters.start("a", "b", "c")
     assert await voters.use("c") > first
+
+
+async def test_voters_keep_voting_when_an_earlier_release_refuses_a_sweep(
+    voters: Voters, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sweeps = count()
+
+    async def refuse(*_: object) -> None:
+        if next(sweeps) == 9:  # several for each voter
+            refused.set()
+        raise TypeError("no handler is named 'vote_many', and a request takes one value, data")
+
+    refused = asyncio.Event()
+    monkeypatch.setattr("clusterkit.locks.voter._MIN_FREE", 1)
+    monkeypatch.setattr("clusterkit.locks.voter._FREE_FOR", 0)
+    monkeypatch.setattr("clusterkit.locks.sweeper.Sweeper.sweep", refuse)
+    while not refused.is_set():
+        await voters.use("a")
+    assert [node.stats()["crashes"] for node in voters.nodes.values()] == [0, 0, 0]

@@ -146,3 +146,21 @@ async def test_a_voter_that_was_replaced_is_let_in_before_it_votes_again() -> No
     assert (await cluster.voters["c"].vote("peek", "lock/k", [0, 0, ""], 0, None))[-1] == (7, b"held")
     for each in cluster.voters.values():
         await each.terminate(None)
+
+
+async def test_a_sweep_needs_every_voter_and_spares_a_register_that_is_in_use() -> None:
+    three = Cluster("abc")
+    await asyncio.gather(*(voter.meet() for voter in three.voters.values()))
+    a, files = three.voters["a"], [voter._file for voter in three.voters.values()]
+    await three.vote("ab", "accept", [1, 1, "p"], 1, None)
+    await three.vote("bc", "accept", [1, 2, "q"], 2, b"q holds it")
+    await a._sweeper.sweep(files[0].free(9))
+    assert [file.keys("", 9) for file in files] == [["lock/k"]] * 3
+    await three.vote("ab", "accept", [1, 1_000_000, "q"], 3, None)
+    three.down = "c"
+    with pytest.raises(NodeDown):
+        await a._sweeper.sweep(files[0].free(9))
+    assert "lock/k" in files[0].free(9)
+    three.down = ""
+    await a._sweeper.sweep(files[0].free(9))
+    assert not any(file.free(9) or file.keys("", 9) for file in files)
