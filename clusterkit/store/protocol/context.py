@@ -93,8 +93,7 @@ class Context:
     def begin_save(self) -> None:
         """Save all changes in one transaction, unless one is running."""
         if self._unsaved and self._after_this_save is None:
-            headers = {part: self._header(part) for part in self._unsaved}
-            self.effects.append(Save(self._unsaved_entries, headers, bool(self.effects)))
+            self.effects.append(Save(self._unsaved_entries, {part: self._header(part) for part in self._unsaved}))
             self._unsaved, self._unsaved_entries = {}, {}
             self._after_this_save, self._after_next_save = self._after_next_save, []
 

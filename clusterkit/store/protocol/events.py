@@ -142,8 +142,6 @@ class Save(NamedTuple):
 
     entries: dict[tuple[int, str], StoreEntry | None]
     headers: dict[int, Header]
-    follows_messages: bool = False
-    """Whether the same step sends messages. They should leave first, because their receivers have a disk to write too."""
 
 
 class Committed(NamedTuple):

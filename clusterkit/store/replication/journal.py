@@ -65,21 +65,13 @@ class Journal:
     def save(self, save: Save) -> None:
         """Begin a transaction. The previous one must have been reported, and this one is reported later."""
         self._idle.clear()
-        if self._is_simulated:
-            self._tasks.spawn(self._simulate(save), "disk")
-        elif save.follows_messages:
-            self._loop.call_soon(self._start, save, context=self._context)
-        else:
-            self._start(save)
-
-    def _pack(self, save: Save) -> Callable[[], object]:
-        written = save.entries, save.headers, self._now() + self.offset
-        return partial(self._disk.write, *written) if len(save.entries) > _MANY else self._disk.pack(*written)
-
-    def _start(self, save: Save) -> None:
-        """Hand a transaction to the thread. A task that awaited it would add two loop iterations to every write."""
+        disk, written = self._disk, (save.entries, save.headers, self._now() + self.offset)
         try:
-            self._threads.start(partial(self._write, self._pack(save)))
+            transaction = partial(disk.write, *written) if len(save.entries) > _MANY else disk.pack(*written)
+            if self._is_simulated:
+                self._tasks.spawn(self._simulate(transaction), "disk")
+            else:  # a task that awaited the thread would add two loop iterations to every write
+                self._threads.start(partial(self._write, transaction))
         except Exception as error:  # noqa: BLE001 - whatever it is, these changes are not on disk
             self._loop.call_soon(self._ended, error, context=self._context)
 
@@ -89,8 +81,7 @@ class Journal:
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._ended, error, context=self._context)
 
-    async def _simulate(self, save: Save) -> None:
-        transaction = partial(self._disk.write, save.entries, save.headers, self._now() + self.offset)
+    async def _simulate(self, transaction: Callable[[], object]) -> None:
         self._ended(await in_thread(partial(_error_of, transaction)))
 
     def _ended(self, error: Exception | None) -> None:

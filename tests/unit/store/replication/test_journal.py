@@ -71,11 +71,3 @@ async def test_a_failure_to_pack_is_reported_after_the_step_that_began_the_save(
     assert not reported
     await journal.aclose()
     assert [type(error) for error in reported] == [StoreError]
-
-
-async def test_closing_waits_for_a_save_that_lets_messages_leave_first():
-    disk = FakeDisk()
-    journal = Journal(disk, Tasks("test"), disk.calls.append)
-    journal.save(save_of(1)._replace(follows_messages=True))
-    await journal.aclose()
-    assert disk.calls == [1, None, "close"]
