@@ -20,7 +20,7 @@ from clusterkit.wire.messages import pack
 
 _HOLD_UP = 0.5  # seconds for which a partition without a quorum may delay the finished operations of its round
 _EXPIRY_INTERVAL = 0.5  # seconds
-_SENDER_BONUS = 4
+_SENDER_BONUS = 4  # times slower than another follower that the sender of a round may be, and still be preferred
 _BUSY = 8  # operations in a round, from which its sender is not preferred: with several senders, no stream would rest
 _NOT_LED: Outcome = (MOVED, None, "", None, None)
 

@@ -234,6 +234,7 @@ class Stream:
         self.is_urgent = bool(queue)  # with full messages, resting would only let the follower fall behind
         if indexes:
             self._is_sending, self._has_appended, self._sent_at = True, True, context.now
+            # A token bucket: each message takes one `REST`, and idle time earns up to `BURST` of them.
             self._rest_until = min(max(self._rest_until, context.now - BURST * REST), context.now) + REST
             request = Append(context.me, join_rows([pack(confirmed), *records]))
             context.send(self.follower, request, partial(self._sent, indexes))

@@ -67,7 +67,7 @@ class RingService:
 
     def _work_at(self, name: str, operations: Sequence[KeyOperation], timeout: float, done: OnOutcomes) -> None:
         if name == self._name:
-            turn = current_turn()  # a handler that writes, such as that of an actor by key, does so for its caller
+            turn = current_turn()  # an actor that saves its state does so for the member that has called it
             self.member.submit(operations, timeout, done, "" if turn is None else turn.peer.name)
         else:
             context = self.member.machine.context

@@ -208,3 +208,13 @@ def test_a_deposed_leader_is_not_confirmed(cluster, has_followed):
 def test_only_the_reads_of_a_replica_get_a_confirmation(cluster):
     for operation in (put("ada"), get("ada", ALONE)):
         assert confirm_read(cluster.machine(B).context, operation) == operation
+
+
+def test_a_round_over_several_partitions_is_answered_when_all_have_committed(cluster):
+    parts = range(PART, PART + 3)
+    for part in parts[1:]:
+        cluster.create(A, B, C, part=part)
+    outcomes = cluster.submit(A, *(put("ada", part=part) for part in parts))
+    assert outcomes() is None
+    cluster.settle()
+    assert codes(outcomes) == [OK] * 3
