@@ -58,7 +58,7 @@ class Grants:
     def start(self, key: str) -> Address | None:
         """Queue the notice for a key and return the address for its messages, or None if the owner must be asked.
 
-        An owner that has been silent is asked. If it is dead, the question can be repeated elsewhere, but a message cannot.
+        An owner that has been silent is asked. If it is dead, that request can be repeated elsewhere, but a message cannot.
         """
         if (owner := self._owners.find(key)) is None or (grant := self._grants.get(owner.name)) is None:
             return None

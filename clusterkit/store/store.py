@@ -192,7 +192,8 @@ class Store:
         key = update.key[len(self._prefix) :]
         if update.packed is None:
             return KeyDeleted(key, update.expired)
-        return KeyPut(key, self._item_of(update).value, update.version)
+        value = self._item_of(update).value if update.siblings else self._unpack(update.packed, key)
+        return KeyPut(key, value, update.version)
 
     async def status(self) -> StoreStatus:
         """Return whether all keys have their replicas, and whether a member may be stopped.

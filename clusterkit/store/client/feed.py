@@ -124,8 +124,8 @@ class Feed:
     async def _follow(self, name: str) -> None:
         try:
             while True:
-                if not await self._ask(name, _POLL):
-                    await asyncio.sleep(_PAUSE)
+                has_news = await self._ask(name, _POLL)
+                await asyncio.sleep(0 if has_news else _PAUSE)  # the watchers get their changes before the next request
         except ClusterError as error:
             logger.debug("%s reports no changes now: %s", name, error)
         finally:

@@ -74,9 +74,9 @@ class NewsBuilder:
                 break
             if change.key.startswith(self._prefixes):
                 update = update_of(part, change.key, change.entry, now, change.stamp, expired=change.expired)
-                if self.is_urgent and self._size + update.size > self._room:
+                if (size := self._size + update.size) > self._room and self.is_urgent:
                     break
-                self._size += update.size
+                self._size = size
                 self.is_urgent = True
                 updates += update
             seen = change.stamp
@@ -138,7 +138,8 @@ class Progress:
     def take(self, news: StoreNews) -> list[KeyUpdate] | None:
         """Return the updates that the reader has not seen, or None if changes were missed."""
         part, since, position, updates = news
-        if self.enter_branches({part: position}):
+        if self._is_later_branch(part, position):
+            self._advance(part, position)
             return None
         known = self._positions.get(part, _NOTHING)
         if position.stamp <= known.stamp or position.term.branch != (known.term.branch or position.term.branch):

@@ -70,7 +70,7 @@ def update_of(
 ) -> KeyUpdate:
     """Convert an entry to an update."""
     _, packed, version, _, siblings = outcome_of(entry, now)
-    return KeyUpdate(part, key, packed, version, siblings, stamp, expired)
+    return from_fields(KeyUpdate, (part, key, packed, version, siblings, stamp, expired))
 
 
 def updates_in(fields: Sequence[Any]) -> Iterator[KeyUpdate]:
