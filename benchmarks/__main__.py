@@ -54,6 +54,7 @@ BENCHMARKS = {
     "many-keys": Benchmark("store.many_keys", OTHERS, 130),
     "large-values": Benchmark("message_path large", OTHERS, 45),
     "actor-memory": Benchmark("message_path actors", OTHERS, 25),
+    "instructions": Benchmark("instructions", OTHERS, 70),
     "dashboard": Benchmark("dashboard", OTHERS, 55),
     "scale": Benchmark("scale", WHEN_NAMED, 300),
     "large-ring": Benchmark("large_ring", WHEN_NAMED, 600),

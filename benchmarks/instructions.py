@@ -35,7 +35,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import clusterkit
-from benchmarks.side_by_side import machine, verdict
+from benchmarks import report, servers
 from clusterkit import GenServer, Mailbox, Node, Ref, call, cast
 
 ROOT = Path(__file__).parent.parent
@@ -43,7 +43,6 @@ COOKIE = "a benchmark's cookie, not a secret"
 PAYLOAD = b"x" * 64
 BURST = 200  # casts in a turn of the loop
 TIMEOUT = 900.0  # seconds for one run of the program under valgrind
-MOST = 1.10  # what a change may cost a call, as a ratio
 
 
 @dataclass(frozen=True)
@@ -184,7 +183,7 @@ def extract(folder: Path, revision: str | None) -> None:
         packed = subprocess.run(git, check=True, stdout=subprocess.PIPE).stdout
         zipfile.ZipFile(io.BytesIO(packed)).extractall(folder)
     (folder / "benchmarks").mkdir()
-    for name in (Path(__file__).name, "side_by_side.py"):
+    for name in (Path(__file__).name, "__init__.py", "report.py", "servers.py"):
         shutil.copy(ROOT / "benchmarks" / name, folder / "benchmarks")
 
 
@@ -206,9 +205,9 @@ def run_in(folder: Path, under: tuple[str, ...] = ()) -> None:
         sys.exit(f"{' '.join(command)} in {folder} failed:\n{said.stderr}")
 
 
-def count_in(report: Path) -> int:
+def count_in(path: Path) -> int:
     """Return the instructions in one report of callgrind."""
-    found = re.search(r"^totals: (\d+)", report.read_text(), re.MULTILINE)
+    found = re.search(r"^totals: (\d+)", path.read_text(), re.MULTILINE)
     assert found is not None
     return int(found[1])
 
@@ -221,28 +220,20 @@ def measure(revision: str | None) -> dict[str, float]:
         run_in(folder)  # it works, and its modules are compiled
         run_in(folder, ("valgrind", "--tool=callgrind", f"--dump-before={_MARK.__name__}", "--callgrind-out-file=out"))
         _, *reports = sorted(folder.glob("out.*"))  # the first one has the start-up
-        return {row: count_in(report) / ROWS[row].more for row, report in zip(ROWS, reports, strict=True)}
+        return {row: count_in(path) / ROWS[row].more for row, path in zip(ROWS, reports, strict=True)}
 
 
-def table(now: dict[str, float], before: dict[str, float] | None) -> None:
-    """Print a row for each kind of load."""
-    print(
-        f"{'instructions per':28}"
-        + (f"{'before':>12}" if before else "")
-        + f"{'now':>12}"
-        + (f"{'ratio':>8}" if before else "")
-    )
-    for row, count in now.items():
-        if before is None:
-            print(f"{row:28}{count:12,.0f}")
-            continue
-        ratio = count / before[row]
-        print(f"{row:28}{before[row]:12,.0f}{count:12,.0f}{ratio:8.3f}  {verdict(ratio, most=MOST)}")
+def table(now: dict[str, float], before: dict[str, float] | None) -> str:
+    """Return a row for each kind of load."""
+    if before is None:
+        return report.markdown(["", "instructions"], [[row, f"{count:,.0f}"] for row, count in now.items()])
+    rows = [[row, f"{before[row]:,.0f}", f"{count:,.0f}", f"{count / before[row]:.3f}"] for row, count in now.items()]
+    return report.markdown(["instructions", "before", "now", "now / before"], rows)
 
 
 def main() -> None:
     """Read the arguments and count."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = report.parser(__doc__)
     parser.add_argument("--against", metavar="REVISION", help="a git revision to compare this tree with")
     parser.add_argument("--revision", help="count this git revision and not this tree")
     parser.add_argument("--program", action="store_true", help=argparse.SUPPRESS)
@@ -250,11 +241,9 @@ def main() -> None:
     if options.program:
         run_program()
         return
-    if shutil.which("valgrind") is None:
-        sys.exit("no `valgrind` on this machine: apt-get install valgrind")
-    print(machine(), flush=True)
+    versions = servers.require("valgrind")
     before = measure(options.against) if options.against else None
-    table(measure(options.revision), before)
+    report.publish("instructions", table(measure(options.revision), before), options, versions)
 
 
 if __name__ == "__main__":

@@ -19,7 +19,7 @@ START_TIMEOUT = 60.0  # seconds
 
 
 class Program(NamedTuple):
-    """A rival that is not a Python package."""
+    """A rival or tool that is not a Python package."""
 
     title: str
     debian_package: str
@@ -34,6 +34,7 @@ PROGRAMS = {
     "nats-server": Program("nats-server", "nats-server"),
     "redis-server": Program("redis-server", "redis-server"),
     "serf": Program("serf", "serf", ("version",)),
+    "valgrind": Program("valgrind", "valgrind"),
 }
 
 

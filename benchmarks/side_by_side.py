@@ -16,9 +16,7 @@ from dataclasses import dataclass
 from statistics import median
 from typing import Any, TypeVar
 
-from benchmarks.report import figure, machine, markdown, ratio
-
-__all__ = ["Turn", "Turns", "machine", "markdown", "rate", "rate_of_batch", "take_turns", "verdict"]
+from benchmarks.report import figure, ratio
 
 T = TypeVar("T")
 Turn = Callable[[], Any]
@@ -93,10 +91,3 @@ def rate_of_batch(batch: Callable[[], object], operations: int) -> float:
         return operations / (time.perf_counter() - start)
     finally:
         gc.enable()
-
-
-def verdict(value: float, *, least: float | None = None, most: float | None = None) -> str:
-    """Say whether a value meets its target."""
-    met = (least is None or value >= least) and (most is None or value <= most)
-    wanted = " and ".join(f"{sign} {bound}" for sign, bound in ((">=", least), ("<=", most)) if bound is not None)
-    return f"{wanted}: {'met' if met else 'MISSED'}"
