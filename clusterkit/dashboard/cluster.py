@@ -5,7 +5,6 @@ less often as the cluster grows, so that their share of each member's time stays
 """
 
 import asyncio
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -13,9 +12,11 @@ from typing import Any, NamedTuple
 from clusterkit.admin.client import is_unknown_request
 from clusterkit.admin.health import ask_status
 from clusterkit.dashboard.connection import Connection
+from clusterkit.dashboard.events import Events
 from clusterkit.dashboard.history import SPAN, History
 from clusterkit.dashboard.readings import Reading, Readings
 from clusterkit.errors import NodeDown
+from clusterkit.jobs.records import STATES
 from clusterkit.runtime import Tasks, now, wall_time
 
 Fields = dict[str, Any]
@@ -24,6 +25,7 @@ Query = Mapping[str, str]
 _HEARTBEAT, _PULSE, _STATUS = 0.5, 1.0, 2.0  # seconds between two requests in a small cluster
 _MEMBERS_PER_SECOND = 32  # that are sent one kind of request
 _COUNTED_PER_SECOND, _INSPECTED_PER_SECOND = 10_000, 1_000  # actors of one member
+_ROWS_PER_SECOND, _JOBS_PER_SECOND = 100_000, 2_000  # that are counted in a database, or read for lack of a worker
 _MAX_INTERVAL = 30.0  # seconds
 _HEARTBEAT_WAIT = 1.0  # seconds
 _SIDE_WAIT = 0.15  # seconds that a page waits for its health and its charts
@@ -31,7 +33,6 @@ _PERIOD = 600.0  # seconds for which a past problem is shown, as in `clusterkit 
 _STATUS_TIMEOUT = 5.0  # seconds
 _IDLE = 15.0  # seconds after the last request at which the connection is closed
 _MAX_PROBLEMS = 20  # per row
-_MAX_EVENTS = 200
 _MEMBER_FIELDS = ("name", "host", "port", "state", "ready", "share", "since", "why")
 
 
@@ -60,9 +61,9 @@ class Cluster:
         self._options = options
         self._history = History()
         self._most_actors = 0
+        self._counting = 0.0  # the shortest interval that the counting of keys and jobs allows
         self._states: object = None
-        self._events: deque[Fields] = deque(maxlen=_MAX_EVENTS)
-        self._cursor = ("", 0)  # the member whose events were read last, and the position in them
+        self._events = Events()
         self._tasks = Tasks("dashboard")
         self._asked_at = now()
 
@@ -76,7 +77,8 @@ class Cluster:
             return answer
         arguments = [query.get(name, "") for name in view.parameters]
         interval = self._paced(view.interval, _INSPECTED_PER_SECOND) if view.asks_all else view.interval
-        status, pulses = self._paced(_STATUS, _INSPECTED_PER_SECOND), self._paced(_PULSE, _COUNTED_PER_SECOND)
+        status = max(self._paced(_STATUS, _INSPECTED_PER_SECOND), self._counting)
+        pulses = self._paced(_PULSE, _COUNTED_PER_SECOND)
         health, figures, shown = await asyncio.gather(
             self.readings.get("health", self._read_health, status, rests=False, wait=_SIDE_WAIT),
             self.readings.get("pulse", self._read_pulses, pulses, rests=False, wait=_SIDE_WAIT),
@@ -134,25 +136,8 @@ class Cluster:
         return {name: got for name, got in zip(names, answers, strict=True) if not isinstance(got, BaseException)}
 
     async def events(self) -> list[Fields]:
-        """Return the latest events, newest first. After a change of member, its log continues the earlier one."""
-        name, cursor = self._cursor
-        newest = self._events[-1]["at"] if self._events else 0.0
-        if name != self._connection.name:
-            name, cursor = self._connection.name, 0
-        while (page := await self._connection.call("events", cursor, 0.0))["events"]:
-            if self._cursor[0] == name and self._cursor[1] != cursor:
-                break  # another view has read them meanwhile
-            self._events.extend(event for event in page["events"] if event["at"] > newest and self._is_news(event))
-            self._cursor = name, (cursor := page["cursor"])
-        return list(reversed(self._events))
-
-    def _is_news(self, event: Fields) -> bool:
-        """Leave out the updates of a member's metadata, which every store, class and worker causes."""
-        if event["type"] != "MemberUpdated":
-            return True
-        earlier = (old for old in reversed(self._events) if old["node"] == event["node"] and "ready" in old)
-        before = next(earlier, event | {"ready": True})
-        return bool((before["ready"], before["weight"]) != (event["ready"], event["weight"]))
+        """Return the latest events, newest first."""
+        return await self._events.read(self._connection)
 
     # -- the readings
 
@@ -187,7 +172,9 @@ class Cluster:
 
     async def _read_health(self) -> Fields:
         """Return the rows of ``clusterkit status``."""
-        status = await ask_status(_StatusSession(self._connection, self), _PERIOD, options=self._options)
+        session = _StatusSession(self._connection, self)
+        status = await ask_status(session, _PERIOD, options=self._options)
+        self._counting = min(_MAX_INTERVAL, session.counting)
         rows = [
             row
             | {
@@ -212,6 +199,8 @@ class _StatusSession:
     def __init__(self, connection: Connection, cluster: Cluster) -> None:
         self.name = connection.name
         self.member = connection.member
+        self.counting = 0.0
+        """The seconds of rest that the node has earned by counting keys and jobs."""
         self._cluster = cluster
         self._deadline = now() + _STATUS_TIMEOUT
 
@@ -220,7 +209,12 @@ class _StatusSession:
         return max(0.0, self._deadline - now())
 
     async def call(self, command: str, *args: Any) -> Any:
-        return await self._cluster.call(command, *args)
+        answer = await self._cluster.call(command, *args)
+        if command == "store" and answer["partitions"] == 1:  # a database has to count its rows
+            self.counting += answer["keys"] / _ROWS_PER_SECOND
+        elif command == "jobs" and not any(row["workers"] for row in answer["jobs"]):
+            self.counting += sum(row[state] for row in answer["jobs"] for state in STATES) / _JOBS_PER_SECOND
+        return answer
 
     call_newer = call
 

@@ -50,14 +50,14 @@ export function verdictOf(answer, outage) {
   const { members } = cluster.data;
   const up = members.filter((member) => stateOf(member, answer)[0] === "ok").length;
   const counted = `${up} of ${plural(members.length, "member")} up.`;
-  const where = (state) => names(rows.filter((row) => row.state === state).map((row) => row.name), 5);
-  if (rows[0]?.state === "fail") return { tone: "fail", title: "Unhealthy", text: `${counted} Failing: ${where("fail")}.`, rows };
+  const failing = rows.filter((row) => row.state === "fail").length;
+  if (failing) return { tone: "fail", title: "Unhealthy", text: `${counted} ${plural(failing, "check")} failing.`, rows };
   if (!health.data || health.stale) {
     const why = health.error ? `The checks failed: ${health.error}.` : "Waiting for the members' reports.";
     return { tone: "unknown", title: health.data || health.error ? "Health unknown" : "Checking", text: `${counted} ${why}`, rows };
   }
   if (!health.data.well) return { tone: "unknown", title: "Health unknown", text: `${counted} Some cannot report.`, rows };
-  if (rows.length) return { tone: "warn", title: "Needs attention", text: `${counted} Look at: ${where("warn")}.`, rows };
+  if (rows.length) return { tone: "warn", title: "Needs attention", text: `${counted} Work is held up or lost.`, rows };
   const warnings = health.data.rows.filter((row) => row.state === "warn").length;
   const checks = warnings ? `${plural(warnings, "check")} with a warning.` : "All checks pass.";
   return { tone: "ok", title: "Healthy", text: `${counted} ${checks}`, rows };
@@ -77,10 +77,15 @@ export function problemText({ node, what, why, count, ago, command }) {
   const details = [why, ...when].filter(Boolean).join(" · ");
   return h(
     "div.problem",
-    h("p", h("strong", name(node)), " ", h("bdi", withCommands(what))),
+    h("p", h("strong", name(node), ":"), " ", h("bdi", withCommands(what))),
     details && h("p.muted", h("bdi", details)),
     command && h("code.command", command),
   );
+}
+
+function severity(row) {
+  const tone = row.state === "part" && row.problems.length ? "warn" : (TONES[row.state] ?? "unknown");
+  return icon(tone, WORDS[tone]);
 }
 
 function rowName(row) {
@@ -91,7 +96,7 @@ function rowName(row) {
 export function verdictBanner({ tone, title, text, rows }) {
   const lines = rows.flatMap((row) =>
     row.problems.length
-      ? row.problems.map((problem) => [row, problemText(problem)])
+      ? row.problems.map((problem) => [row, problemText({ ...problem, command: null })])
       : [[row, h("div.problem", h("p", withCommands(capital(row.text))))]],
   );
   // Each row is shown once before any is shown twice.
@@ -105,21 +110,20 @@ export function verdictBanner({ tone, title, text, rows }) {
     lines.length > 0 &&
       h(
         "ul",
-        lines.filter((line) => chosen.has(line)).map(([row, content]) => h("li", rowName(row), content)),
-        more > 0 && h("li", h("span.row-name"), muted(`and ${more} more`)),
+        lines.filter((line) => chosen.has(line)).map(([row, content]) => h("li", severity(row), rowName(row), content)),
+        more > 0 && h("li.more", muted(`${plural(more, "more problem")} under Checks`)),
       ),
   );
 }
 
 export function checksCard(health) {
   const line = (row) => {
-    const tone = TONES[row.state] ?? "unknown";
     const problems = grouped(row.problems);
     const more = Math.max(0, problems.length - 5) + row.left_out;
     return h(
       "li",
       { "data-key": row.name },
-      icon(tone, WORDS[tone]),
+      severity(row),
       rowName(row),
       h("div", row.text && h("p.muted", withCommands(row.text)), problems.slice(0, 5).map(problemText), more > 0 && muted(`and ${more} more`)),
     );

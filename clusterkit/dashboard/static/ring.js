@@ -54,10 +54,11 @@ export function ring(members, roles, [figure, caption]) {
     const isLabelled = hasRoom && (isNotable || members.length <= MAX_LABELLED);
     if (isLabelled) labelled.push(middle);
     const grow = isNotable && (role || members.length > MAX_LABELLED) ? 5 : 0;
+    const part = role ? `holder${member.name === [...roles.keys()][0] ? " first" : ""}` : roles ? "other" : "";
     const margin = Math.min(gap, size / 4);
     return h(
       "g.member",
-      { class: `${member.tone}${role ? " holder" : roles ? " other" : ""}`, "data-key": member.name },
+      { class: `${member.tone} ${part}`, "data-key": member.name },
       h(
         "path",
         { d: arc(from + margin, to - margin, OUTER + grow, INNER - grow) },

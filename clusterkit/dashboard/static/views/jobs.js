@@ -15,7 +15,7 @@ const action = (row) => ACTIONS[row.state] && changeButton(ACTIONS[row.state], r
 function progressOf({ state, progress }) {
   if (state !== "running" || !progress) return null;
   const { done, total, message } = progress;
-  return [total > 0 && bar(done / total), `${count(done)}${total ? ` of ${count(total)}` : ""} `, h("bdi", message)];
+  return [total > 0 && bar(done / total), `${count(done)}${total ? ` of ${count(total)}` : ""}`, message && muted(" · ", h("bdi", message))];
 }
 
 function countsCard(counts) {

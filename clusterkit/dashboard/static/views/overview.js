@@ -30,7 +30,7 @@ function placesOf(found, key) {
 function searchResult(found, places, chosen, page) {
   const line = (place) => {
     const target = href("search", { ...page.params, show: place.id });
-    const draw = place !== chosen && place.roles.size > 0 && h("a.draw", { href: target }, "Draw");
+    const draw = place !== chosen && place.roles.size > 0 && h("a.draw", { href: target }, "Show");
     return h("li", { class: place === chosen && "chosen" }, h("p", h("span", place.title), draw), holders(place.roles, place.database, page));
   };
   const note = found.stores_error

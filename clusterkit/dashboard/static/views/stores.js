@@ -35,8 +35,8 @@ function replication(status, isReplicated) {
   if (status.losses?.length) return notice("fail", "Partitions continued without a quorum, so acknowledged writes may be lost.");
   if (!isReplicated && status.can_stop) return notice("ok", "Any one member may be stopped.");
   if (status.can_stop) {
-    const machines = status.survives_machine_loss ? "The data would also survive" : "Keys could become unavailable with";
-    return notice("ok", `Any one member may be stopped. ${machines} the loss of one machine.`);
+    const machines = status.survives_machine_loss ? "So may any one machine." : "Losing a whole machine could make keys unavailable.";
+    return notice("ok", `All replicas are up to date. Any one member may be stopped. ${machines}`);
   }
   const isRepairing = status.under_replicated || status.moving;
   return notice("warn", isRepairing ? "It is not safe to stop a member until all replicas are up to date." : "With fewer than 3 replicas, keys are unavailable while a member is stopped.");
