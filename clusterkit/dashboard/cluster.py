@@ -16,7 +16,7 @@ from clusterkit.dashboard.events import Events
 from clusterkit.dashboard.history import SPAN, History
 from clusterkit.dashboard.readings import Reading, Readings
 from clusterkit.errors import NodeDown
-from clusterkit.jobs.records import STATES
+from clusterkit.jobs.info import STATES
 from clusterkit.runtime import Tasks, now, wall_time
 
 Fields = dict[str, Any]
@@ -29,11 +29,19 @@ _ROWS_PER_SECOND, _JOBS_PER_SECOND = 100_000, 2_000  # that are counted in a dat
 _MAX_INTERVAL = 30.0  # seconds
 _HEARTBEAT_WAIT = 1.0  # seconds
 _SIDE_WAIT = 0.15  # seconds that a page waits for its health and its charts
-_PERIOD = 600.0  # seconds for which a past problem is shown, as in `clusterkit status`
 _STATUS_TIMEOUT = 5.0  # seconds
 _IDLE = 15.0  # seconds after the last request at which the connection is closed
 _MAX_PROBLEMS = 20  # per row
 _MEMBER_FIELDS = ("name", "host", "port", "state", "ready", "share", "since", "why")
+
+
+class StatusSettings(NamedTuple):
+    """How the page runs ``clusterkit status``."""
+
+    options: Sequence[str] = ()
+    """The options that select the cluster in the suggested commands."""
+    period: float = 600.0
+    """The seconds for which a past problem counts."""
 
 
 class View(NamedTuple):
@@ -50,7 +58,7 @@ class View(NamedTuple):
 class Cluster:
     """The readings of one cluster. It connects at the first request, and disconnects when the requests have stopped."""
 
-    def __init__(self, connection: Connection, options: Sequence[str] = ()) -> None:
+    def __init__(self, connection: Connection, settings: StatusSettings) -> None:
         self.loop = asyncio.get_running_loop()
         self.readings = Readings()
         self.members: list[Fields] = []
@@ -58,7 +66,7 @@ class Cluster:
         self.actor_counts: dict[tuple[str, int], tuple[float, int]] = {}
         """When each plain actor was last listed, and the messages that it had handled; by member and serial number."""
         self._connection = connection
-        self._options = options
+        self._settings = settings
         self._history = History()
         self._most_actors = 0
         self._counting = 0.0  # the shortest interval that the counting of keys and jobs allows
@@ -173,8 +181,8 @@ class Cluster:
     async def _read_health(self) -> Fields:
         """Return the rows of ``clusterkit status``."""
         session = _StatusSession(self._connection, self)
-        status = await ask_status(session, _PERIOD, options=self._options)
-        self._counting = min(_MAX_INTERVAL, session.counting)
+        status = await ask_status(session, self._settings.period, options=self._settings.options)
+        self._counting = min(_MAX_INTERVAL, max(session.counting, 0.9 * self._counting))  # a count may time out
         rows = [
             row
             | {

@@ -94,13 +94,13 @@ class RemoteConnection(Connection):
 
     async def heartbeat(self) -> Fields:
         """Ask the connected member. If it fails, or has just left its ring, ask another."""
-        if self._client is not None:
+        if is_failover := self._client is not None:
             with suppress(OSError, ClusterError):
                 beat = await super().heartbeat()
                 if beat["ring"] or not self._was_in_ring:
                     return self._remember(beat)
             await self._disconnect(0.0)
-        self._client, self._arguments = await _dial_first(await self._candidates())
+        self._client, self._arguments = await self._connect(is_failover=is_failover)
         return self._remember(await super().heartbeat())
 
     def _remember(self, beat: Fields) -> Fields:
@@ -109,21 +109,24 @@ class RemoteConnection(Connection):
             self._known = beat["members"]
         return beat
 
-    async def _candidates(self) -> list[Mapping[str, Any]]:
-        """List the members that were alive, then the configured ones, then the rest, including the last one asked."""
+    async def _connect(self, *, is_failover: bool) -> tuple[Client, Mapping[str, Any]]:
+        """Dial the configured members, and those of the last heartbeat. Finding the former may be slow."""
         likely: list[Mapping[str, Any]] = []
         unlikely: list[Mapping[str, Any]] = []
         for member in self._known:
             arguments = {**self._arguments, "host": member["host"], "port": member["port"], "expect": member["name"]}
             is_likely = member["state"] == "alive" and member["name"] != self.name
             (likely if is_likely else unlikely).append(arguments)
+        if is_failover and likely:
+            with suppress(NodeDown):
+                return await _dial_first(likely, _HEARTBEAT_TIMEOUT)
         try:
             configured = await self._find()
         except (OSError, ClusterError):
             if not self._known:
                 raise
             configured = []
-        return [*likely[:2], *configured, *likely[2:], *unlikely]
+        return await _dial_first([*configured, *likely, *unlikely], _CONNECT_TIMEOUT)
 
     async def _disconnect(self, timeout: float) -> None:
         client, self._client = self._client, None
@@ -136,7 +139,7 @@ class RemoteConnection(Connection):
         await self._disconnect(0.2)
 
 
-async def _dial_first(candidates: Sequence[Mapping[str, Any]]) -> tuple[Client, Mapping[str, Any]]:
+async def _dial_first(candidates: Sequence[Mapping[str, Any]], timeout: float) -> tuple[Client, Mapping[str, Any]]:
     """Return a client of the first candidate that answers, and its arguments. Raises `NodeDown`."""
     tasks, failures = Tasks("dashboard/dial", logged=False), []
     connected: list[tuple[Client, Mapping[str, Any]]] = []
@@ -152,7 +155,7 @@ async def _dial_first(candidates: Sequence[Mapping[str, Any]]) -> tuple[Client, 
     try:
         waiting, dialling = list(candidates), set[asyncio.Task[None]]()
         with suppress(TimeoutError):
-            async with asyncio.timeout(_CONNECT_TIMEOUT):
+            async with asyncio.timeout(timeout):
                 while not connected and (waiting or dialling):
                     if waiting:
                         dialling.add(tasks.spawn(dial(waiting.pop(0)), "member"))
@@ -164,6 +167,6 @@ async def _dial_first(candidates: Sequence[Mapping[str, Any]]) -> tuple[Client, 
         for client, _ in connected:
             await client.aclose(0.0)
     if chosen is None:
-        why = failures[-1] if failures else f"no answer within {_CONNECT_TIMEOUT:g} s"
+        why = failures[-1] if failures else f"no answer within {timeout:g} s"
         raise NodeDown(f"no member answers ({why})", reason="unreachable")
     return chosen

@@ -6,7 +6,7 @@ request. All URLs in the page are relative, so the application works under any p
 
 import asyncio
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextvars import Context
 from functools import cache
 from importlib.resources import files
@@ -21,7 +21,7 @@ from starlette.types import Receive, Scope, Send
 
 from clusterkit.dashboard.access import Access, Refused
 from clusterkit.dashboard.changes import CHANGES
-from clusterkit.dashboard.cluster import Cluster
+from clusterkit.dashboard.cluster import Cluster, StatusSettings
 from clusterkit.dashboard.connection import Connection, NodeConnection
 from clusterkit.dashboard.readings import describe_error
 from clusterkit.dashboard.views import VIEWS
@@ -47,12 +47,12 @@ _MAX_PARAMETER = 2_048  # characters
 
 
 class Dashboard:
-    """An ASGI application. ``options`` select the cluster in the commands that the page suggests."""
+    """An ASGI application. `clusterkit.dashboard.app` creates it."""
 
-    def __init__(self, connection: Connection, access: Access, options: Sequence[str] = ()) -> None:
+    def __init__(self, connection: Connection, access: Access, settings: StatusSettings | None = None) -> None:
         self._connection = connection
         self._access = access
-        self._options = options
+        self._settings = settings or StatusSettings()
         self._cluster: Cluster | None = None
         self._files = _static_files()
 
@@ -123,7 +123,7 @@ class Dashboard:
             self._connection.node = _application_node(request.scope)
         if self._cluster is None or self._cluster.loop is not asyncio.get_running_loop():
             # Its tasks serve all requests, so they must not inherit the context of the first one.
-            self._cluster = Context().run(Cluster, self._connection, self._options)
+            self._cluster = Context().run(Cluster, self._connection, self._settings)
         return self._cluster
 
 

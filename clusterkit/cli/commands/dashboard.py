@@ -2,6 +2,7 @@
 
 import click
 
+from clusterkit.cli.ask.duration import Minutes
 from clusterkit.cli.ask.failure import usage
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.run.packages import check_packages
@@ -17,9 +18,18 @@ from clusterkit.errors import ConfigError
     metavar="HOST:PORT",
     help="Where to serve the page. Port 0 chooses a free port.",
 )
+@click.option(
+    "--last",
+    "minutes",
+    type=Minutes(0, 10_080, min_open=True),
+    default=10,
+    show_default=True,
+    metavar="MINUTES",
+    help="Count problems from the last MINUTES, or from a duration such as 30s or 1h.",
+)
 @click.option("--allow-changes", is_flag=True, help="Let the page retry and cancel jobs, and free locks.")
 @click.pass_obj
-def dashboard(settings: Settings, listen: str, allow_changes: bool) -> int:
+def dashboard(settings: Settings, listen: str, minutes: float, allow_changes: bool) -> int:
     """Show the cluster in a browser, until Ctrl-C.
 
     Open the printed URL. It contains a random token, without which every request is refused. If the member that the
@@ -34,4 +44,4 @@ def dashboard(settings: Settings, listen: str, allow_changes: bool) -> int:
     check_packages("`clusterkit dashboard`", {"starlette": "starlette", "uvicorn": "uvicorn"})
     from clusterkit.cli.run.dashboard import run_dashboard
 
-    return run_dashboard(settings, host, port, allow_changes=allow_changes)
+    return run_dashboard(settings, host, port, minutes * 60.0, allow_changes=allow_changes)

@@ -8,10 +8,12 @@ from clusterkit.cli.demo.cluster import DemoCluster, together
 from clusterkit.cli.demo.process import NodeProcess
 from clusterkit.cli.run.dashboard import serving
 from clusterkit.cli.run.node import say
+from clusterkit.dashboard.cluster import StatusSettings
 from clusterkit.runtime import now
 
 LOAD_APP = "clusterkit.cli.demo.load:main"
 _DOWNTIME = 10.0  # seconds for which a killed process stays down
+_PERIOD = 10.0  # seconds for which the messages lost in a crash keep the verdict red
 
 
 async def run_sandbox(cluster: DemoCluster, cookie: str) -> None:
@@ -26,7 +28,7 @@ async def run_sandbox(cluster: DemoCluster, cookie: str) -> None:
     await cluster.watch.aclose()  # from now on only the dashboard asks the nodes
     for node in cluster.nodes:
         say(f"  {node.name:<9} process {node.pid} on {node.address}")
-    async with serving(find, "127.0.0.1", 0, allow_changes=True) as url:
+    async with serving(find, "127.0.0.1", 0, StatusSettings(period=_PERIOD), allow_changes=True) as url:
         for line in (
             "",
             f"Open {url}",

@@ -5,7 +5,7 @@ because browsers do not keep cookies apart by port.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from hmac import compare_digest
 from typing import Any
@@ -21,6 +21,7 @@ from clusterkit.cli.ask.settings import Format, Settings
 from clusterkit.cli.run.http import HttpServer
 from clusterkit.core.identity import format_host_port, is_wildcard
 from clusterkit.dashboard.access import Access
+from clusterkit.dashboard.cluster import StatusSettings
 from clusterkit.dashboard.connection import Dialer, RemoteConnection
 from clusterkit.dashboard.server import HEADERS, Dashboard
 from clusterkit.errors import ListenError, NodeDown
@@ -31,13 +32,15 @@ _TOKEN_SIZE = 16  # bytes
 _LOOPBACK = ("127.", "::1", "localhost")
 
 
-def run_dashboard(settings: Settings, host: str, port: int, *, allow_changes: bool) -> int:
+def run_dashboard(settings: Settings, host: str, port: int, period: float, *, allow_changes: bool) -> int:
     """Check that the cluster answers, then serve its page until a signal. Raises `Failure`."""
     settings.speaks_json = settings.output == "json"  # not for every pipe: a service's log is read by people
     first = client_of(settings)
     find = first.pop("find", None)
     target = Target(first["host"], first["port"], first["cookie"], settings.timeout, first["expect"], first["tls"])
     ring = ask(target, lambda session: session.call("ping"))["ring"]
+
+    status = StatusSettings(settings.target_options(), period)
 
     async def candidates() -> list[Mapping[str, Any]]:
         try:
@@ -49,7 +52,7 @@ def run_dashboard(settings: Settings, host: str, port: int, *, allow_changes: bo
         tasks = Tasks("dashboard")
         signalled = tasks.spawn(wait_for_signal(), "signal")
         try:
-            async with serving(candidates, host, port, settings.target_options(), allow_changes=allow_changes) as url:
+            async with serving(candidates, host, port, status, allow_changes=allow_changes) as url:
                 output: Format = "json" if settings.speaks_json else "table"
                 found = {"url": url, "ring": ring, "allow_changes": allow_changes}
                 print_answer(found, lambda _: _announcement(url, host, allow_changes), output)
@@ -73,7 +76,7 @@ def _announcement(url: str, host: str, allow_changes: bool) -> str:
 
 @asynccontextmanager
 async def serving(
-    find: Dialer, host: str, port: int, options: Sequence[str] = (), *, allow_changes: bool
+    find: Dialer, host: str, port: int, status: StatusSettings, *, allow_changes: bool
 ) -> AsyncIterator[str]:
     """Serve a dashboard, and yield its URL. Raises `Failure` if the port cannot be used."""
 
@@ -81,7 +84,7 @@ async def serving(
         return True
 
     token = entropy(_TOKEN_SIZE).hex()
-    dashboard = Dashboard(RemoteConnection(find), Access(anyone, allow_changes, [host]), options)
+    dashboard = Dashboard(RemoteConnection(find), Access(anyone, allow_changes, [host]), status)
     server = HttpServer(_behind_token(dashboard, token), host, port)
     try:
         bound = await server.start()

@@ -137,7 +137,7 @@ export function checksCard(health) {
 function grouped(problems) {
   const groups = new Map();
   for (const problem of problems) {
-    const key = JSON.stringify([problem.what, problem.why, problem.command, problem.ago]);
+    const key = JSON.stringify([problem.what, problem.why, problem.command, problem.count, duration(problem.ago)]);
     groups.set(key, [...(groups.get(key) ?? []), problem]);
   }
   return [...groups.values()].map((group) => ({ ...group[0], node: names(group.map((problem) => problem.node)) }));

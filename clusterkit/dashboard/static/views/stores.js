@@ -28,12 +28,13 @@ export function holders(roles, isInDatabase, { answer }) {
 }
 
 function replication(status, isReplicated) {
+  if (status.unavailable && !isReplicated) return notice("fail", "The database cannot be reached.");
   if (status.unavailable) {
     const waiting = status.waiting_for?.length ? ` They are waiting for ${names(status.waiting_for)}.` : "";
     return notice("fail", `${plural(status.unavailable, "partition")} without a quorum: their keys can be neither read nor written.${waiting}`);
   }
   if (status.losses?.length) return notice("fail", "Partitions continued without a quorum, so acknowledged writes may be lost.");
-  if (!isReplicated && status.can_stop) return notice("ok", "Any one member may be stopped.");
+  if (!isReplicated && status.can_stop) return notice("ok", "The data is in a database, so any member may be stopped.");
   if (status.can_stop) {
     const machines = status.survives_machine_loss ? "So may any one machine." : "Losing a whole machine could make keys unavailable.";
     return notice("ok", `All replicas are up to date. Any one member may be stopped. ${machines}`);
@@ -53,6 +54,7 @@ export const stores = {
   render({ status, holdings, stores: list, more, stores_error: error }) {
     if (!status.used) return card("Stores", null, empty("No member has used a store yet."));
     const held = Object.entries(holdings).map(([member, holding]) => ({ member, ...holding }));
+    const isReplicated = held.length > 0 || status.partitions !== 1; // a database counts as one partition
     const most = Math.max(1, ...held.map((row) => row.keys));
     const memberColumns = [
       ["Member", (row) => h("strong", name(row.member))],
@@ -60,14 +62,15 @@ export const stores = {
       ["Partitions", (row) => count(row.partitions), "number"],
       ["Leads", (row) => count(row.partitions_led), "number"],
     ];
-    const storeColumns = [["Store", storeName], held.length > 0 && ["Copies", (row) => count(row.copies), "number"]];
+    const storeColumns = [["Store", storeName], isReplicated && ["Copies", (row) => count(row.copies), "number"]];
     return [
-      replication(status, held.length > 0),
+      replication(status, isReplicated),
       figures(
-        ["Keys", count(status.keys)],
-        ["Under-replicated partitions", tally(status.under_replicated, "warn")],
-        ["Moving partitions", tally(status.moving)],
-        ["Unavailable partitions", tally(status.unavailable, "fail")],
+        [status.unavailable ? "Available keys" : "Keys", count(status.keys)],
+        !isReplicated && ["Stores", count(list.length)],
+        isReplicated && ["Under-replicated partitions", tally(status.under_replicated, "warn")],
+        isReplicated && ["Moving partitions", tally(status.moving)],
+        isReplicated && ["Unavailable partitions", tally(status.unavailable, "fail")],
       ),
       h(
         "div.columns.uneven",
