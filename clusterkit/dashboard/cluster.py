@@ -1,4 +1,4 @@
-"""What every view needs from the cluster: its members, its health, and the points of the charts.
+"""The data that every view needs: the cluster's members, its health, and the points of the charts.
 
 The members are read twice a second at most. The requests that go to all members, or that visit all actors, are sent
 less often as the cluster grows, so that their share of each member's time stays small.

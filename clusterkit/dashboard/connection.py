@@ -110,7 +110,7 @@ class RemoteConnection(Connection):
         return beat
 
     async def _connect(self, *, is_failover: bool) -> tuple[Client, Mapping[str, Any]]:
-        """Dial the configured members, and those of the last heartbeat. Finding the former may be slow."""
+        """Dial the configured members, which may be slow to find, and the members of the last heartbeat."""
         likely: list[Mapping[str, Any]] = []
         unlikely: list[Mapping[str, Any]] = []
         for member in self._known:

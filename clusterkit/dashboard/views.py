@@ -273,8 +273,8 @@ async def job(cluster: Cluster, job_id: str) -> Fields:
     found: Fields = (await cluster.call("jobs", "show", {"id": job_id}))["job"]
     values = {field: show_value(found[field]) if found[field] else None for field in ("args", "kwargs")}
     result = show_value(found["result"]) if found["state"] == "done" else None
-    texts = {field: found[field] and found[field][-MAX_TEXT:] for field in ("error", "traceback")}
-    return found | values | texts | {"result": result}
+    failure = {field: found[field] and found[field][-MAX_TEXT:] for field in ("error", "traceback")}
+    return found | values | failure | {"result": result}
 
 
 def _page(rows: list[Fields], start: str) -> Fields:

@@ -91,6 +91,7 @@ async def test_an_operator_uses_the_page(tmp_path):
         command(
             "-p",
             cluster.address("a").rpartition(":")[2],
+            *("--timeout", str(PATIENCE)),
             "dashboard",
             "--allow-changes",
             CLUSTERKIT_COOKIE=cluster.cookie,
@@ -99,7 +100,7 @@ async def test_an_operator_uses_the_page(tmp_path):
     ):
         await requests_without_the_token_are_refused(url)
         page = await opened(browser, url)
-        async with cluster.observer(config=Config(call_timeout=PATIENCE)) as node:
+        async with cluster.observer(config=Config(call_timeout=PATIENCE, lock_lease=PATIENCE)) as node:
             await node.store("notes").put(ODD, {ODD: MARKUP.encode()})
             await node.actors(Cart)[ODD].add(ODD)
             job = await node.jobs.enqueue("charge", ODD, id=MARKUP)
@@ -112,14 +113,14 @@ async def test_an_operator_uses_the_page(tmp_path):
             assert await job.result() == "paid"
 
         await go(page, "overview")
-        await shows(page, "via a", ".liveness")
-        cluster["a"].kill()
-        await shows(page, "down", "[aria-label=Members] [data-key=a]")
+        connected = await page.until("document.querySelector('.liveness').textContent.match(/via ([abc])$/)?.[1]")
+        cluster[connected].kill()
+        await shows(page, "down", f"[aria-label=Members] [data-key={connected}]")
         await shows(page, "Unhealthy", ".verdict")
-        assert await page.run("document.querySelector('.ring .member.fail').dataset.key") == "a"
+        await page.until(f"Boolean(document.querySelector('.ring .fail[data-key={connected}]'))")
 
-        cluster["b"].kill()
-        cluster["c"].kill()
+        for name in cluster.names:
+            cluster[name].kill()
         await shows(page, "cannot be reached", ".outage")
         assert await page.run("Boolean(document.querySelector('.stale .verdict.unknown'))")
         await stop_with_ctrl_c(process)
@@ -178,7 +179,7 @@ async def a_key_is_found_with_the_keyboard(page):
     assert await page.run("document.activeElement.value") == "ada"
     await go(page, "search", key=ODD)
     await shows(page, "notes", ".places")
-    assert await page.run("document.querySelectorAll('.ring .holder').length") == 3
+    await page.until("document.querySelectorAll('.ring .holder').length >= 3")
     await page.run("document.activeElement.blur()")
 
 

@@ -30,7 +30,7 @@ export async function confirmChange({ change, subject }) {
   const back = h("button.button", { value: "", autofocus: true }, "Back");
   const confirm = h("button.button", { value: "yes", class: harsh ? "harsh" : "primary" }, verb);
   dialog.replaceChildren(
-    h("h2", { id: "question" }, `${verb}?`),
+    h("h2", { id: "dialog-title" }, `${verb}?`),
     h("p.subject", subject),
     h("p", effect),
     h("form", { method: "dialog" }, back, confirm),
