@@ -31,6 +31,7 @@ from clusterkit.signals import wait_for_signal  # noqa: F401 - programs import i
 
 T = TypeVar("T")
 P = ParamSpec("P")
+_LAST_TURNS = 10  # of the loop after the last cancellation; a process that was paused has had few of them
 _CANCELS = 3  # how often a task is cancelled, a second apart
 _MAX_THREADS = 32  # for name resolution, and as many for other work
 _SUSPENDED: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))  # None on Windows
@@ -350,6 +351,9 @@ class Tasks:
                 task.cancel()
             if waiting:
                 await asyncio.wait(waiting, timeout=1.0)
+        for _ in range(_LAST_TURNS):
+            if self._others():
+                await asyncio.sleep(0)
         for task in self._others():
             if any(task in work.waiters for work in list(_UNINTERRUPTED.values())):
                 logger.warning("task %s is still releasing its resources, and will stop afterwards", task.get_name())

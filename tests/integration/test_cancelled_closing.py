@@ -247,3 +247,21 @@ async def test_a_task_that_closes_slowly_is_not_blamed_for_swallowing_its_cancel
     await asyncio.wait({task})
     assert task.cancelled()
     assert [record.levelname for record in caplog.records] == ["WARNING"]
+
+
+@pytest.mark.simulation(seeds=1)
+async def test_nor_is_a_task_that_is_a_few_loop_turns_from_its_end(caplog) -> None:
+    async def close() -> None:
+        await asyncio.sleep(3)  # as long as `aclose` waits
+
+    async def live() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await uninterrupted(close)()
+
+    tasks = Tasks("slow")
+    tasks.spawn(live(), "live")
+    await asyncio.sleep(1)
+    await tasks.aclose()
+    assert (len(tasks), caplog.records) == (0, [])
