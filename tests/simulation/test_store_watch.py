@@ -6,6 +6,7 @@ The members keep their copies in memory only. So each crash must wait until ``st
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -101,7 +102,11 @@ async def watch(evidence: Evidence, store: Store, prefix: str, pause: float = 0.
     latest: dict[str, int] = {}
     view: dict[str, int] = {}
     evidence.views.append((prefix, view))
-    async with store.watch(prefix) as changes:
+    async with AsyncExitStack() as stack:
+        changes = None
+        while changes is None:
+            with suppress(NoQuorum):  # a watch cannot begin while a member that leads partitions is silent
+                changes = await stack.enter_async_context(store.watch(prefix))
         async for change in changes:
             match change:
                 case KeyPut(key, value, _):
