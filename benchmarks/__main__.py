@@ -35,7 +35,7 @@ class Benchmark(NamedTuple):
 
 
 BENCHMARKS = {
-    "jobs": Benchmark("jobs", RIVALS, 100),
+    "jobs": Benchmark("jobs", RIVALS, 115),
     "back-ends": Benchmark("redis_backends", RIVALS, 55),
     "cache": Benchmark("cache", RIVALS, 35),
     "topics": Benchmark("topics", RIVALS, 65),

@@ -145,7 +145,9 @@ async def on_celery(stack: AsyncExitStack, url: str) -> Contestant:
         return task.delay()
 
     async def result(sent: Any) -> float:
-        return float(sent.get(servers.START_TIMEOUT, interval=0.01))
+        while not sent.ready():  # `get` would block this event loop, on which a member of clusterkit runs
+            await asyncio.sleep(0.01)
+        return float(sent.result)
 
     return Contestant(enqueue, result)
 
