@@ -57,7 +57,7 @@ BENCHMARKS = {
     "instructions": Benchmark("instructions", OTHERS, 70),
     "dashboard": Benchmark("dashboard", OTHERS, 55),
     "scale": Benchmark("scale", WHEN_NAMED, 300),
-    "large-ring": Benchmark("large_ring", WHEN_NAMED, 600),
+    "large-ring": Benchmark("large_ring", WHEN_NAMED, 1_800),
     "soak": Benchmark("soak", WHEN_NAMED, 3_650),
 }
 

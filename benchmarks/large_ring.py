@@ -1,7 +1,7 @@
 """Large rings in simulation, with a store, actors by key, topics and jobs in use.
 
-    python -m benchmarks.large_ring           # 16 and 256 members
-    python -m benchmarks.large_ring 32 64
+    python -m benchmarks.large_ring           # 16 and 256 members; well over ten minutes and 3 GB
+    python -m benchmarks.large_ring 16 64     # about two minutes
 
 Times are virtual, with 1 to 2 ms between any two members. Computing takes no virtual time, so this shows what the protocols
 cost, and `benchmarks.scale` shows what happens under overload. A message is one write to a connection.
