@@ -26,6 +26,7 @@ _URGENT = frozenset(
 _MEMBER_TIMEOUT = 2.0  # seconds that each member has to answer
 _ALL = 3.0  # seconds for a request that makes the node ask all members
 _PART = 0.6  # but at most this fraction of the remaining time
+_ELECTION = 0.1  # seconds in which a partition usually gets its leader
 _MAX_NAMED = 8  # members listed per version
 _CONCURRENCY = 100  # members asked concurrently; a node allows 128 pending calls per client
 
@@ -104,7 +105,7 @@ async def _copies(session: Session) -> Fields | None:
     """Return the state of the stores, or ``silent`` with a reason, or None if the ring uses no store."""
     within = min(_ALL, session.left * _PART)
     try:
-        copies: Fields = await until(now() + within, session.call("store", "status"))
+        copies: Fields = await until(now() + within, _settled_copies(session, now() + within / 2))
     except NoSuchMethod:  # an older release
         return None
     except TimeoutError:
@@ -112,6 +113,15 @@ async def _copies(session: Session) -> Fields | None:
     except Exception as error:  # noqa: BLE001 - as below
         return {"silent": _why(error)}
     return copies if copies["used"] else None
+
+
+async def _settled_copies(session: Session, deadline: float) -> Any:
+    """Ask again if partitions lack a leader although no member is missing, as they do while a first write creates them."""
+    while (copies := await session.call("store", "status"))["used"] and now() < deadline:
+        if not copies["unavailable"] or copies.get("waiting_for", True):
+            break
+        await asyncio.sleep(_ELECTION)
+    return copies
 
 
 async def _report(session: Session, name: str, period: float, thresholds: Fields) -> Fields:

@@ -180,3 +180,23 @@ def test_a_ring_in_which_hundreds_hang_is_told_within_the_time_given() -> None:
     assert [each["silent"] for each in told["members"][1:3]] == ["x", "it sent an invalid reply"]
     assert told["rows"][0]["text"] == "1 of 400 are up and responding"
     assert len(shown(told)) < 20
+
+
+@pytest.mark.parametrize(
+    ("leaderless", "waiting_for", "state"), [(2, [], "ok"), (100, [], "fail"), (1, ["n1"], "fail")]
+)
+def test_a_partition_that_is_being_created_is_no_failure(leaderless, waiting_for, state):
+    answers = iter(range(leaderless))
+
+    class Creating(Asked):
+        async def call(self, command, *args):
+            if command != "store":
+                return await super().call(command, *args)
+            unavailable = int(next(answers, None) is not None)
+            return {"used": True, "unavailable": unavailable, "waiting_for": waiting_for, "can_stop": not unavailable}
+
+    async def play():
+        return await ask_status(Creating(1), 600.0)
+
+    told = simulate(play)
+    assert [row["state"] for row in told["rows"] if row["name"] == "stores"] == [state]
