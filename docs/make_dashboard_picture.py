@@ -13,7 +13,7 @@ from pathlib import Path
 from tests.integration.browser import chromium
 
 PICTURE = Path(__file__).parent / "images" / "dashboard.png"
-WIDTH, HEIGHT = 1200, 790
+WIDTH, HEIGHT = 1200, 774
 FILLING = 52.0  # seconds for the charts to fill
 
 

@@ -51,7 +51,12 @@ function chart({ title, hint, tone, columns, least, format, describe }, { points
     h(
       "div.plot",
       h("span.top", format(top)),
-      h("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" }, lines, marker),
+      h(
+        "svg",
+        { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" },
+        lines,
+        marker,
+      ),
     ),
     h("p.axis", h("span", `${span / 60} min ago`), h("span", marker ? clock(chosen[0]) : "now")),
   );
@@ -93,5 +98,9 @@ export function charts(all, now, { span: longest, interval }) {
       describe: (point) => [rate(point[2]), "per second"],
     },
   ];
-  return h("div.charts", { "data-key": "charts" }, kinds.map((kind) => chart(kind, { points, end, span, maxGap, chosen })));
+  return h(
+    "div.charts",
+    { "data-key": "charts" },
+    kinds.map((kind) => chart(kind, { points, end, span, maxGap, chosen })),
+  );
 }

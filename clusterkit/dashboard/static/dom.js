@@ -13,7 +13,10 @@ function escaped(char) {
 
 /** Return a text with its invisible characters spelled out, for places that cannot hold elements. */
 export function visible(text) {
-  return text.split(INVISIBLE).map((part, index) => (index % 2 ? escaped(part) : part)).join("");
+  return text
+    .split(INVISIBLE)
+    .map((part, index) => (index % 2 ? escaped(part) : part))
+    .join("");
 }
 
 function appendText(element, text) {

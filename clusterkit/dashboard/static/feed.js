@@ -45,7 +45,13 @@ export class Feed {
     if (this.#error) return { why: this.#error, age };
     if (!this.answer || this.#silence < SILENCE) return null;
     const hasResumed = performance.now() - this.#resumedAt < SILENCE * 1000;
-    return { why: hasResumed || document.hidden ? "Updates pause while the tab is hidden." : "The dashboard's server does not answer.", age };
+    return {
+      why:
+        hasResumed || document.hidden
+          ? "Updates pause while the tab is hidden."
+          : "The dashboard's server does not answer.",
+      age,
+    };
   }
 
   async refresh() {

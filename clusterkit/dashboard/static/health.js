@@ -32,7 +32,11 @@ function troubles({ cluster, health }) {
   // The members are read more often than the status, so a death is shown before the status knows of it.
   const absent = cluster.data.members.filter((member) => member.state !== "alive");
   if (absent.length) {
-    const problems = absent.map(({ name: node, state, since, why }) => ({ node, what: `${state} for ${duration(since)}`, why }));
+    const problems = absent.map(({ name: node, state, since, why }) => ({
+      node,
+      what: `${state} for ${duration(since)}`,
+      why,
+    }));
     const others = (failing.find((row) => row.name === "members")?.problems ?? []).filter(
       (problem) => !absent.some((member) => member.name === problem.node),
     );
@@ -51,12 +55,19 @@ export function verdictOf(answer, outage) {
   const up = members.filter((member) => stateOf(member, answer)[0] === "ok").length;
   const counted = `${up} of ${plural(members.length, "member")} up.`;
   const failing = rows.filter((row) => row.state === "fail").length;
-  if (failing) return { tone: "fail", title: "Unhealthy", text: `${counted} ${plural(failing, "check")} failing.`, rows };
+  if (failing)
+    return { tone: "fail", title: "Unhealthy", text: `${counted} ${plural(failing, "check")} failing.`, rows };
   if (!health.data || health.stale) {
     const why = health.error ? `The checks failed: ${health.error}.` : "Waiting for the members' reports.";
-    return { tone: "unknown", title: health.data || health.error ? "Health unknown" : "Checking", text: `${counted} ${why}`, rows };
+    return {
+      tone: "unknown",
+      title: health.data || health.error ? "Health unknown" : "Checking",
+      text: `${counted} ${why}`,
+      rows,
+    };
   }
-  if (!health.data.well) return { tone: "unknown", title: "Health unknown", text: `${counted} Some cannot report.`, rows };
+  if (!health.data.well)
+    return { tone: "unknown", title: "Health unknown", text: `${counted} Some cannot report.`, rows };
   if (rows.length) return { tone: "warn", title: "Needs attention", text: `${counted} Work is held up or lost.`, rows };
   const warnings = health.data.rows.filter((row) => row.state === "warn").length;
   const checks = warnings ? `${plural(warnings, "check")} with a warning.` : "All checks pass.";
@@ -70,7 +81,8 @@ export function toneOfSection(verdict, section) {
 }
 
 /** Format a text in which `commands` are quoted. */
-const withCommands = (text) => text.split(/`(clusterkit [^`]*)`/).map((part, index) => (index % 2 ? h("code", part) : part));
+const withCommands = (text) =>
+  text.split(/`(clusterkit [^`]*)`/).map((part, index) => (index % 2 ? h("code", part) : part));
 
 export function problemText({ node, what, why, count, ago, command }) {
   const when = [count > 1 && `${count} times`, ago !== null && ago !== undefined && `${duration(ago)} ago`];
@@ -125,7 +137,12 @@ export function checksCard(health) {
       { "data-key": row.name },
       severity(row),
       rowName(row),
-      h("div", row.text && h("p.muted", withCommands(row.text)), problems.slice(0, 5).map(problemText), more > 0 && muted(`and ${more} more`)),
+      h(
+        "div",
+        row.text && h("p.muted", withCommands(row.text)),
+        problems.slice(0, 5).map(problemText),
+        more > 0 && muted(`and ${more} more`),
+      ),
     );
   };
   const age = health.age > 5 && muted(`${duration(health.age)} ago`);

@@ -16,7 +16,21 @@ import { overview } from "./views/overview.js";
 import { keys, stores, value } from "./views/stores.js";
 import { topics } from "./views/topics.js";
 
-const VIEWS = { overview, search: overview, actors, class: actorClass, actor, stores, keys, value, topics, locks, jobs, job, events };
+const VIEWS = {
+  overview,
+  search: overview,
+  actors,
+  class: actorClass,
+  actor,
+  stores,
+  keys,
+  value,
+  topics,
+  locks,
+  jobs,
+  job,
+  events,
+};
 
 const feed = new Feed(draw);
 

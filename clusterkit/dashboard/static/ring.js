@@ -9,7 +9,9 @@ const MAX_NAME = 11; // characters of a label
 
 function point(turn, radius) {
   const angle = 2 * Math.PI * turn;
-  return [WIDTH / 2 + radius * Math.sin(angle), HEIGHT / 2 - radius * Math.cos(angle)].map((value) => +value.toFixed(2));
+  return [WIDTH / 2 + radius * Math.sin(angle), HEIGHT / 2 - radius * Math.cos(angle)].map(
+    (value) => +value.toFixed(2),
+  );
 }
 
 function arc(from, to, outer, inner) {

@@ -29,11 +29,25 @@ function topBar({ answer, outage, verdict }) {
   const [tone, text] = outage ? ["warn", answer ? "Stale" : "Offline"] : cluster ? ["ok", "Live"] : ["", "Connecting"];
   return h(
     "header.bar-top",
-    h("a.brand", { href: href("overview") }, h("img", { src: "icon.svg", alt: "" }), cluster?.ring ? name(cluster.ring) : "clusterkit"),
+    h(
+      "a.brand",
+      { href: href("overview") },
+      h("img", { src: "icon.svg", alt: "" }),
+      cluster?.ring ? name(cluster.ring) : "clusterkit",
+    ),
     verdict && h("a.badge", { class: verdict.tone, href: href("overview") }, verdict.title),
-    h("span.liveness", h("span.dot", { class: tone }), text, cluster && !outage && h("span.wide", " via ", name(cluster.via))),
+    h(
+      "span.liveness",
+      h("span.dot", { class: tone }),
+      text,
+      cluster && !outage && h("span.wide", " via ", name(cluster.via)),
+    ),
     answer && !answer.may_change && h("span.mode.wide", "Read-only"),
-    h("button.theme", { "data-theme-toggle": true, "aria-label": `Use the ${isDark() ? "light" : "dark"} theme` }, icon(isDark() ? "light" : "dark")),
+    h(
+      "button.theme",
+      { "data-theme-toggle": true, "aria-label": `Use the ${isDark() ? "light" : "dark"} theme` },
+      icon(isDark() ? "light" : "dark"),
+    ),
   );
 }
 
@@ -54,7 +68,11 @@ function body(view, page) {
   return [
     isTroubled && notice(reading.data ? "warn" : "fail", why, " ", age),
     hasContent
-      ? h("div.stack", { class: (page.outage || (reading?.stale && !view.standsAlone)) && "stale" }, view.render(reading?.data, page))
+      ? h(
+          "div.stack",
+          { class: (page.outage || (reading?.stale && !view.standsAlone)) && "stale" },
+          view.render(reading?.data, page),
+        )
       : !isTroubled && waiting,
   ];
 }
@@ -62,7 +80,9 @@ function body(view, page) {
 /** Return the whole page. A view has a `section`, a `render` function, and optionally a `trail` of titles. */
 export function shell(view, page) {
   const trail = [[capital(view.section), href(view.section)], ...(view.trail?.(page.params) ?? [])];
-  const crumbs = trail.slice(0, -1).map(([text, target]) => [h("a", { href: target }, name(text)), h("span.slash", "/")]);
+  const crumbs = trail
+    .slice(0, -1)
+    .map(([text, target]) => [h("a", { href: target }, name(text)), h("span.slash", "/")]);
   return [
     h("button.skip", { "data-skip": true }, "Skip to the content"),
     topBar(page),

@@ -16,7 +16,8 @@ export const link = (text, view, params) => h("a", { href: href(view, params) },
 export const badge = (tone, text) => h("span.badge", { class: tone }, text);
 export const muted = (...text) => h("span.muted", text);
 export const empty = (...text) => h("p.empty", text);
-export const notice = (tone, ...text) => h("p.notice", { class: tone, "data-key": "notice" }, icon(tone), h("span", text));
+export const notice = (tone, ...text) =>
+  h("p.notice", { class: tone, "data-key": "notice" }, icon(tone), h("span", text));
 
 /** A count that is grey at zero, and otherwise has a tone. */
 export const tally = (value, tone) => h("span", { class: value ? tone : "muted" }, count(value));
@@ -34,8 +35,17 @@ export function table(label, columns, rows, keyOf) {
   const shown = columns.filter(Boolean);
   const heading = ([text, , kind]) => h("th", { class: kind, scope: "col" }, text || h("span.unseen", "Actions"));
   const line = (row) =>
-    h("tr", { "data-key": keyOf(row) }, shown.map(([, cell, kind]) => h("td", { class: kind }, cell(row))));
-  const content = h("table", { "aria-label": label }, h("thead", h("tr", shown.map(heading))), h("tbody", rows.map(line)));
+    h(
+      "tr",
+      { "data-key": keyOf(row) },
+      shown.map(([, cell, kind]) => h("td", { class: kind }, cell(row))),
+    );
+  const content = h(
+    "table",
+    { "aria-label": label },
+    h("thead", h("tr", shown.map(heading))),
+    h("tbody", rows.map(line)),
+  );
   return h("div.scroll", { "data-key": label }, content);
 }
 
@@ -48,7 +58,10 @@ export function figures(...items) {
 /** Labelled values, one below the other; each is [label, value]. Those without a value are left out. */
 export function facts(...items) {
   const given = items.filter((item) => item && item[1] !== null && item[1] !== undefined);
-  return h("dl.facts", given.map(([label, value]) => h("div", h("dt", label), h("dd", value))));
+  return h(
+    "dl.facts",
+    given.map(([label, value]) => h("div", h("dt", label), h("dd", value))),
+  );
 }
 
 /** A value that the server has formatted, as [text, whether it was cut]. */

@@ -4,12 +4,30 @@ import { h } from "../dom.js";
 import { bytes, clock, count, duration, plural, rate, relative } from "../format.js";
 import { problemText } from "../health.js";
 import { href } from "../route.js";
-import { badge, bar, card, code, empty, facts, figures, finder, keyPager, link, muted, name, table, tally } from "../widgets.js";
+import {
+  badge,
+  bar,
+  card,
+  code,
+  empty,
+  facts,
+  figures,
+  finder,
+  keyPager,
+  link,
+  muted,
+  name,
+  table,
+  tally,
+} from "../widgets.js";
 import { holders, rolesOf } from "./stores.js";
 
 const idOf = (row) => JSON.stringify([row.member, row.kind, row.key ?? row.name]);
 
-const who = (row) => ["key" in row ? link(row.key, "actor", { name: row.kind, key: row.key }) : name(row.name), h("small", name(row.kind))];
+const who = (row) => [
+  "key" in row ? link(row.key, "actor", { name: row.kind, key: row.key }) : name(row.name),
+  h("small", name(row.kind)),
+];
 const member = ["Member", (row) => name(row.member), "tight"];
 
 function stuckCard(rows) {
@@ -35,7 +53,11 @@ function crashCard(givenUp, problems) {
     card(
       "Crashing",
       null,
-      problems.length > 0 && h("ul.problems", problems.map((problem) => h("li", problemText(problem)))),
+      problems.length > 0 &&
+        h(
+          "ul.problems",
+          problems.map((problem) => h("li", problemText(problem))),
+        ),
       givenUp.length > 0 && table("Blocked actors", columns, givenUp, idOf),
     )
   );
@@ -50,7 +72,11 @@ function busiestCard(rows) {
     ["Handled", (row) => count(row.handled), "number wide"],
     ["Waiting", (row) => tally(row.waiting), "number wide"],
   ];
-  return card("Busiest", null, rows.length ? table("Busiest actors", columns, rows, idOf) : empty("No actor is running."));
+  return card(
+    "Busiest",
+    null,
+    rows.length ? table("Busiest actors", columns, rows, idOf) : empty("No actor is running."),
+  );
 }
 
 export const actors = {
@@ -65,7 +91,12 @@ export const actors = {
     return [
       stuckCard(data.stuck),
       crashCard(data.given_up, answer.health.data?.rows.find((row) => row.name === "actors")?.problems ?? []),
-      data.classes.length > 0 && card("Actors by key", null, table("Classes", columns, data.classes, (row) => row.name)),
+      data.classes.length > 0 &&
+        card(
+          "Actors by key",
+          null,
+          table("Classes", columns, data.classes, (row) => row.name),
+        ),
       busiestCard(data.busiest),
     ];
   },
@@ -77,7 +108,11 @@ export const actorClass = {
   render(data, { params }) {
     const item = (key) => h("li", { "data-key": key }, link(key, "actor", { name: params.name, key }));
     return [
-      figures(["Running", count(data.actors)], ["Messages per second", rate(data.rate)], ["State in memory", bytes(data.bytes)]),
+      figures(
+        ["Running", count(data.actors)],
+        ["Messages per second", rate(data.rate)],
+        ["State in memory", bytes(data.bytes)],
+      ),
       stuckCard(data.stuck),
       crashCard(data.given_up, []),
       card(
@@ -113,7 +148,13 @@ export const actor = {
         ),
       ),
       card("Saved state", null, data.exists ? [code(data.state), omitted] : empty("This key has no saved state.")),
-      data.alarms.length > 0 && card("Alarms", null, table("Alarms", columns, data.alarms, (alarm) => alarm.tag), more),
+      data.alarms.length > 0 &&
+        card(
+          "Alarms",
+          null,
+          table("Alarms", columns, data.alarms, (alarm) => alarm.tag),
+          more,
+        ),
     ];
   },
 };

@@ -18,7 +18,10 @@ const KINDS = {
   NameConflict: ["fail", () => "has the same name as another node"],
   RingChanged: ["", (event) => `saw ${percent(event.moved)} of the keys change their owner`],
   LinkUp: ["", () => "was connected"],
-  LinkDown: ["warn", (event) => `was disconnected${event.lost ? `; ${plural(event.lost, "message")} may be lost` : ""}`],
+  LinkDown: [
+    "warn",
+    (event) => `was disconnected${event.lost ? `; ${plural(event.lost, "message")} may be lost` : ""}`,
+  ],
   ServiceOnline: ["ok", (event) => `offers ${service(event)}`],
   ServiceOffline: ["warn", (event) => `no longer offers ${service(event)}`],
   ServiceChanged: ["", (event) => `changed its offer of ${service(event)}`],
@@ -40,5 +43,6 @@ export function eventList(events) {
 
 export const events = {
   section: "events",
-  render: (data, { answer }) => card("Members, links and services", muted("as seen by ", name(answer.cluster.data.via)), eventList(data.events)),
+  render: (data, { answer }) =>
+    card("Members, links and services", muted("as seen by ", name(answer.cluster.data.via)), eventList(data.events)),
 };

@@ -15,11 +15,19 @@ const action = (row) => ACTIONS[row.state] && changeButton(ACTIONS[row.state], r
 function progressOf({ state, progress }) {
   if (state !== "running" || !progress) return null;
   const { done, total, message } = progress;
-  return [total > 0 && bar(done / total), `${count(done)}${total ? ` of ${count(total)}` : ""}`, message && muted(" · ", h("bdi", message))];
+  return [
+    total > 0 && bar(done / total),
+    `${count(done)}${total ? ` of ${count(total)}` : ""}`,
+    message && muted(" · ", h("bdi", message)),
+  ];
 }
 
 function countsCard(counts) {
-  const ofState = (state, kind = "number") => [capital(state), (row) => tally(row[state], state === "failed" && "fail"), kind];
+  const ofState = (state, kind = "number") => [
+    capital(state),
+    (row) => tally(row[state], state === "failed" && "fail"),
+    kind,
+  ];
   const columns = [
     ["Name", (row) => [link(row.name, "jobs", { name: row.name }), !row.workers && h("small.warn", "no worker")]],
     ofState("scheduled", "number wide"),
@@ -30,12 +38,20 @@ function countsCard(counts) {
     ["Longest wait", (row) => (row.oldest_id ? duration(row.oldest_age) : muted(NONE)), "number wide"],
     ["Workers", (row) => tally(row.workers), "number wide"],
   ];
-  return card("Queues", null, table("Queues", columns, counts, (row) => row.name));
+  return card(
+    "Queues",
+    null,
+    table("Queues", columns, counts, (row) => row.name),
+  );
 }
 
 function listCard(data, { answer, params, now }) {
   const tab = (state) =>
-    h("a", { href: href("jobs", { name: params.name, state }), "aria-current": state === data.state && "true" }, capital(state));
+    h(
+      "a",
+      { href: href("jobs", { name: params.name, state }), "aria-current": state === data.state && "true" },
+      capital(state),
+    );
   const note = (row) => progressOf(row) ?? (row.error && h("bdi.preview", row.error));
   const columns = [
     ["Job", (row) => [link(row.id, "job", { id: row.id }), h("small", name(row.name))]],
@@ -54,14 +70,19 @@ function listCard(data, { answer, params, now }) {
 }
 
 function schedulesCard(schedules, now) {
-  const next = (row) => (row.next_at === null ? badge("warn", "no member") : [relative(row.next_at, now), h("small", clock(row.next_at))]);
+  const next = (row) =>
+    row.next_at === null ? badge("warn", "no member") : [relative(row.next_at, now), h("small", clock(row.next_at))];
   const columns = [
     ["Schedule", (row) => [h("strong", name(row.name)), row.job !== row.name && h("small", name(row.job))]],
     ["Cron", (row) => [h("code", row.expression), h("small", row.timezone)], "tight"],
     ["Last job", (row) => (row.last_id ? link(row.last_id, "job", { id: row.last_id }) : muted(NONE)), "wide"],
     ["Next run", next, "number"],
   ];
-  return card("Schedules", null, table("Schedules", columns, schedules, (row) => row.name));
+  return card(
+    "Schedules",
+    null,
+    table("Schedules", columns, schedules, (row) => row.name),
+  );
 }
 
 export const jobs = {
@@ -71,8 +92,13 @@ export const jobs = {
     const only = page.params.name;
     const counts = data.counts.filter((row) => !only || row.name === only);
     const schedules = data.schedules.filter((row) => !only || row.job === only);
-    if (!counts.length && !schedules.length && !data.jobs.length) return card("Jobs", null, empty("There are no jobs or schedules."));
-    return [counts.length > 0 && countsCard(counts), schedules.length > 0 && schedulesCard(schedules, page.now), listCard(data, page)];
+    if (!counts.length && !schedules.length && !data.jobs.length)
+      return card("Jobs", null, empty("There are no jobs or schedules."));
+    return [
+      counts.length > 0 && countsCard(counts),
+      schedules.length > 0 && schedulesCard(schedules, page.now),
+      listCard(data, page),
+    ];
   },
 };
 

@@ -20,7 +20,12 @@ export const locks = {
     const columns = [
       ["Lock", (lock) => [h("strong", name(lock.name)), kindOf(lock) && h("small", kindOf(lock))]],
       ["Holder", (lock) => (lock.held ? nodes(lock.holders) : muted(NONE))],
-      ["Held for", (lock) => (lock.held ? duration(now - since(lock)) : muted(lock.done ? `done ${relative(lock.done, now)}` : NONE)), "number"],
+      [
+        "Held for",
+        (lock) =>
+          lock.held ? duration(now - since(lock)) : muted(lock.done ? `done ${relative(lock.done, now)}` : NONE),
+        "number",
+      ],
       ["Waiting", (lock) => [tally(lock.waiting), lock.waiting > 0 && h("small", nodes(lock.queue))], "number wide"],
       ["Fencing token", (lock) => (lock.held ? h("code", lock.holders[0].token) : muted(NONE)), "number wide"],
       answer.may_change && ["", (lock) => lock.held > 0 && changeButton("free", lock.name), "number"],

@@ -31,7 +31,12 @@ function searchResult(found, places, chosen, page) {
   const line = (place) => {
     const target = href("search", { ...page.params, show: place.id });
     const draw = place !== chosen && place.roles.size > 0 && h("a.draw", { href: target }, "Show");
-    return h("li", { class: place === chosen && "chosen" }, h("p", h("span", place.title), draw), holders(place.roles, place.database, page));
+    return h(
+      "li",
+      { class: place === chosen && "chosen" },
+      h("p", h("span", place.title), draw),
+      holders(place.roles, place.database, page),
+    );
   };
   const note = found.stores_error
     ? `The stores may not all have been searched: ${found.stores_error}.`
@@ -53,7 +58,9 @@ function ringCard(members, data, page) {
     members.length
       ? ring(members, chosen?.roles.size ? chosen.roles : null, [`${up}/${members.length}`, "members up"])
       : empty("This node is not in a ring."),
-    found ? searchResult(found, places, chosen, page) : h("p.foot.centered", key ? "Searching…" : "Each arc is one member's share of the keys."),
+    found
+      ? searchResult(found, places, chosen, page)
+      : h("p.foot.centered", key ? "Searching…" : "Each arc is one member's share of the keys."),
   );
 }
 
@@ -62,7 +69,12 @@ function membersCard(members, { figures }) {
   const address = ({ host, port }) => (host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`);
   const columns = [
     ["Member", (member) => [h("strong", name(member.name)), h("small", address(member))]],
-    ["State", (member) => h("span", { title: `${member.state} for ${duration(member.since)}` }, badge(member.tone, member.word)), "tight"],
+    [
+      "State",
+      (member) =>
+        h("span", { title: `${member.state} for ${duration(member.since)}` }, badge(member.tone, member.word)),
+      "tight",
+    ],
     ["Share", (member) => percent(member.share), "number"],
     ["Calls/s", (member) => rate(figure(member, "calls")), "number"],
     ["CPU", (member) => percent(figure(member, "cpu")), "number wide"],
@@ -73,7 +85,9 @@ function membersCard(members, { figures }) {
   const reporting = alive.filter((member) => figures.data?.[member.name]).length;
   const isPartial = figures.data && reporting < alive.length;
   const aside = isPartial && muted(`The charts cover ${reporting} of ${plural(alive.length, "member")}`);
-  return card("Members", aside, table("Members", columns, worstFirst, (member) => member.name));
+  const list = table("Members", columns, worstFirst, (member) => member.name);
+  if (members.length > 6) list.tabIndex = 0; // it scrolls
+  return card("Members", aside, list);
 }
 
 let events = []; // kept while a search is loading

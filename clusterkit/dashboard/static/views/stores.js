@@ -4,7 +4,22 @@ import { h } from "../dom.js";
 import { count, duration, names, plural } from "../format.js";
 import { stateOf } from "../health.js";
 import { href } from "../route.js";
-import { bar, card, code, empty, facts, figures, finder, keyPager, link, muted, name, notice, table, tally } from "../widgets.js";
+import {
+  bar,
+  card,
+  code,
+  empty,
+  facts,
+  figures,
+  finder,
+  keyPager,
+  link,
+  muted,
+  name,
+  notice,
+  table,
+  tally,
+} from "../widgets.js";
 
 export const ACTOR_STORE = "clusterkit.actors.";
 
@@ -21,7 +36,12 @@ export function holders(roles, isInDatabase, { answer }) {
   const chip = ([holder, role]) => {
     const member = answer.cluster.data.members.find((each) => each.name === holder);
     const [tone, word] = member ? stateOf(member, answer) : ["fail", "gone"];
-    return h("span.chip", h("span.dot", { class: tone }), name(holder), muted(tone === "ok" ? role : `${role}, ${word}`));
+    return h(
+      "span.chip",
+      h("span.dot", { class: tone }),
+      name(holder),
+      muted(tone === "ok" ? role : `${role}, ${word}`),
+    );
   };
   const rest = isInDatabase ? "Kept in the database" : !roles.size && "No replica yet";
   return h("div.chips", [...roles].map(chip), rest && h("span.chip.muted", rest));
@@ -31,16 +51,27 @@ function replication(status, isReplicated) {
   if (status.unavailable && !isReplicated) return notice("fail", "The database cannot be reached.");
   if (status.unavailable) {
     const waiting = status.waiting_for?.length ? ` They are waiting for ${names(status.waiting_for)}.` : "";
-    return notice("fail", `${plural(status.unavailable, "partition")} without a quorum: their keys can be neither read nor written.${waiting}`);
+    return notice(
+      "fail",
+      `${plural(status.unavailable, "partition")} without a quorum: their keys can be neither read nor written.${waiting}`,
+    );
   }
-  if (status.losses?.length) return notice("fail", "Partitions continued without a quorum, so acknowledged writes may be lost.");
+  if (status.losses?.length)
+    return notice("fail", "Partitions continued without a quorum, so acknowledged writes may be lost.");
   if (!isReplicated && status.can_stop) return notice("ok", "The data is in a database, so any member may be stopped.");
   if (status.can_stop) {
-    const machines = status.survives_machine_loss ? "So may any one machine." : "Losing a whole machine could make keys unavailable.";
+    const machines = status.survives_machine_loss
+      ? "So may any one machine."
+      : "Losing a whole machine could make keys unavailable.";
     return notice("ok", `All replicas are up to date. Any one member may be stopped. ${machines}`);
   }
   const isRepairing = status.under_replicated || status.moving;
-  return notice("warn", isRepairing ? "It is not safe to stop a member until all replicas are up to date." : "With fewer than 3 replicas, keys are unavailable while a member is stopped.");
+  return notice(
+    "warn",
+    isRepairing
+      ? "It is not safe to stop a member until all replicas are up to date."
+      : "With fewer than 3 replicas, keys are unavailable while a member is stopped.",
+  );
 }
 
 function storeName({ name: store }) {
@@ -81,7 +112,12 @@ export const stores = {
           error && h("p.foot", `The stores cannot be listed now: ${error}.`),
           more && h("p.foot", `Only the first ${list.length} stores are listed.`),
         ),
-        held.length > 0 && card("Replicas", muted(plural(status.partitions, "partition")), table("Replicas", memberColumns, held, (row) => row.member)),
+        held.length > 0 &&
+          card(
+            "Replicas",
+            muted(plural(status.partitions, "partition")),
+            table("Replicas", memberColumns, held, (row) => row.member),
+          ),
       ),
     ];
   },

@@ -12,11 +12,18 @@ const backlog = [
 function subscribersCard(rows) {
   const subscribers = rows.flatMap((row) => row.subscribers.map((one) => ({ ...one, topic: row.topic }))).slice(0, 100);
   const columns = [
-    ["Subscriber", (one) => [one.name === null ? muted(`#${one.number}`) : name(one.name), h("small", name(one.topic))]],
+    [
+      "Subscriber",
+      (one) => [one.name === null ? muted(`#${one.number}`) : name(one.name), h("small", name(one.topic))],
+    ],
     ["Member", (one) => name(one.node)],
     ...backlog,
   ];
-  return card("Subscribers", null, table("Subscribers", columns, subscribers, (one) => JSON.stringify([one.topic, one.node, one.number])));
+  return card(
+    "Subscribers",
+    null,
+    table("Subscribers", columns, subscribers, (one) => JSON.stringify([one.topic, one.node, one.number])),
+  );
 }
 
 export const topics = {
@@ -36,7 +43,8 @@ export const topics = {
         data.rows.length
           ? table("Topics", columns, data.rows, (row) => row.topic)
           : empty(params.topic ? "Nobody subscribes to this topic." : "No topic has subscribers."),
-        isPartial && h("p.foot", `${count(data.count)} of ${count(data.total)} topics are listed. Find any other by its name.`),
+        isPartial &&
+          h("p.foot", `${count(data.count)} of ${count(data.total)} topics are listed. Find any other by its name.`),
         rowPager("topics", params, data),
       ),
       params.topic && data.rows.length > 0 && subscribersCard(data.rows),
