@@ -17,7 +17,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from benchmarks import report
-from clusterkit import GenServer, MemberDown, Node, call, job
+from clusterkit import CallError, GenServer, MemberDown, Node, NoQuorum, call, job
 from clusterkit.runtime import now
 from clusterkit.testing import Conditions, SimCluster, simulate
 
@@ -65,6 +65,8 @@ class Result(NamedTuple):
 
     phases: dict[str, Phase]
     false_verdicts: int
+    failures: int
+    """Operations that failed and were repeated."""
     replicas: list[int]
     """The number of partitions that each member holds."""
     leaders: list[int]
@@ -75,7 +77,7 @@ class Ring:
 
     def __init__(self, size: int) -> None:
         self.sim = SimCluster([], app=self._start_app, conditions=Conditions(fragmentation=0))
-        self.false_verdicts = 0
+        self.false_verdicts = self.failures = 0
         self._names = [f"m{number}" for number in range(size)]
         self._stopped: set[tuple[str, int]] = set()  # names and incarnations
 
@@ -101,6 +103,15 @@ class Ring:
         await node.start(Listener(self._room(node)))
 
     async def _use(self, node: Node) -> None:
+        """Use each feature once. While a large ring is still connecting, that may take several attempts."""
+        while True:
+            try:
+                return await self._try_to_use(node)
+            except (CallError, NoQuorum):
+                self.failures += 1
+                await asyncio.sleep(1)
+
+    async def _try_to_use(self, node: Node) -> None:
         name = node.id.name
         await node.store("ring").put(name, 1)
         await node.actors(Tally)[name].add()
@@ -230,7 +241,7 @@ async def measure(size: int) -> Result:
         ):
             phases[name] = await ring.measure(action)
         await ring.check()
-        result = Result(phases, ring.false_verdicts, list(replicas), list(leaders))
+        result = Result(phases, ring.false_verdicts, ring.failures, list(replicas), list(leaders))
         for node in ring.sim.running:  # leaving in turn would take longer than everything else
             ring.sim.crash(node.id.name)
     return result
@@ -262,9 +273,15 @@ def table(results: dict[int, Result]) -> str:
         ),
     )
     rings = report.markdown(
-        ("members", 'false "down" verdicts', "replicas per member", "partitions led per member"),
+        ("members", 'false "down" verdicts', "failed operations", "replicas per member", "partitions led per member"),
         (
-            [str(size), str(result.false_verdicts), spread(result.replicas), spread(result.leaders)]
+            [
+                str(size),
+                str(result.false_verdicts),
+                str(result.failures),
+                spread(result.replicas),
+                spread(result.leaders),
+            ]
             for size, result in results.items()
         ),
     )
