@@ -165,7 +165,7 @@ def abandoned_and_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
         (nothing_goes_again, "was accepted, and never taken", 0),
         (acknowledged_before_it_is_delivered, "was accepted, and never taken", 3),
         (given_up_and_writes_on, "was accepted, and never taken", 0),
-        (given_up_and_reads_on, "times", 52),
+        (given_up_and_reads_on, "times", 5),
         (abandoned_and_sent_again, "on a later connection", 0),
     ],
     ids=lambda value: value.__name__ if callable(value) else None,
@@ -246,12 +246,12 @@ def any_incarnation_will_do(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("plant", "sentence", "likely"),
     [
-        (numbers_of_sessions_are_not_checked, "times", 0),
+        (numbers_of_sessions_are_not_checked, "times", 4),
         (written_goes_to_the_next, "times", 7),
         (nothing_was_executed, 'executed="no", and it was taken', 0),
         (nothing_is_reported, "is nowhere", 0),
         (nothing_is_counted, "0 lost", 0),
-        (nothing_is_flushed, "it had been accepted before the node closed", 58),
+        (nothing_is_flushed, "it had been accepted before the node closed", 53),
         (a_leaver_is_forgotten_at_once, "it had been accepted before the node closed", 27),
         (any_incarnation_will_do, "was taken by", 0),
     ],
