@@ -33,6 +33,7 @@ _QUIET = 0.05  # seconds without a change here, after which a difference is real
 _MAX_WAIT = 1.0  # seconds after which it is taken as real anyway
 _AGAIN = 0.25  # seconds between two pulls from the same member
 _COST = 0.01  # average seconds between two pulls of this node, for each member of the ring
+_SMALL_RING = 32  # members; above it the pause grows with the square, because each pull costs more too
 _BURST = 3  # pulls that may follow the first without a pause
 _PARKED = 0.2  # seconds that a parked change waits for the one it depends on
 
@@ -222,7 +223,7 @@ class PullSchedule:
 
     def spend(self, now: float) -> bool:
         """Count a pull against the budget for all peers; return False if it is used up."""
-        cost = _COST * len(self._members)
+        cost = _COST * len(self._members) * max(1.0, len(self._members) / _SMALL_RING)
         if self._paid_until > now + _BURST * cost:
             return False
         self._paid_until = max(self._paid_until, now) + cost

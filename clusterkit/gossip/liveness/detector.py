@@ -203,16 +203,14 @@ class FailureDetector:
         if not self._members:
             self._next_probe = now + self._rng.uniform(0.0, self._timers.probe_interval)
         self._members.add(event.name)
-        self._note_load(now)
+        self._load.note_arrival(event.name, self._ring_size(), now)
         return self._claim_changed(ClaimChanged(event.name), now)
 
     def _unwatch(self, event: Unwatch, _: float) -> list[Effect]:
         self._members.discard(event.name)
+        self._load.forget(event.name)
         self._forget(event.name)
         return []
-
-    def _note_load(self, now: float) -> None:
-        self._load.note(self._ring_size(), now)
 
     def _forget(self, name: str) -> None:
         """Drop the probe, the suspicion and the refused dials of a member."""
@@ -222,7 +220,7 @@ class FailureDetector:
 
     def _link_opened(self, event: LinkOpened, now: float) -> list[Effect]:
         self._open[event.name] = None
-        self._note_load(now)
+        self._load.note_arrival(event.name, self._ring_size(), now)
         self._refusals.retract(event.name, self._me)
         self._void_evidence(event.name, now)
         is_accused = event.name in self._members and self._rank(event.name) in (Rank.SUSPECT, Rank.DOWN)
@@ -367,12 +365,15 @@ class FailureDetector:
             self._suspect(event.name, claim, now)
         elif claim.rank is Rank.ALIVE:
             if self._suspicions.pop(event.name, None) is not None:
-                self._note_load(now)
+                self._load.note(self._ring_size(), now)
         else:
             self._forget(event.name)
         return []
 
     def _verdict(self, name: str, suspicion: Suspicion, now: float) -> list[Effect]:
+        if self._load.is_new(name, now):
+            suspicion.restart(now)
+            return []
         delay = 0.0 if suspicion.is_deferred else self._delay(name)
         if delay > 0:
             suspicion.defer(now + delay)

@@ -12,7 +12,8 @@ The probe interval and the timeouts are multiplied by that score plus one.
   for a while.
 
 In a large ring, one member's arrival or false suspicion is work for all others, which delays their answers and causes more
-suspicions. `RingLoad` breaks this cycle: for a while after either event, all timeouts are longer.
+suspicions. `RingLoad` breaks this cycle: for a while after either event, all timeouts are longer. A newcomer has the most work,
+and its refutations reach only the members that it is already linked to, so it is given more time still.
 
 While a verdict is pending, a regular extra tick (the *pulse*) keeps deadlines close together, because a stall between
 two distant deadlines would go unnoticed.
@@ -30,7 +31,7 @@ from clusterkit.gossip.liveness.safeguards import LivenessSafeguards
 _WORST = 8
 _SMALL_RING = 32  # members, up to which the load of the ring changes no timeout
 _MAX_STRETCH = 4.0
-_BUSY_PER_MEMBER = 0.1  # seconds
+_BUSY_PER_MEMBER, _GRACE_PER_MEMBER = 0.1, 0.25  # seconds
 
 
 class LocalHealth:
@@ -70,16 +71,34 @@ class RingLoad:
     >>> load.note(members=96, now=10.0)
     >>> load.stretch(now=15.0), load.stretch(now=20.0)
     (3.0, 1.0)
+    >>> load.note_arrival("b", members=96, now=10.0)
+    >>> load.is_new("b", now=33.0), load.is_new("b", now=34.0)
+    (True, False)
     """
 
     def __init__(self) -> None:
         self._stretch = 1.0
         self._busy_until = 0.0
+        self._new_until: dict[str, float] = {}
 
     def note(self, members: int, now: float) -> None:
-        """Record that a member has arrived, or has refuted a suspicion."""
+        """Record an event that is work for all members."""
         self._stretch = min(max(1.0, members / _SMALL_RING), _MAX_STRETCH)
         self._busy_until = now + members * _BUSY_PER_MEMBER
+
+    def note_arrival(self, name: str, members: int, now: float) -> None:
+        """Record that a member has appeared or connected."""
+        self.note(members, now)
+        if members > _SMALL_RING:
+            self._new_until[name] = now + members * _GRACE_PER_MEMBER
+
+    def forget(self, name: str) -> None:
+        """Forget a member that is out of the ring."""
+        self._new_until.pop(name, None)
+
+    def is_new(self, name: str, now: float) -> bool:
+        """Return whether a member has arrived too recently to be declared down for its silence."""
+        return now < self._new_until.get(name, 0.0)
 
     def stretch(self, now: float) -> float:
         """Return the factor for intervals, timeouts and suspicions."""

@@ -639,13 +639,21 @@ def seconds_until_down(member: Member) -> float:
 
 @pytest.mark.parametrize(("size", "stretch"), [(32, 1), (64, 2), (128, 4), (1000, 4)])
 def test_a_large_ring_waits_longer_after_an_arrival(size: int, stretch: int) -> None:
-    assert seconds_until_down(Member(size=size)) == pytest.approx(3.2 * stretch, abs=0.1)
+    member = Member(timers=Timers(probe_interval=1e6, confirmations=0), size=size)
+    member.pass_time(size)
+    member.claims["c"] = claim()
+    member.take(Watch("c"))
+    assert seconds_until_down(member) == pytest.approx(3.2 * stretch, abs=0.1)
+
+
+def test_a_newcomer_to_a_large_ring_gets_more_time_still() -> None:
+    assert 32 < seconds_until_down(Member(size=128)) < 32 + 10.1
 
 
 def test_a_large_ring_is_quick_again_until_a_suspicion_proves_false() -> None:
     calm, alarmed = (Member("bc", Timers(probe_interval=1e6, confirmations=0), size=128) for _ in range(2))
     for member in (calm, alarmed):
-        member.pass_time(13)
+        member.pass_time(33)
     alarmed.believe("c", claim(SUSPECT))
     alarmed.believe("c", claim(inc=1))
     assert seconds_until_down(calm) == pytest.approx(3.2, abs=0.1)
