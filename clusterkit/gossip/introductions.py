@@ -10,7 +10,7 @@ Rules:
 - A member that connects to this node, or is reported down, stops waiting.
 - The number of simultaneous dials grows while they finish quickly, and is halved by each slow one, as in TCP.
 - A dial that neither succeeds nor fails frees its place after a while.
-- A message for a waiting member does not wait: the driver dials that member at once. Services that greet every member wait
+- A message for a waiting member does not wait: the driver dials that member immediately. Services that greet every member wait
   for its link instead.
 """
 

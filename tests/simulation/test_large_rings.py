@@ -179,3 +179,17 @@ async def test_a_large_ring_takes_changes_together_but_a_loss_never_waits(monkey
         await asyncio.sleep(0.05)
         assert updates[-1] > began
         refresh.close()
+
+
+async def test_the_status_waits_for_no_member_during_a_mere_election():
+    async with SimCluster(5, conditions=Conditions(0.02, 0.02)) as sim:
+        store = sim["a"].store("names")
+        await store.put_many({str(number): number for number in range(40)})
+        sim.crash("e", reset=True)
+        statuses = []
+        for _ in range(10):
+            await asyncio.sleep(0.03)
+            statuses.append(asyncio.create_task(store.status()))
+        electing = [status for status in await asyncio.gather(*statuses) if status.unavailable]
+        assert electing
+        assert {status.waiting_for for status in electing} == {()}

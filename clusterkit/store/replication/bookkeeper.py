@@ -103,7 +103,7 @@ class Bookkeeper:
     def _may_publish_later(self, hint: StoreHint) -> bool:
         """Return whether this member may leave it to others to publish the store, for now.
 
-        Members that start together are busy. In a large ring, the first members by name are enough for good.
+        Members that start together are busy. In a large ring, the first members by name are always enough.
         """
         member = self._member
         if member.me in hint.voters or (self._is_publisher and not self._is_starting):

@@ -151,6 +151,7 @@ class Readers:
         unrecorded = max(0, PARTITIONS - len(health)) if own.unavailable else 0
         # Members of release 0.1 cannot vote in the catalog, and an upgrade must be able to stop the next of them.
         is_upgrading = member.view.has_legacy and not (own.unavailable or own.under_replicated or own.moving)
+        leaderless = [part for part, found in (health | catalog).items() if found is None]
         return replace(
             status,
             under_replicated=max(status.under_replicated, own.under_replicated),
@@ -158,6 +159,11 @@ class Readers:
             unavailable=max(status.unavailable + unrecorded, own.unavailable),
             can_stop=status.can_stop and (own.can_stop or is_upgrading),
             survives_machine_loss=status.survives_machine_loss and own.survives_machine_loss,
-            waiting_for=self._waiting_for([part for part, found in (health | catalog).items() if found is None]),
+            waiting_for=self._waiting_for([*filter(self._lacks_voters, leaderless)]),
             losses=tuple(sorted((losses_of(member.catalog) | self._service.bookkeeper.unrecorded).values())),
         )
+
+    def _lacks_voters(self, part: int) -> bool:
+        """Return whether a partition without a leader waits for members, rather than only for its election."""
+        member, sets = self._member, self._service.locator.config(part)
+        return not sets or not member.view.reaches_quorum(sets) or bool(member.machine.elections.missing.get(part))
