@@ -84,7 +84,7 @@ def test_a_restart_fails_unless_a_new_process_stays_up(rows, wait, code):
     assert raised.value.exit_code == code
 
 
-@pytest.mark.parametrize("url", ["ftp://127.0.0.1", "", "http://127.0.0.1:port", f"http://ada:secret@{DEAD}"])
+@pytest.mark.parametrize("url", ["ftp://127.0.0.1", "", "http://127.0.0.1:port", "http://ada:secret@127.0.0.1:1"])
 def test_an_invalid_url_is_refused(url):
     done = piped("workers", "--url", url)
     assert (done.code, "secret" in done.out) == (ExitCode.USAGE, False)
