@@ -29,6 +29,7 @@ CENSUS_MINIMUM = 20  # smaller counts are left out of the census
 SMALLER_LIMITS = {
     "clusterkit.store.protocol.replica.MAX_LOG": 8,
     "clusterkit.store.replication.replica_file._MAX_LOG": 64 << 10,
+    "clusterkit.store.replication.replica_file._MAX_TERMS": 400,
     "clusterkit.gossip.fanout._SEEN": 100,
     "clusterkit.locks.client._MAX_FREE": 50,
     "clusterkit.locks.voter._MIN_FREE": 50,

@@ -125,8 +125,6 @@ async def test_a_large_ring_starts_without_work_for_every_triple_of_members(call
         await asyncio.gather(*(node.actors(Cart)[node.id.name].add("pear") for node in sim.running))
         await asyncio.sleep(30)
         assert calls["weights"] < 3 * LARGE**2
-        publishers = [m for m in sim.running[0].ring.members if "store" in m.meta[REPLICA_KEY]]
-        assert 16 <= len(publishers) < LARGE
         assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 
@@ -193,3 +191,14 @@ async def test_the_status_waits_for_no_member_during_a_mere_election():
         electing = [status for status in await asyncio.gather(*statuses) if status.unavailable]
         assert electing
         assert {status.waiting_for for status in electing} == {()}
+
+
+async def test_only_the_first_members_and_the_catalogs_voters_publish_a_new_store(monkeypatch):
+    monkeypatch.setattr("clusterkit.store.replication.bookkeeper._PUBLISHERS", 2)
+    async with SimCluster(8, conditions=LAN) as sim:
+        await sim["a"].store("names").put("ada", 1)
+        await asyncio.sleep(15)
+        publishers = {member.name for member in sim["a"].ring.members if "store" in member.meta[REPLICA_KEY]}
+        assert {"a", "b"} <= publishers
+        assert len(publishers) <= 2 + 5
+        assert await (await sim.start("new")).store("names").get("ada") == 1

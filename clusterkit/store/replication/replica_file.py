@@ -58,6 +58,7 @@ from clusterkit.store.protocol.replica import Replica, ReplicaStatus
 from clusterkit.wire.messages import pack
 
 FILE = "store.sqlite"
+_MAX_TERMS = 4_096  # whose numbers are kept in memory; every change of a leader adds one
 _STORE = """CREATE TABLE store (
     one INTEGER PRIMARY KEY, id TEXT NOT NULL, opened INTEGER NOT NULL, clock REAL NOT NULL, wall_time REAL NOT NULL,
     replica TEXT NOT NULL, checksum INTEGER NOT NULL
@@ -240,6 +241,8 @@ class ReplicaFile:
     ) -> Callable[[], None]:
         """Return the function that does what `write` does, and blocks. Call it before the next write."""
         self.clock, self._saved_at = clock, self._wall_time()
+        if len(self._numbers) > _MAX_TERMS:
+            self._numbers.clear()  # a term that is still in use gets a second number
         known = len(self._numbers)
         log = self._pack_log(entries, headers)
         self._last += 1

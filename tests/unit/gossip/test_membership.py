@@ -874,3 +874,12 @@ def test_at_rest_nothing_is_said_but_probes() -> None:
     assert kinds == {Probe, ProbeAck}
     assert mesh["a"].digests == digests
     assert not any(mesh.told(name) for name in "abc")
+
+
+def test_new_members_wait_for_their_turn_to_be_dialled_until_this_node_leaves() -> None:
+    mesh, names = Mesh("a"), [f"m{number}" for number in range(6)]
+    for number, name in enumerate(names):
+        mesh.step("a", Insert(NodeId(name, f"10.0.1.{number}", 7022)))
+    assert [name for name in names if mesh["a"].is_waiting(name)] == names[4:]
+    mesh.step("a", Leave())
+    assert not any(map(mesh["a"].is_waiting, names))

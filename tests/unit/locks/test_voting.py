@@ -1,7 +1,7 @@
 """What one voter promises and accepts, and what some answers prove."""
 
 from clusterkit.locks.registers import Versioned
-from clusterkit.locks.voting import Ballot, Slot, accept, is_chosen, newest, promise
+from clusterkit.locks.voting import Ballot, Floor, Slot, accept, is_chosen, newest, parse_vote, promise
 
 A1, B1, A2 = Ballot(1, 1, "a"), Ballot(1, 1, "b"), Ballot(1, 2, "a")
 STATE = Versioned(1, b"state")
@@ -37,3 +37,17 @@ def test_the_newest_state_is_that_of_the_highest_accepted_ballot() -> None:
     assert newest(slots).seen == STATE
     assert not is_chosen(slots)
     assert is_chosen([slots[1], slots[1]._replace(promised=B1)])
+
+
+def test_a_floor_stands_in_for_deleted_registers_only() -> None:
+    floor = Floor().covering(Slot(A2, A1, Versioned(7, None))).covering(Slot(B1, B1, Versioned(3, None)))
+    assert floor == Floor(A2, 7)
+    missing = [floor.fill(None, voter) for voter in "xy"]
+    assert {(slot.promised, slot.seen) for slot in missing} == {(A2, Versioned(7, None))}
+    assert not is_chosen(missing)
+    assert floor.fill(Slot(A1, A1, STATE), "x") == Slot(A1, A1, STATE)
+    assert Floor().fill(None, "x") == Slot()
+
+
+def test_a_vote_is_read_from_plain_lists() -> None:
+    assert parse_vote([False, list(A2), list(A1), list(STATE)]) == (False, Slot(A2, A1, STATE))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clusterkit.store.protocol.events import Committed
+from clusterkit.store.protocol.events import Committed, Decided, Submit
 from clusterkit.store.protocol.follower import confirm_read
 from clusterkit.store.protocol.messages import Prepare
 from clusterkit.store.protocol.operations import MOVED, OK, SILENT, STALE, KeyOperation
@@ -149,6 +149,15 @@ def test_a_follower_without_a_vote_is_not_asked_about_reads():
     cluster.sent.clear()
     assert cluster.get("ada", part=0) == cluster.values(D, part=0)["ada"]
     assert {request.to for request in cluster.sent} == {B, C}
+
+
+def test_a_sender_without_a_vote_does_not_take_the_place_of_a_voter():
+    cluster, token = Cluster(A, B, C, D).create(A, B, C, part=0), object()
+    for _ in range(20):  # until the followers that no commit needs are resting
+        cluster.put("ada", part=0)
+    cluster.step(A, Submit([put("ada", part=0)], 5.0, token, D.partition("/")[0]))
+    cluster.settle()
+    assert [effect.outcomes[0][0] for effect in cluster.seen(Decided) if effect.token is token] == [OK]
 
 
 def test_a_slow_quorum_is_awaited_for_as_long_as_the_client_waits(cluster):

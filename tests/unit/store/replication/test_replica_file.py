@@ -230,3 +230,16 @@ def test_a_full_disk_is_reported(tmp_path: Path) -> None:
     assert caught.value.reason == "full"
     file.close()
     assert read(tmp_path) == ("0badcafe", 0.0, {})
+
+
+@pytest.mark.parametrize("max_log", [1, 1 << 20])
+def test_forgetting_the_numbers_of_terms_changes_nothing_that_is_read(tmp_path, monkeypatch, max_log):
+    monkeypatch.setattr(replica_file, "_MAX_LOG", max_log)
+    for name, limit in (("kept", 100), ("forgotten", 0)):
+        monkeypatch.setattr(replica_file, "_MAX_TERMS", limit)
+        (tmp_path / name).mkdir()
+        with closing(sqlite3.connect(filled(tmp_path / name))) as db:
+            [(terms,)] = db.execute("SELECT count(*) FROM reign")
+        assert (terms > 2) == (name == "forgotten" and max_log == 1)
+    expected = read(tmp_path / "kept")
+    assert read(tmp_path / "forgotten") == read(tmp_path / "forgotten") == expected
