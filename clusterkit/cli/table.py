@@ -51,7 +51,7 @@ TABLE: Mapping[str, Line] = {
     "actors": Line(ACTORS, "commands.actors:actors", "List a node's actors and what each is doing."),
     "call": Line(ACTORS, "commands.actors:call", "Call an actor and print its reply."),
     "cast": Line(ACTORS, "commands.actors:cast", "Send a message to an actor without waiting for a reply."),
-    "actor": Line(ACTORS, "commands.keyed:actor", "Call an actor by key, or show its state and alarms."),
+    "actor": Line(ACTORS, "commands.actor_by_key:actor", "Call an actor by key, or show its state and alarms."),
     "services": Line(ACTORS, "commands.actors:services", "List the services that each member offers and requires."),
     "topics": Line(ACTORS, "commands.topics:topics", "List the topics and their subscribers."),
     "publish": Line(ACTORS, "commands.topic_messages:publish", "Publish a value to a topic."),
