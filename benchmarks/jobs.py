@@ -138,11 +138,14 @@ async def on_arq(stack: AsyncExitStack, url: str) -> Contestant:
 async def on_celery(stack: AsyncExitStack, url: str) -> Contestant:
     task = celery_task(url)
     stack.callback(gc.collect)  # results talk to Redis when they are freed
+    results: list[Any] = []  # one that is freed in the middle of another request to Redis would deadlock
+    stack.callback(results.clear)
     stack.callback(task.backend.result_consumer.stop)
     await start_workers(stack, "Celery", url)
 
     async def enqueue() -> Any:
-        return task.delay()
+        results.append(task.delay())
+        return results[-1]
 
     async def result(sent: Any) -> float:
         while not sent.ready():  # `get` would block this event loop, on which a member of clusterkit runs
