@@ -236,8 +236,6 @@ async def test_a_leaver_deletes_its_data_only_when_three_other_disks_have_it(sta
     await eventually(lambda: all(len(candidates(node)) == 4 for node in (a, b, c, d)))
     await c.aclose()
     assert await read(a) == [None, *[1] * (len(KEYS) - 1)]
-    if 0 < keys_in(tmp_path / "c") < len(KEYS) // 2:
-        pytest.xfail("known fault: a member that has returned sometimes keeps a few partitions on its disk")
     assert keys_in(tmp_path / "c") == 0
 
 
