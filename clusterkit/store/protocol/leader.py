@@ -12,7 +12,7 @@ from typing import Any
 
 from clusterkit.store.protocol.operations import KeyOperation, Outcome, confirmation
 from clusterkit.store.protocol.quorum import has_quorum, voters_of
-from clusterkit.store.protocol.replica import Replica
+from clusterkit.store.protocol.replica import Replica, ReplicaStatus
 
 EVERYTHING = 1 << 62
 """The leader's own acknowledged index while it has no unsaved change."""
@@ -83,6 +83,8 @@ class Leader:
         self.snapshot: Snapshot | None = None
         self.guests: dict[str, None] = {}
         """Replicas without a vote, which are brought up to date and then released."""
+        self.target: tuple[str, ...] = ()
+        """The replica set that the partition is moving to."""
         self.handed_over_at = -1e9
 
     @property
@@ -116,6 +118,11 @@ class Leader:
         return confirmed == confirmation(self.term, sender) and has_quorum(
             self.replica.sets, (self.term.leader, sender)
         )
+
+    def can_dismiss(self, follower: str, status: ReplicaStatus) -> bool:
+        """Return whether a follower is not needed, and has been released already: its offer crossed the release."""
+        is_tombstone = status.knows and not status.has_data
+        return is_tombstone and follower not in (*self.voters, *self.target, *voters_of(status.sets))
 
     def has_config(self, replica: str) -> bool:
         """Return whether a replica has acknowledged the current configuration."""

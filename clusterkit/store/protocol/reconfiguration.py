@@ -41,7 +41,7 @@ class Reconfiguration:
             return None
         wanted = context.wanted(leader.part, sets) or sets[0]
         is_waiting = (wanted,) != sets and not self._is_urgent(leader, wanted) and context.now < self.calm_at
-        target = sets[0] if is_waiting or len(sets) > 1 else wanted
+        target = leader.target = sets[0] if is_waiting or len(sets) > 1 else wanted
         leader.guests = {guest: None for guest in (*leader.guests, *target) if view.is_reachable(guest)}
         for follower in (*voters_of(sets), *leader.guests, *self._learners(leader)):
             leadership.connect(leader, follower)

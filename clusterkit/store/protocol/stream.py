@@ -158,6 +158,9 @@ class Stream:
                 self._hooks.outvoted(leader, vote)
             elif vote.is_foreign_to(leader.replica.status):
                 self._hooks.met_branch(leader, self.follower, vote)
+            elif leader.can_dismiss(self.follower, vote):
+                leader.guests.pop(self.follower, None)
+                self.disconnect(progress)
             else:
                 self._behind[progress] = vote.last
         self.flush()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clusterkit.store.protocol.messages import Release
+from clusterkit.store.protocol.messages import Offer, Release
 from clusterkit.store.protocol.placement import CATALOG
 from clusterkit.store.protocol.reconfiguration import CALM
 from tests.unit.store.protocol.cluster import PART, A, B, C, Cluster, D, E, F, X, Y, Z, put
@@ -29,6 +29,19 @@ def test_replicas_move_through_a_joint_configuration(cluster):
     assert configurations(cluster, D) == [((A, B, C),), ((D, E, F), (A, B, C)), ((D, E, F),)]
     assert (cluster.leader(), holders(cluster)) == (D, [D, E, F])
     assert not any(cluster.machine(member).duties for member in (A, B, C))
+
+
+def test_an_offer_that_crosses_the_release_does_not_bring_the_data_back(cluster):
+    cluster.gossip(order=(D, E, F, A, B, C))
+    cluster.run()
+    downloads = len(cluster.requests("copy_from"))
+    cluster.ask(D, Offer(C, [PART]))
+    cluster.run()
+    assert len(cluster.requests("copy_from")) == downloads
+    assert not cluster.machine(D).leadership.leaders[PART].guests
+    cluster.gossip(order=(C, D, E, F, A, B))
+    cluster.run()
+    assert (cluster.leader(), holders(cluster)) == (C, [C, D, E])
 
 
 def test_new_replicas_catch_up_before_they_vote(cluster):
