@@ -525,9 +525,8 @@ class Kernel:
 
     async def renew(self, incarnation: int) -> None:
         """Switch to a new incarnation. All links and sessions end first, but actors keep running."""
-        await self.links.part_all(Reason.DROP, self.loop.time() + _RENEW_TIMEOUT)
+        await self.links.renew(incarnation, self.loop.time() + _RENEW_TIMEOUT)
         self.id = self.id.with_incarnation(incarnation)
-        self.links.me = replace(self.links.me, boot=self.id.incarnation)
 
     async def aclose(self, reason: Reason, deadline: float) -> None:
         """Say goodbye to all peers and fail the pending calls."""

@@ -234,7 +234,7 @@ class Link:
         self._senders.turn_away() if self._dialler.is_judged else self._call_down(why)
 
     def _call_down(self, why: str) -> None:
-        if self.role is Role.NODE:
+        if self.role is Role.NODE and not self.parting:
             logger.info("node %s is down: %s", self.peer, why)
         self._look_again()  # wake the senders first, because the next line frees room in the outbox
         self._observer.down(self, why)

@@ -20,7 +20,15 @@ from itertools import count
 
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import AuthFailed, ClusterError, InvalidChecksum, ListenError, ProtocolError, WrongCertificate
+from clusterkit.errors import (
+    AuthFailed,
+    ClusterError,
+    CrossedDials,
+    InvalidChecksum,
+    ListenError,
+    ProtocolError,
+    WrongCertificate,
+)
 from clusterkit.runtime import Tasks, entropy, is_simulated, now
 from clusterkit.transport.base import Listener, Network, Stream
 from clusterkit.transport.capacity import connection_limit
@@ -88,6 +96,7 @@ class Links:
         self._proofs = TokenBuckets(config.proof_rate, config.proof_burst)
         self.tasks = Tasks(f"links/{me.name}")
         self._listener: Listener | None = None
+        self._is_renewing = False
 
     # -- the table
 
@@ -188,8 +197,10 @@ class Links:
             self._unproven.evict()
 
     async def _serve(self, stream: Stream) -> None:
+        boot = self.me.boot
         try:
             proven = await self._respond(stream)
+            self._check_incarnation(boot, proven.peer)
         except ClusterError as error:
             self.counters["refused"] += 1
             self.counters["invalid_checksum"] += isinstance(error, InvalidChecksum)
@@ -339,8 +350,9 @@ class Links:
                 stream = await self._network.connect(host, port)
         except TimeoutError:
             raise TimeoutError(f"no answer within {self.config.connect_timeout:g} s") from None
+        me = self.me
         machine = Initiator(
-            self.me,
+            me,
             key,
             entropy(NONCE_SIZE),
             expected=expected,
@@ -349,8 +361,9 @@ class Links:
             timeout=self.config.handshake_timeout,
         )
         try:
-            proven = await initiate(stream, machine, self.me, challenged)
+            proven = await initiate(stream, machine, me, challenged)
             _check_certificate(stream.names, proven.peer.name)
+            self._check_incarnation(me.boot, proven.peer)
         except ClusterError as error:
             duration = now() - began
             await _close(stream)
@@ -377,6 +390,25 @@ class Links:
     async def _carry_seed(self, link: Link, stream: Stream, proven: Proven) -> None:
         await link.carry(stream, proven, dialled=True)
         await self._drop_unused(link)
+
+    # -- a new incarnation
+
+    async def renew(self, boot: int, deadline: float) -> None:
+        """Say goodbye to all nodes, and use the incarnation ``boot`` from then on."""
+        self._is_renewing = True
+        try:
+            await self.part_all(Reason.DROP, deadline)
+        finally:
+            self._is_renewing = False
+        self.me = replace(self.me, boot=boot)
+
+    def _check_incarnation(self, boot: int, peer: Party) -> None:
+        """Raise `CrossedDials` if a handshake that began in incarnation ``boot`` would start a link for one that ends.
+
+        Members redial at once after a goodbye. If each got a new link, a busy node would never finish saying goodbye.
+        """
+        if peer.role is Role.NODE and (boot != self.me.boot or (self._is_renewing and peer.name not in self._links)):
+            raise CrossedDials(f"{self.me.name} is taking a new incarnation")
 
     # -- closing
 

@@ -1,13 +1,15 @@
 """All links of a node: which there are, whose session waits and how long, and how they all end."""
 
 import asyncio
+from contextlib import suppress
+from itertools import cycle
 
 import pytest
 
 from clusterkit import Config
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import ProtocolError, WrongNode
-from clusterkit.runtime import now
+from clusterkit.errors import CrossedDials, ProtocolError, WrongNode
+from clusterkit.runtime import Tasks, now
 from clusterkit.transport.base import Stream
 from clusterkit.wire.channel import Reason
 from clusterkit.wire.proof import Role
@@ -335,6 +337,43 @@ async def test_who_comes_while_goodbyes_are_said_hears_one_too() -> None:
         await parting
         assert c.of("parted") == [("a", Reason.LEAVE)]
         assert list(a.links) == []
+
+
+@pytest.mark.parametrize("is_dialling", [True, False])
+async def test_a_new_incarnation_begins_although_connections_keep_opening(is_dialling):
+    async def dial(dialler, listener):
+        with suppress(CrossedDials):
+            await dialler.links.dial_seed(listener.network.host, listener.port)
+
+    async def keep_dialling():
+        for other in cycle(others):
+            dials.spawn(dial(a, other) if is_dialling else dial(other, a), "dial")
+            await asyncio.sleep(LATENCY / 2)
+
+    async with Stage() as stage:
+        a, *others = await stage.floors(*"abcdefghijklmnopq")
+        dials = Tasks("dials")
+        dials.spawn(keep_dialling(), "keep dialling")
+        await eventually(lambda: any(link.open for link in a.links))
+        async with asyncio.timeout(1):
+            await a.links.renew(a.boot + 1, now() + SOON)
+        await asyncio.sleep(SOON)
+        await dials.aclose()
+        assert {(other.to(a).open, other.to(a).peer.incarnation) for other in others} == {(True, a.boot + 1)}
+
+
+@pytest.mark.parametrize("is_dialling", [True, False])
+@pytest.mark.parametrize("steps", range(1, 7))
+async def test_a_handshake_of_the_former_incarnation_opens_no_link(is_dialling, steps):
+    async with Stage() as stage:
+        a, b = await stage.floors("a", "b")
+        dialler, listener = (a, b) if is_dialling else (b, a)
+        dial = asyncio.create_task(dialler.links.dial_seed(listener.network.host, listener.port))
+        await asyncio.sleep((steps + 0.5) * LATENCY)
+        await a.links.renew(a.boot + 1, now() + 2)
+        await asyncio.gather(dial, return_exceptions=True)
+        await asyncio.sleep(SOON)
+        assert not [link for link in b.links if link.open and link.peer.incarnation == a.boot]
 
 
 async def test_stats_are_what_was_counted() -> None:
