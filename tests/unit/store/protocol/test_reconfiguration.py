@@ -34,10 +34,10 @@ def test_replicas_move_through_a_joint_configuration(cluster):
 def test_an_offer_that_crosses_the_release_does_not_bring_the_data_back(cluster):
     cluster.gossip(order=(D, E, F, A, B, C))
     cluster.run()
-    downloads = len(cluster.requests("copy_from"))
+    sent = len(cluster.requests("adopt"))
     cluster.ask(D, Offer(C, [PART]))
     cluster.run()
-    assert len(cluster.requests("copy_from")) == downloads
+    assert len(cluster.requests("adopt")) == sent
     assert not cluster.machine(D).leadership.leaders[PART].guests
     cluster.gossip(order=(C, D, E, F, A, B))
     cluster.run()
