@@ -1,11 +1,15 @@
 """News for all members, collected during one step and sent once at its end."""
 
+from collections import deque
 from collections.abc import Collection, Iterable, Sequence
 
 from clusterkit.gossip.fanout import DIRECT, TREES, Fanout
 from clusterkit.gossip.messages import Accusation, News, Refusal
 from clusterkit.gossip.replication.entry import Claim
 from clusterkit.gossip.replication.frames import Change
+
+_MAX_RECENT = 8  # of this node's changes about itself
+_RECENT = 120.0  # seconds; a large ring that starts on busy machines may take this long to connect
 
 
 class Broadcast:
@@ -25,12 +29,18 @@ class Broadcast:
         self._changes: list[Change] = []
         self._accusations: list[Accusation] = []
         self._refusals: list[Refusal] = []
+        self._recent: deque[tuple[float, Change]] = deque(maxlen=_MAX_RECENT)
 
     # -- collecting
 
     def add_change(self, change: Change) -> None:
         """Add a change of the ring."""
         self._changes.append(change)
+
+    def add_own_change(self, change: Change, now: float) -> None:
+        """Add a change of this node's own entry, and remember it for links that open later."""
+        self._changes.append(change)
+        self._recent.append((now, change))
 
     def add_claim(self, name: str, claim: Claim, by: str | None = None) -> None:
         """Add a claim about a member, made by this node or by ``by``."""
@@ -58,6 +68,14 @@ class Broadcast:
         others = sorted(set(linked).difference(members))
         targets = [*self._spread.targets(members, number), *((name, 0) for name in others)]
         return [(name, news[tree]) for name, tree in targets]
+
+    def earlier_news(self, now: float) -> News | None:
+        """Return this node's recent changes about itself, without the last one; None if there are none.
+
+        News reaches only linked members. A `Hello` carries the last change, which depends on the earlier ones.
+        """
+        changes = tuple(change for at, change in self._recent if now - at < _RECENT)[:-1]
+        return News(self._me, self._spread.next_number(), 0, False, changes) if changes else None
 
     def leave_news(self, leave: Change) -> News:
         """Return the news that this node leaves, which members acknowledge."""

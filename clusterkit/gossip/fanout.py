@@ -1,10 +1,13 @@
 """Fanout: which members get a piece of news from this node.
 
-With up to 128 members, the origin sends its news directly to each of them: one hop, one message per member. In a
+With up to 512 members, the origin sends its news directly to each of them: one hop, one message per member. In a
 larger ring it sends the news to the first members of two trees, and they forward it. No tree is stored: the sorted
 names of the members, rotated by a hash of the news, are read as a 16-ary heap with the origin on top. The second tree
 is rotated by a further half circle, so that inner nodes of one tree are leaves of the other. 1,000 members take three
 hops and two messages each. If a member fails to forward the news, only its subtree in one tree misses it.
+
+A tree needs links between all members, which a ring that is starting does not have. That is why the limit for direct
+sends lies above the largest ring that is supported.
 
 Rules: a member forwards each piece of news once per tree. Members may have different views of the ring, and
 anti-entropy repairs any resulting gaps. Sources: the heap layout is Williams's;
@@ -15,7 +18,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from hashlib import blake2b
 
-DIRECT = 128  # the largest ring, including this node, in which the origin sends directly to each member
+DIRECT = 512  # the largest ring, including this node, in which the origin sends directly to each member
 ARITY = 16
 TREES = 3  # tree 0 is a direct send; trees 1 and 2 are forwarded
 _SEEN = 4_096  # pieces of news that are remembered

@@ -177,7 +177,7 @@ class Membership:
             case SetWeight(name=name, weight=weight):
                 self._news.add_change(self.ring.update(name, weight, self._wall()))
             case SetMetadata(meta=meta) if self.stopped is None and not self._leave_acks.begun:
-                self._news.add_change(self._local.announce(meta))
+                self._announce(meta)
             case SetReady(ready=ready):
                 if (claim := self._local.set_ready(ready)) is not None:
                     self._news.add_claim(self.me.name, claim)
@@ -217,7 +217,7 @@ class Membership:
     def _check_own_entry(self) -> None:
         verdict = self.ring.verdict()
         if verdict is Verdict.UNANNOUNCED:
-            self._news.add_change(self._local.announce())
+            self._announce()
         elif verdict is not Verdict.IN:
             self._end_run(verdict, self.ring.known(self.me.name))
 
@@ -228,8 +228,11 @@ class Membership:
         if event.saved is not None:
             self._local.restore(event.saved)
         self.ring.merge_claim(self.me.name, self._local.claim)
-        self._news.add_change(self._local.announce())
+        self._announce()
         self._upkeep.start(self._now)
+
+    def _announce(self, meta: bytes | None = None) -> None:
+        self._news.add_own_change(self._local.announce(meta), self._now)
 
     def _refute(self, inc: int) -> None:
         self._news.add_claim(self.me.name, self._local.refute(inc))
@@ -297,14 +300,17 @@ class Membership:
         self._peers.setdefault(name, Peer())
         self._view.reasons.pop(name, None)
         if self.stopped is None:
-            self._send(name, self._hello(name))
+            for message in self._greeting(name):
+                self._send(name, message)
         if name in self.members:
             self._reconciler.introduced(name, self._now)
             self._step_detector(LinkOpened(name))
 
-    def _hello(self, name: str) -> messages.Hello:
+    def _greeting(self, name: str) -> list[messages.RingMessage]:
         about = self.ring.claim(name) if name in self.members else None
-        return messages.Hello(self.me, self.settled, self.ring.own_change(), self._local.claim, about, self.digests)
+        hello = messages.Hello(self.me, self.settled, self.ring.own_change(), self._local.claim, about, self.digests)
+        earlier = self._news.earlier_news(self._now) if self.settled else None
+        return [hello] if earlier is None else [earlier, hello]
 
     def _link_lost(self, name: str) -> None:
         self._peers.pop(name, None)
@@ -435,7 +441,8 @@ class Membership:
         if not self.settled:
             self.settled = True
             for peer in self._peers:
-                self._effects.add_last(Send(peer, self._hello(peer)))
+                for message in self._greeting(peer):
+                    self._effects.add_last(Send(peer, message))
 
     def _receive_closed(self, name: str, fence: int, known: int) -> None:
         if self._leave_acks.begun:

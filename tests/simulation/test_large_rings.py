@@ -8,6 +8,7 @@ import pytest
 from clusterkit import GenServer, Node, call, job
 from clusterkit.errors import NoSuchMethod
 from clusterkit.gossip.ring import GossipRing
+from clusterkit.gossip.sync import PullSchedule
 from clusterkit.kernel.kernel import Kernel
 from clusterkit.runtime import Tasks, now
 from clusterkit.store.replication.presence import REPLICA_KEY
@@ -59,6 +60,16 @@ async def test_a_new_member_can_call_all_others_before_it_has_dialled_them():
         assert len(node.ring.alive) == 11
         answers = await asyncio.gather(*(node.ref(Echo, "echo", on=name).proxy.where() for name in sim.names))
         assert answers == list(sim.names)
+
+
+async def test_members_that_connect_later_get_all_changes_of_a_new_member_without_a_pull(monkeypatch):
+    monkeypatch.setattr(PullSchedule, "spend", lambda *_: False)  # as in a large ring that has used up its budget
+    async with SimCluster(10, conditions=Conditions(0.05, 0.05)) as sim:
+        node = await sim.start("new", seeds=[sim.names[0]])
+        for number in range(3):
+            node.ring.announce("number", number)
+        await asyncio.sleep(5)
+        assert {other.ring.get("new").meta.get("number") for other in sim.running} == {2}
 
 
 async def test_topics_and_actors_by_key_leave_the_first_dials_to_the_ring():

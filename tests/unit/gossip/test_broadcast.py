@@ -1,5 +1,7 @@
 """What is told at the end of a step: all of it, once, to all, in one message each."""
 
+from dataclasses import replace
+
 from clusterkit.gossip.broadcast import Broadcast
 from clusterkit.gossip.messages import Accusation, Refusal
 from clusterkit.gossip.replication.entry import Actor, Claim, Dot, Rank
@@ -49,3 +51,15 @@ def test_news_is_passed_on_as_the_trees_say() -> None:
     desk, news = Broadcast("a", 1), Broadcast("b", 1).leave_news(CHANGE)
     assert desk.pass_on(["a", "b"], news) == []
     assert desk.pass_on(["a", "b"], news) is None
+
+
+def test_earlier_news_has_the_recent_own_changes_without_the_last():
+    broadcast = Broadcast("a", 1)
+    first, second, third = (replace(CHANGE, dot=Dot(Actor("a", 1), number)) for number in (1, 2, 3))
+    broadcast.add_own_change(first, 0.0)
+    assert broadcast.earlier_news(0.0) is None
+    broadcast.add_own_change(second, 100.0)
+    broadcast.add_own_change(third, 100.0)
+    assert broadcast.earlier_news(100.0).changes == (first, second)
+    assert broadcast.earlier_news(200.0).changes == (second,)
+    assert broadcast.earlier_news(300.0) is None

@@ -11,7 +11,7 @@ def members(count: int) -> list[str]:
     return [f"n{number:04}" for number in range(count)]
 
 
-def test_up_to_128_members_each_is_told_straight() -> None:
+def test_up_to_the_limit_each_member_is_told_directly() -> None:
     names = members(DIRECT)
     spread = Fanout(names[7], 1)
     assert spread.targets(names, spread.next_number()) == [(name, 0) for name in names if name != names[7]]
