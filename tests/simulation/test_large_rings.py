@@ -69,7 +69,8 @@ async def test_members_that_connect_later_get_all_changes_of_a_new_member_withou
         for number in range(3):
             node.ring.announce("number", number)
         await asyncio.sleep(5)
-        assert {other.ring.get("new").meta.get("number") for other in sim.running} == {2}
+        seen = [member for other in sim.running for member in other.ring.members if member.name == "new"]
+        assert [member.meta.get("number") for member in seen] == [2] * 11
 
 
 async def test_topics_and_actors_by_key_leave_the_first_dials_to_the_ring():
