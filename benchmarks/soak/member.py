@@ -19,6 +19,7 @@ import psutil
 from benchmarks.servers import COOKIE
 from benchmarks.soak.workload import ErrorLog, Workload, persist
 from clusterkit import Config, Node
+from clusterkit.cache.invalidations import RECENT, InvalidationLog
 from clusterkit.testing.child import report
 
 VOTERS = ("a", "b", "c")
@@ -101,6 +102,7 @@ async def run(settings: dict[str, Any]) -> None:
     logging.getLogger().addHandler(ErrorLog())
     for name, limit in SMALLER_LIMITS.items():
         patch(name, limit).start()
+    patch.dict(InvalidationLog.__init__.__kwdefaults__, keep=RECENT).start()  # instead of an hour
     folder = Path(settings["state_dir"])
     async with Node(settings["address"], cookie=COOKIE, config=Config(voters=VOTERS), state_dir=folder) as node:
         workload = Workload(node)
