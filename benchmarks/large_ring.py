@@ -79,6 +79,7 @@ class Ring:
         self.sim = SimCluster([], app=self._start_app, conditions=Conditions(fragmentation=0))
         self.false_verdicts = self.failures = 0
         self._names = [f"m{number}" for number in range(size)]
+        self._polling = 0.0  # CPU seconds that `_settled` has taken to look at all members
         self._stopped: set[tuple[str, int]] = set()  # names and incarnations
 
     async def _start_app(self, node: Node) -> None:
@@ -128,9 +129,10 @@ class Ring:
         since, last = now(), self.holdings()
         while now() < since + STABLE:
             await asyncio.sleep(POLL)
-            nodes, holdings = self.sim.running, self.holdings()
+            cpu, nodes, holdings = time.process_time(), self.sim.running, self.holdings()
             if holdings != last or any(len(node.ring.alive) != len(nodes) for node in nodes):
                 since, last = now(), holdings
+            self._polling += time.process_time() - cpu
         return since
 
     async def cold_start(self) -> float:
@@ -187,10 +189,10 @@ class Ring:
 
     async def measure(self, action: Callable[[], Awaitable[float]]) -> Phase:
         """Run an action, and count the traffic until the ring has settled."""
-        start, first, cpu = now(), len(self.sim.trace), time.process_time()
+        start, first, cpu = now(), len(self.sim.trace), time.process_time() - self._polling
         async with asyncio.timeout(TIMEOUT):
             end = await action()
-        cpu = time.process_time() - cpu
+        cpu = time.process_time() - self._polling - cpu
         messages, sent = 0, Counter[str]()
         for at, kind, facts in islice(self.sim.trace, first, None):
             if kind == "data" and at <= end:
