@@ -120,3 +120,12 @@ async def until_admitted(stream: Stream, machine: Responder, wait: float) -> Eve
     except OSError:
         return PeerClosed()
     return Received(data) if data else PeerClosed()
+
+
+async def close_refused(stream: Stream) -> None:
+    """Close after a refusal, with up to a second to send the answer."""
+    try:
+        async with asyncio.timeout(1.0):
+            await stream.aclose()
+    except TimeoutError:
+        stream.abort()

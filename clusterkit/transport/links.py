@@ -2,20 +2,14 @@
 
 Rules (docs/wire.md, "Handshake" and "Limits"):
 
-- A caller is admitted or refused only after it has proven that it knows the cookie, in the order of the status table.
-- The number of unauthenticated connections is limited. Beyond it, the oldest one of the busiest source is closed.
-- The number of proofs checked per second is limited for each source. Further proofs wait.
+- A caller that the `Acceptor` has authenticated is admitted or refused in the order of the status table.
 - The number of sessions that wait for their peers to reconnect is limited.
 """
 
 import asyncio
-import errno
-import logging
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from functools import lru_cache, partial
-from ipaddress import IPv6Network
 from itertools import count
 
 from clusterkit.config import Config
@@ -24,28 +18,21 @@ from clusterkit.errors import (
     AuthFailed,
     ClusterError,
     CrossedDials,
-    InvalidChecksum,
-    ListenError,
-    ProtocolError,
     WrongCertificate,
 )
-from clusterkit.runtime import Tasks, entropy, is_simulated, now
-from clusterkit.transport.base import Listener, Network, Stream
-from clusterkit.transport.capacity import connection_limit
-from clusterkit.transport.handshaking import initiate, respond, until_admitted
+from clusterkit.runtime import Tasks, entropy, now
+from clusterkit.transport.acceptor import Acceptor, source_of  # noqa: F401 - programs may import it from here
+from clusterkit.transport.base import Network, Stream
+from clusterkit.transport.handshaking import close_refused, initiate
 from clusterkit.transport.link import Link
 from clusterkit.transport.link_interfaces import LinkObserver
 from clusterkit.transport.openings import CROSSING
-from clusterkit.transport.rate_limit import TokenBuckets
-from clusterkit.transport.unproven import Unproven
 from clusterkit.wire.admission import Here, judge
 from clusterkit.wire.channel import Health, Reason
 from clusterkit.wire.cookies import keys_to_dial_with
-from clusterkit.wire.handshake import Admitted, Event, Initiator, Judged, Proven, Responder
+from clusterkit.wire.handshake import Initiator, Judged, Proven
 from clusterkit.wire.proof import NONCE_SIZE, Party, Role, Status
 from clusterkit.wire.session import Outbox, Session
-
-logger = logging.getLogger("clusterkit.transport")
 
 _PROBE_TIMEOUT = 2.0  # seconds in which another incarnation of the same name must answer a PING
 _BEFORE_NAME_TAKEN = (Status.VERSION, Status.SELF, Status.RING, Status.OLD_BOOT)
@@ -81,7 +68,7 @@ class Links:
             record_within=config.record_timeout,
         )
         self.counters: Counter[str] = Counter(dict.fromkeys(COUNTERS, 0))
-        self._keys = keys
+        self.keys = keys
         self._network = network
         self._bounds = Outbox(config.outbox_messages, config.outbox_size)
         self._sessions = count(1)
@@ -92,10 +79,8 @@ class Links:
         self._known: dict[str, int] = {}
         self._detached: dict[Link, None] = {}  # links whose sessions wait for a connection, longest first
         self._lingering: dict[tuple[str, int], asyncio.TimerHandle] = {}
-        self._unproven = Unproven()
-        self._proofs = TokenBuckets(config.proof_rate, config.proof_burst)
         self.tasks = Tasks(f"links/{me.name}")
-        self._listener: Listener | None = None
+        self.acceptor = Acceptor(self, network)
         self._is_renewing = False
 
     # -- the table
@@ -166,15 +151,16 @@ class Links:
 
     def accepts(self, cookie: bytes) -> bool:
         """Return whether a cookie is accepted now."""
-        return cookie in self._keys
+        return cookie in self.keys
 
     def stats(self) -> dict[str, int]:
         """Return all counters by name."""
-        return {**self.counters, "accept_pauses": self._listener.pauses if self._listener is not None else 0}
+        listener = self.acceptor.listener
+        return {**self.counters, "accept_pauses": listener.pauses if listener is not None else 0}
 
     def set_keys(self, keys: tuple[bytes, ...]) -> None:
         """Accept other cookies from now on; connections that used a withdrawn one are replaced."""
-        self._keys = keys
+        self.keys = keys
         for link in self:
             link.cookies_changed()
 
@@ -182,77 +168,10 @@ class Links:
 
     async def listen(self, host: str, port: int) -> int:
         """Start accepting connections, and return the port. Raises `ListenError`."""
-        try:
-            self._listener = await self._network.listen(host, port, self._accepted)
-        except OSError as error:
-            raise ListenError(f"cannot listen on {host}:{port}: {_why_not_bound(error)}") from error
-        return self._listener.port
+        return await self.acceptor.listen(host, port)
 
-    def _accepted(self, stream: Stream) -> None:
-        self.counters["accepted"] += 1
-        self._unproven.add(stream, source_of(stream.remote), self.tasks.spawn(self._serve(stream), "serve"))
-        limit = self.config.unproven_limit
-        if len(self._unproven) > (limit if is_simulated() else connection_limit(limit, 1 / 4)):
-            self.counters["evicted"] += 1
-            self._unproven.evict()
-
-    async def _serve(self, stream: Stream) -> None:
-        boot = self.me.boot
-        try:
-            proven = await self._respond(stream)
-            self._check_incarnation(boot, proven.peer)
-        except ClusterError as error:
-            self.counters["refused"] += 1
-            self.counters["invalid_checksum"] += isinstance(error, InvalidChecksum)
-            logger.debug("connection from %s closed: %s", stream.remote, error)
-            await _close(stream)
-            return
-        except asyncio.CancelledError:
-            stream.abort()
-            raise
-        finally:
-            self._unproven.discard(stream)
-        await self._carry(stream, proven)
-
-    async def _respond(self, stream: Stream) -> Proven:
-        config = self.config
-        machine = Responder(
-            self.me,
-            self._keys,
-            entropy(NONCE_SIZE),
-            now=now(),
-            timeout=config.proof_timeout,
-            whole=config.handshake_timeout,
-        )
-        try:
-            async with asyncio.timeout_at(machine.next_deadline):
-                await stream.established()
-        except OSError as error:
-            raise ProtocolError(f"the connection was not established: {error or 'timeout'}") from None
-        proven = await respond(stream, machine, self._admit, partial(self._judge, stream))
-        try:
-            await stream.proven()
-        except OSError as error:
-            raise ProtocolError(f"lost during the handshake: {error}") from None
-        return proven
-
-    async def _admit(self, stream: Stream, machine: Responder) -> Event:
-        """Wait until the source's rate limit allows its proof to be checked."""
-        bucket = self._proofs.of(source_of(stream.remote), now())
-        wait = bucket.take(now())
-        if not wait:
-            return Admitted()
-        self.counters["proofs_delayed"] += 1
-        event: Event | None = None
-        try:
-            event = await until_admitted(stream, machine, wait)
-        finally:
-            if not isinstance(event, Admitted):
-                bucket.give_back()
-        return event
-
-    async def _judge(self, stream: Stream, caller: Party) -> Judged:
-        self._unproven.discard(stream)  # it is authenticated, so a flood of other connections must not evict it
+    async def judge(self, stream: Stream, caller: Party) -> Judged:
+        """Decide whether an authenticated caller is accepted."""
         if caller.role is Role.NODE:
             _check_certificate(stream.names, caller.name)
         here = self._here(caller)
@@ -282,7 +201,8 @@ class Links:
             return False
         return await link.alive(_PROBE_TIMEOUT)
 
-    async def _carry(self, stream: Stream, proven: Proven) -> None:
+    async def carry(self, stream: Stream, proven: Proven) -> None:
+        """Run an accepted connection until it closes."""
         peer = proven.peer
         if peer.role is Role.CLIENT:
             await self._carry_client(stream, proven)
@@ -331,7 +251,7 @@ class Links:
         self, host: str, port: int, expected: str | None, challenged: Callable[[], None] = lambda: None
     ) -> tuple[Stream, Proven]:
         """Open and authenticate a connection. Raises `OSError`, or a `JoinError` that says why it was refused."""
-        for key in keys_to_dial_with(self._keys):  # at least one
+        for key in keys_to_dial_with(self.keys):  # at least one
             try:
                 return await self._dial_with(key, host, port, expected, challenged)
             except AuthFailed as error:
@@ -363,10 +283,10 @@ class Links:
         try:
             proven = await initiate(stream, machine, me, challenged)
             _check_certificate(stream.names, proven.peer.name)
-            self._check_incarnation(me.boot, proven.peer)
+            self.check_incarnation(me.boot, proven.peer)
         except ClusterError as error:
             duration = now() - began
-            await _close(stream)
+            await close_refused(stream)
             # A peer closes without a word both for a wrong cookie and for a proof that an overloaded node sends too late.
             if type(error) is AuthFailed and duration >= self.config.proof_timeout:
                 raise TimeoutError(f"the peer gave up on the handshake after {duration:.0f} s") from None
@@ -402,10 +322,10 @@ class Links:
             self._is_renewing = False
         self.me = replace(self.me, boot=boot)
 
-    def _check_incarnation(self, boot: int, peer: Party) -> None:
+    def check_incarnation(self, boot: int, peer: Party) -> None:
         """Raise `CrossedDials` if a handshake that began in incarnation ``boot`` would start a link for one that ends.
 
-        Members redial at once after a goodbye. If each got a new link, a busy node would never finish saying goodbye.
+        Members redial immediately after a goodbye. If each got a new link, a busy node would never finish saying goodbye.
         """
         if peer.role is Role.NODE and (boot != self.me.boot or (self._is_renewing and peer.name not in self._links)):
             raise CrossedDials(f"{self.me.name} is taking a new incarnation")
@@ -428,38 +348,16 @@ class Links:
     async def aclose(self, reason: Reason, deadline: float) -> None:
         """Stop accepting, say goodbye to all peers, and cancel every task."""
         self.leaving = True
-        if self._listener is not None:
-            await self._listener.aclose()
+        if self.acceptor.listener is not None:
+            await self.acceptor.listener.aclose()
         await self.part_all(reason, deadline)
         clients = list(self._clients.values())
         await asyncio.gather(*(link.part(reason, deadline) for link in clients))
         self._clients.clear()
-        self._unproven.abort()
+        self.acceptor.unproven.abort()
         await self.tasks.aclose()
         for timer in self._lingering.values():  # after `tasks`, which start these timers
             timer.cancel()
-
-
-@lru_cache(1024)
-def source_of(remote: str) -> str:
-    """Return the source that an address is counted under: itself or, for IPv6, its /64 network (one customer).
-
-    >>> source_of("10.0.0.7"), source_of("2001:db8::1:2:3:4")
-    ('10.0.0.7', '2001:db8::/64')
-    """
-    return str(IPv6Network((remote.partition("%")[0], 64), strict=False)) if ":" in remote else remote
-
-
-def _why_not_bound(error: OSError) -> str:
-    """Return why a socket could not be bound, and what to do about it if that is known."""
-    reason = error.strerror or str(error)
-    match error.errno:
-        case errno.EADDRNOTAVAIL:
-            return f"{reason}: this machine does not have that address. Use one of its own, or listen='0.0.0.0:PORT'"
-        case errno.EACCES:
-            return f"{reason}: ports below 1024 may require privileges"
-        case _:
-            return f"{reason}; is another program using this port?"
 
 
 def _check_certificate(names: frozenset[str] | None, name: str) -> None:
@@ -468,12 +366,3 @@ def _check_certificate(names: frozenset[str] | None, name: str) -> None:
         raise WrongCertificate(
             f"the certificate of {name!r} is for {', '.join(sorted(names)) or 'no DNS name'}, not for that name"
         )
-
-
-async def _close(stream: Stream) -> None:
-    """Close after a refusal, with up to a second to send the answer."""
-    try:
-        async with asyncio.timeout(1.0):
-            await stream.aclose()
-    except TimeoutError:
-        stream.abort()

@@ -33,7 +33,7 @@ async def serve(argument: dict[str, int]) -> None:
 
 
 async def _report_pauses(node: Node) -> None:
-    listener = node.kernel.links._listener
+    listener = node.kernel.links.acceptor.listener
     assert listener is not None
     while True:
         await asyncio.sleep(0.05)

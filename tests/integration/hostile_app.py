@@ -52,7 +52,7 @@ class Witness(GenServer):
             "ups": sorted(set(self.ups)),
             "members": [member.name for member in self.node.ring.nodes],
             "counters": self.node.stats(),
-            "unproven": len(kernel.links._unproven),
+            "unproven": len(kernel.links.acceptor.unproven),
             "tasks": len(asyncio.all_tasks()),
         }
 
@@ -165,7 +165,7 @@ def node_of(name: str, argument: dict[str, Any], **settings: Any) -> Node:
 
 def listening(node: Node) -> int:
     """The port that a node is bound to, whatever it tells others."""
-    listener = node.kernel.links._listener
+    listener = node.kernel.links.acceptor.listener
     assert listener is not None
     return listener.port
 

@@ -100,7 +100,7 @@ async def test_who_gives_up_gives_its_turn_back() -> None:
         for task in many:
             task.cancel()
         await asyncio.wait(many)
-        await eventually(lambda: not a.kernel.links._unproven)
+        await eventually(lambda: not a.kernel.links.acceptor.unproven)
         assert await prove(a, world.network("one")) < 2.0
 
 

@@ -59,8 +59,8 @@ async def crash(node: Node) -> None:
     """Go without a word: the sockets close, nothing is said."""
     kernel = node.kernel
     links = kernel.links
-    assert links._listener is not None
-    await links._listener.aclose()
+    assert links.acceptor.listener is not None
+    await links.acceptor.listener.aclose()
     links.leaving = True
     for link in list(links):
         await link.forget("crashed")

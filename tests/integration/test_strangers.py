@@ -103,7 +103,7 @@ async def test_half_open_strangers_do_not_keep_a_member_out(start_node: NodeFact
     for _, writer in idle:
         writer.transport.abort()
     assert a.kernel.links.counters["evicted"] >= 200
-    await eventually(lambda: not a.kernel.links._unproven)
+    await eventually(lambda: not a.kernel.links.acceptor.unproven)
 
 
 @pytest.mark.simulation

@@ -107,7 +107,7 @@ async def behind(name: str, proxy: ChaosProxy) -> AsyncIterator[Node]:
     """A node with TLS that others reach through a proxy alone."""
     address = f"{name}@127.0.0.1:{proxy.port}"
     async with Node(address, listen="127.0.0.1:0", cookie=COOKIE, tls=OURS.tls(name), config=QUICK) as node:
-        listener = node.kernel.links._listener
+        listener = node.kernel.links.acceptor.listener
         assert listener is not None
         proxy.target = "127.0.0.1", listener.port
         yield node
@@ -204,7 +204,7 @@ async def test_a_stranger_that_says_nothing_is_closed_at_the_deadline(
             assert await reader.read(1) == b""
             assert now() - began >= 0.3
             writer.close()
-    await eventually(lambda: not links._unproven)
+    await eventually(lambda: not links.acceptor.unproven)
     assert [links.counters[name] for name in ("accepted", "refused", "evicted")] == [10, 10, 0]
     assert not quiet.records, quiet.text
 
@@ -215,7 +215,7 @@ async def test_connections_in_their_tls_handshake_count_as_unproven(start: Start
     async with asyncio.timeout(DEADLINE):
         silent = [await asyncio.open_connection("127.0.0.1", a.id.port) for _ in range(20)]
         await eventually(lambda: links.counters["evicted"] == 12)
-        assert len(links._unproven) == 8
+        assert len(links.acceptor.unproven) == 8
         async with Client("127.0.0.1", a.id.port, cookie=COOKIE, tls=OURS.tls()) as client:
             assert await client.call("ping")
         for _, writer in silent:

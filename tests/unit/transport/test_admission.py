@@ -11,7 +11,7 @@ from clusterkit import Config
 from clusterkit.errors import AuthFailed, JoinError, ListenError, NameConflict, OldIncarnation, PeerFull, PeerLeaving
 from clusterkit.runtime import now
 from clusterkit.transport import handshaking
-from clusterkit.transport.links import source_of
+from clusterkit.transport.acceptor import source_of
 from clusterkit.wire.channel import Reason
 from clusterkit.wire.proof import OPENING_SIZE, Role, opening, prepare_cookies
 from tests.conftest import COOKIE
@@ -202,7 +202,7 @@ async def test_a_stranger_has_less_time_than_one_that_proved_itself() -> None:
         assert await read_to_end(silent, 5) == b""
         assert len(await read_to_end(halfway, 5)) == OPENING_SIZE
         assert 1.9 < now() - began < 2.1
-        assert (a.links.counters["refused"], len(a.links._unproven)) == (2, 0)
+        assert (a.links.counters["refused"], len(a.links.acceptor.unproven)) == (2, 0)
 
 
 async def test_one_that_says_something_else_is_closed_at_once() -> None:

@@ -266,7 +266,7 @@ async def test_a_dial_that_is_cancelled_leaves_no_connection() -> None:
             else:
                 (await dialling)[0].abort()
         await asyncio.sleep(SOON)
-        assert len(b.links._unproven) == 0
+        assert len(b.links.acceptor.unproven) == 0
         assert list(b.links) == []
 
 

@@ -1,0 +1,156 @@
+"""Listens for connections and authenticates them, within the limits for callers that are still unknown.
+
+Rules (docs/wire.md, "Handshake" and "Limits"):
+
+- A caller is admitted or refused only after it has proven that it knows the cookie.
+- The number of unauthenticated connections is limited. Beyond it, the oldest one of the busiest source is closed.
+- The number of proofs checked per second is limited for each source. Further proofs wait.
+"""
+
+import asyncio
+import errno
+import logging
+from collections import Counter
+from functools import lru_cache, partial
+from ipaddress import IPv6Network
+from typing import Protocol
+
+from clusterkit.config import Config
+from clusterkit.errors import ClusterError, InvalidChecksum, ListenError, ProtocolError
+from clusterkit.runtime import Tasks, entropy, is_simulated, now
+from clusterkit.transport.base import Listener, Network, Stream
+from clusterkit.transport.capacity import connection_limit
+from clusterkit.transport.handshaking import close_refused, respond, until_admitted
+from clusterkit.transport.rate_limit import TokenBuckets
+from clusterkit.transport.unproven import Unproven
+from clusterkit.wire.handshake import Admitted, Event, Judged, Proven, Responder
+from clusterkit.wire.proof import NONCE_SIZE, Party
+
+logger = logging.getLogger("clusterkit.transport")
+
+
+class AcceptorOwner(Protocol):
+    """The owner of all links of a node, which decides about authenticated callers."""
+
+    config: Config
+    counters: Counter[str]
+    keys: tuple[bytes, ...]
+    me: Party
+    tasks: Tasks
+
+    async def judge(self, stream: Stream, caller: Party) -> Judged:
+        """Decide whether a caller is accepted."""
+
+    def check_incarnation(self, boot: int, peer: Party) -> None:
+        """Raise `CrossedDials` if this node's incarnation ``boot`` accepts no new link any more."""
+
+    async def carry(self, stream: Stream, proven: Proven) -> None:
+        """Run an accepted connection until it closes."""
+
+
+class Acceptor:
+    """The listening socket of one node, and its connections until they are authenticated."""
+
+    def __init__(self, owner: AcceptorOwner, network: Network) -> None:
+        self.listener: Listener | None = None
+        self.unproven = Unproven()
+        self._owner = owner
+        self._network = network
+        self._proofs = TokenBuckets(owner.config.proof_rate, owner.config.proof_burst)
+
+    async def listen(self, host: str, port: int) -> int:
+        """Start accepting connections, and return the port. Raises `ListenError`."""
+        try:
+            self.listener = await self._network.listen(host, port, self._accepted)
+        except OSError as error:
+            raise ListenError(f"cannot listen on {host}:{port}: {_why_not_bound(error)}") from error
+        return self.listener.port
+
+    def _accepted(self, stream: Stream) -> None:
+        self._owner.counters["accepted"] += 1
+        self.unproven.add(stream, source_of(stream.remote), self._owner.tasks.spawn(self._serve(stream), "serve"))
+        limit = self._owner.config.unproven_limit
+        if len(self.unproven) > (limit if is_simulated() else connection_limit(limit, 1 / 4)):
+            self._owner.counters["evicted"] += 1
+            self.unproven.evict()
+
+    async def _serve(self, stream: Stream) -> None:
+        boot = self._owner.me.boot
+        try:
+            proven = await self._respond(stream)
+            self._owner.check_incarnation(boot, proven.peer)
+        except ClusterError as error:
+            self._owner.counters["refused"] += 1
+            self._owner.counters["invalid_checksum"] += isinstance(error, InvalidChecksum)
+            logger.debug("connection from %s closed: %s", stream.remote, error)
+            await close_refused(stream)
+            return
+        except asyncio.CancelledError:
+            stream.abort()
+            raise
+        finally:
+            self.unproven.discard(stream)
+        await self._owner.carry(stream, proven)
+
+    async def _respond(self, stream: Stream) -> Proven:
+        config = self._owner.config
+        machine = Responder(
+            self._owner.me,
+            self._owner.keys,
+            entropy(NONCE_SIZE),
+            now=now(),
+            timeout=config.proof_timeout,
+            whole=config.handshake_timeout,
+        )
+        try:
+            async with asyncio.timeout_at(machine.next_deadline):
+                await stream.established()
+        except OSError as error:
+            raise ProtocolError(f"the connection was not established: {error or 'timeout'}") from None
+        proven = await respond(stream, machine, self._admit, partial(self._judge, stream))
+        try:
+            await stream.proven()
+        except OSError as error:
+            raise ProtocolError(f"lost during the handshake: {error}") from None
+        return proven
+
+    async def _admit(self, stream: Stream, machine: Responder) -> Event:
+        """Wait until the source's rate limit allows its proof to be checked."""
+        bucket = self._proofs.of(source_of(stream.remote), now())
+        wait = bucket.take(now())
+        if not wait:
+            return Admitted()
+        self._owner.counters["proofs_delayed"] += 1
+        event: Event | None = None
+        try:
+            event = await until_admitted(stream, machine, wait)
+        finally:
+            if not isinstance(event, Admitted):
+                bucket.give_back()
+        return event
+
+    async def _judge(self, stream: Stream, caller: Party) -> Judged:
+        self.unproven.discard(stream)  # it is authenticated, so a flood of other connections must not evict it
+        return await self._owner.judge(stream, caller)
+
+
+@lru_cache(1024)
+def source_of(remote: str) -> str:
+    """Return the source that an address is counted under: itself or, for IPv6, its /64 network (one customer).
+
+    >>> source_of("10.0.0.7"), source_of("2001:db8::1:2:3:4")
+    ('10.0.0.7', '2001:db8::/64')
+    """
+    return str(IPv6Network((remote.partition("%")[0], 64), strict=False)) if ":" in remote else remote
+
+
+def _why_not_bound(error: OSError) -> str:
+    """Return why a socket could not be bound, and what to do about it if that is known."""
+    reason = error.strerror or str(error)
+    match error.errno:
+        case errno.EADDRNOTAVAIL:
+            return f"{reason}: this machine does not have that address. Use one of its own, or listen='0.0.0.0:PORT'"
+        case errno.EACCES:
+            return f"{reason}: ports below 1024 may require privileges"
+        case _:
+            return f"{reason}; is another program using this port?"
