@@ -54,3 +54,14 @@ class Minutes(Duration):
     """A duration whose bare numbers, limits and result are minutes."""
 
     unit = "minutes"
+
+
+last_minutes_option = click.option(
+    "--last",
+    "minutes",
+    type=Minutes(0, 10_080, min_open=True),
+    default=10,
+    show_default=True,
+    metavar="MINUTES",
+    help="Include problems from the last MINUTES, or from a duration such as 30s or 1h.",
+)

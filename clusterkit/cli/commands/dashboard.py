@@ -2,7 +2,7 @@
 
 import click
 
-from clusterkit.cli.ask.duration import Minutes
+from clusterkit.cli.ask.duration import last_minutes_option
 from clusterkit.cli.ask.failure import usage
 from clusterkit.cli.ask.settings import Settings
 from clusterkit.cli.run.packages import check_packages
@@ -18,15 +18,7 @@ from clusterkit.errors import ConfigError
     metavar="HOST:PORT",
     help="Where to serve the page. Port 0 chooses a free port.",
 )
-@click.option(
-    "--last",
-    "minutes",
-    type=Minutes(0, 10_080, min_open=True),
-    default=10,
-    show_default=True,
-    metavar="MINUTES",
-    help="Count problems from the last MINUTES, or from a duration such as 30s or 1h.",
-)
+@last_minutes_option
 @click.option("--allow-changes", is_flag=True, help="Let the page retry and cancel jobs, and free locks.")
 @click.pass_obj
 def dashboard(settings: Settings, listen: str, minutes: float, allow_changes: bool) -> int:

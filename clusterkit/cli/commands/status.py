@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clusterkit.cli.ask.duration import Duration, Minutes
+from clusterkit.cli.ask.duration import Duration, last_minutes_option
 from clusterkit.cli.ask.failure import ExitCode
 from clusterkit.cli.ask.session import answer
 from clusterkit.cli.ask.settings import Settings
@@ -35,15 +35,7 @@ def _threshold(name: str, variable: str, text: str) -> Callable[[Callable[..., A
 
 
 @click.command()
-@click.option(
-    "--last",
-    "minutes",
-    type=Minutes(0, 10_080, min_open=True),
-    default=10,
-    show_default=True,
-    metavar="MINUTES",
-    help="Include problems from the last MINUTES, or from a duration such as 30s or 1h.",
-)
+@last_minutes_option
 @_threshold(
     "handler", "CLUSTERKIT_SLOW_HANDLER", "Report handlers that have run for this long.  [default: their timeout]"
 )
