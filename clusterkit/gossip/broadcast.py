@@ -39,7 +39,7 @@ class Broadcast:
 
     def add_own_change(self, change: Change, now: float) -> None:
         """Add a change of this node's own entry, and remember it for links that open later."""
-        self._changes.append(change)
+        self.add_change(change)
         self._recent.append((now, change))
 
     def add_claim(self, name: str, claim: Claim, by: str | None = None) -> None:
