@@ -46,7 +46,7 @@ class KeyOwners:
     @property
     def hashes(self) -> HashRing[NodeId]:
         """The hash ring of all current members."""
-        if len(self._changed) > _MANY:
+        if len(self._changed) > _MANY and sum(map(self._has_moved, self._changed)) > _MANY:
             members = [member for name in self.names if (member := self._member(name)) is not None]
             self._hashes = HashRing({member.node: member.weight for member in members})
             self._changed.clear()
@@ -58,6 +58,13 @@ class KeyOwners:
             elif name in self._hashes:
                 self._hashes.remove(name)
         return self._hashes
+
+    def _has_moved(self, name: str) -> bool:
+        """Return whether a member's tokens or identity changed. Most changes concern only its state or metadata."""
+        member, node = self._member(name), self._hashes.get(name)
+        if member is None or node is None:
+            return (member is None) != (node is None)
+        return (member.node, member.weight) != (node, self._hashes.weight(name))
 
     def note(self) -> None:
         """Remember the current owners, for `moved`."""

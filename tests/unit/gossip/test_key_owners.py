@@ -40,6 +40,20 @@ def test_it_is_the_hash_ring_of_the_members_and_their_weights() -> None:
     assert members.keys_of.range("key", 2, alive=False) == hashes.range("key", 2)
 
 
+def test_it_is_rebuilt_only_if_many_members_have_moved():
+    members = Members(*(f"m{number}" for number in range(40)))
+    hashes = members.keys_of.hashes
+    for member in list(members.values()):
+        members.put(replace(member, state=State.SUSPECT))
+    members.drop("m0")
+    assert members.keys_of.hashes is hashes
+    assert len(hashes) == 39
+    for member in list(members.values()):
+        members.put(replace(member, weight=2))
+    assert members.keys_of.hashes is not hashes
+    assert set(members.keys_of.hashes.weights.values()) == {2}
+
+
 def test_it_follows_who_comes_and_goes() -> None:
     members = Members("a", "b")
     assert set(members.keys_of.hashes.weights) == {"a", "b"}
