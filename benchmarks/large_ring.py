@@ -1,6 +1,6 @@
 """Large rings in simulation, with a store, actors by key, topics and jobs in use.
 
-    python -m benchmarks.large_ring           # 16 and 256 members; well over ten minutes and 3 GB
+    python -m benchmarks.large_ring           # 16 and 256 members; about twenty minutes and 3.5 GB
     python -m benchmarks.large_ring 16 64     # about two minutes
 
 Times are virtual, with 1 to 2 ms between any two members. Computing takes no virtual time, so this shows what the protocols
@@ -10,6 +10,7 @@ cost, and `benchmarks.scale` shows what happens under overload. A message is one
 import asyncio
 import gc
 import logging
+import sys
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -126,14 +127,18 @@ class Ring:
 
     async def _settled(self) -> float:
         """Wait until all members see each other and the replicas have stopped moving, and return since when."""
-        since, last = now(), self.holdings()
-        while now() < since + STABLE:
+        since, last, is_complete = now(), self.holdings(), False
+        while True:
             await asyncio.sleep(POLL)
             cpu, nodes, holdings = time.process_time(), self.sim.running, self.holdings()
-            if holdings != last or any(len(node.ring.alive) != len(nodes) for node in nodes):
+            is_complete = is_complete or all(len(node.ring.alive) == len(nodes) for node in nodes)
+            if holdings != last or not is_complete:
                 since, last = now(), holdings
             self._polling += time.process_time() - cpu
-        return since
+            if now() >= since + STABLE:
+                if not (await self.sim["m0"].store.status()).moving:
+                    return since
+                await asyncio.sleep(1)  # a large ring takes changes together, so its moves begin later
 
     async def cold_start(self) -> float:
         """Start all members at the same moment. Each uses every feature as soon as it has joined."""
@@ -242,6 +247,7 @@ async def measure(size: int) -> Result:
             (f"restarting {RESTARTED} in turn", ring.restart),
         ):
             phases[name] = await ring.measure(action)
+            print(f"{size} members, {name}: {phases[name]}", file=sys.stderr)
         await ring.check()
         result = Result(phases, ring.false_verdicts, ring.failures, list(replicas), list(leaders))
         for node in ring.sim.running:  # leaving in turn would take longer than everything else
