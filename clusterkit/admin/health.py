@@ -6,7 +6,7 @@ do not respond in time are listed. Rows added by a later release are printed as 
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Literal, Protocol
 
 from clusterkit.admin.problems import Thresholds, command_line
@@ -105,7 +105,7 @@ async def _copies(session: Session) -> Fields | None:
     """Return the state of the stores, or ``silent`` with a reason, or None if the ring uses no store."""
     within = min(_ALL, session.left * _PART)
     try:
-        copies: Fields = await until(now() + within, _settled_copies(session, now() + within / 2))
+        copies: Fields = await until(now() + within, settled_copies(session.call, now() + within / 2))
     except NoSuchMethod:  # an older release
         return None
     except TimeoutError:
@@ -115,9 +115,12 @@ async def _copies(session: Session) -> Fields | None:
     return copies if copies["used"] else None
 
 
-async def _settled_copies(session: Session, deadline: float) -> Any:
-    """Ask again if partitions lack a leader although no member is missing, as they do while a first write creates them."""
-    while (copies := await session.call("store", "status"))["used"] and now() < deadline:
+async def settled_copies(call: Callable[[str, str], Awaitable[Any]], deadline: float) -> Any:
+    """Return the state of the stores.
+
+    Asks again if partitions lack a leader although no member is missing, as they do while a first write creates them.
+    """
+    while (copies := await call("store", "status"))["used"] and now() < deadline:
         if not copies["unavailable"] or copies.get("waiting_for", True):
             break
         await asyncio.sleep(_ELECTION)

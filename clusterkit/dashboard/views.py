@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from clusterkit.admin.client import is_unknown_request
+from clusterkit.admin.health import settled_copies
 from clusterkit.admin.overview import INTERNAL
 from clusterkit.dashboard.cluster import Cluster, Fields, View
 from clusterkit.dashboard.values import MAX_TEXT, show_value
@@ -25,6 +26,7 @@ _MAX_LISTED = 8  # subscribers of one topic, or waiters for one lock
 _PREVIEW = 160  # characters of a value or an error in a list
 _STUCK = 2.0  # seconds after which a running handler is listed first
 _NAMES_INTERVAL = 4.0  # seconds between two listings of the stores
+_ELECTIONS = 1.0  # seconds before partitions that are electing a leader are shown as unavailable
 _SLOW_TIMEOUT = 20.0  # seconds for a request that may have to scan many keys
 _ACTIVATION = re.compile(r"""['"]\]#\d+$""")  # the end of the name of an actor by key
 
@@ -158,7 +160,9 @@ async def _plain_actors(cluster: Cluster) -> list[Fields]:
 async def stores(cluster: Cluster) -> Fields:
     """Return the state of the replicas, each member's part of them, and the names of the stores."""
     status, holdings, (names, error) = await asyncio.gather(
-        cluster.call("store", "status"), cluster.ask_each(cluster.up, "overview", "holding"), _store_names(cluster)
+        settled_copies(cluster.call, now() + _ELECTIONS),
+        cluster.ask_each(cluster.up, "overview", "holding"),
+        _store_names(cluster),
     )
     held = {name: answer["holding"] for name, answer in holdings.items() if answer["holding"]}
     own_first = sorted(names, key=lambda row: row["name"].startswith(INTERNAL))

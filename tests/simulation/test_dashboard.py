@@ -14,7 +14,7 @@ from clusterkit.dashboard.connection import NodeConnection, RemoteConnection
 from clusterkit.dashboard.server import Dashboard
 from clusterkit.dashboard.views import PAGE, VIEWS
 from clusterkit.runtime import now
-from clusterkit.testing import SimCluster
+from clusterkit.testing import Conditions, SimCluster
 from clusterkit.testing.sim_cluster import COOKIE
 from tests.support.dashboard_app import Cart, main
 
@@ -119,6 +119,21 @@ async def test_the_views_show_what_the_program_does():
         await node.actors(Cart)["bob"].hang()
         [stuck] = (await tab.view("actors", lambda data: data["stuck"]))["stuck"]
         assert (stuck["key"], stuck["handler"]) == ("bob", "hang")
+
+
+async def test_a_partition_that_is_being_created_is_not_shown_as_unavailable():
+    async def write(store):
+        for number in range(100):
+            await store.put(str(number), number)
+            await asyncio.sleep(0.2)
+
+    async with SimCluster(3, conditions=Conditions(0.005, 0.005)) as sim, tab_on(NodeConnection(sim["a"])) as tab:
+        await sim["b"].store("names").put("ada", 1)
+        writing = asyncio.create_task(write(sim["b"].store("names")))
+        while not writing.done():
+            assert not (await tab.view("stores"))["status"]["unavailable"]
+            await asyncio.sleep(0.3)
+        await writing
 
 
 async def test_the_charts_follow_calls_and_errors_through_a_restart():
