@@ -214,3 +214,15 @@ async def test_only_the_first_members_and_the_catalogs_voters_publish_a_new_stor
         assert {"a", "b"} <= publishers
         assert len(publishers) <= 2 + 5
         assert await (await sim.start("new")).store("names").get("ada") == 1
+
+
+async def test_a_member_keeps_no_batcher_for_each_leader_that_has_left():
+    async with SimCluster("ab", conditions=LAN) as sim:
+        store, values = sim["a"].store("names"), {str(number): number for number in range(12)}
+        for number in range(6):
+            await sim.start(f"worker-{number}")
+            await asyncio.sleep(6)
+            await store.put_many(values)
+            await sim.stop(f"worker-{number}")
+            assert await store.get_many(values) == values
+        assert len(sim["a"].store.backend.service.router._batchers) <= 3

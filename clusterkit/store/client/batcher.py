@@ -63,6 +63,11 @@ class Batcher:
         self._delay_timer: asyncio.TimerHandle | None = None  # sends the next message if the reply is slow
         self._deadlines: Deadlines[Recipient] = Deadlines(self._loop, _time_out, self._context)
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no operation is waiting or in flight."""
+        return not (self._waiting or self._sent)
+
     def do(self, operation: KeyOperation, deadline: float, done: Recipient) -> None:
         """Start an operation. ``done`` gets its outcome later, which is `MOVED` if the member cannot be reached."""
         self._waiting.append((operation, deadline, done, self._deadlines.add(done, deadline)))

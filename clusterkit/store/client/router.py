@@ -51,10 +51,18 @@ class StoreRouter:
         if (name := self._leaders.get(operation.part)) is None:
             return False
         if (batcher := self._batchers.get(name)) is None:
-            batcher = Batcher(partial(self._work, name), self._tasks, self._limit, is_remote=name != self._me)
-            self._batchers[name] = batcher
+            batcher = self._add_batcher(name)
         batcher.do(operation, deadline, recipient)
         return True
+
+    def _add_batcher(self, name: str) -> Batcher:
+        """Create the batcher for a new leader, and drop those of former leaders, whose names may never return."""
+        leaders = set(self._leaders.values())
+        for former in [other for other, batcher in self._batchers.items() if other not in leaders and batcher.is_idle]:
+            self._batchers.pop(former).close()
+        batcher = Batcher(partial(self._work, name), self._tasks, self._limit, is_remote=name != self._me)
+        self._batchers[name] = batcher
+        return batcher
 
     def close(self) -> None:
         """Fail all waiting operations."""

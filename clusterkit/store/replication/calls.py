@@ -9,7 +9,7 @@ mailbox and the task of an actor would cost more than the operations. All other 
 
 import logging
 from collections.abc import Callable, Coroutine, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any
 
 from clusterkit.actors.host import Host
@@ -46,7 +46,6 @@ class StoreCalls:
         self._tasks = tasks
         self._view = view
         self._timeout = max(_TIMEOUT, node.kernel.config.call_timeout)
-        self._addresses: dict[str, Address] = {}
         self._detours = 0
 
     def send(self, replica: str, request: Request, on_reply: Callable[[Any], object]) -> None:
@@ -92,8 +91,7 @@ class StoreCalls:
         return self._node.ref(StoreServer, SERVER, on=name).with_(timeout=timeout)
 
     def _fast(self, name: str, method: str, arguments: tuple[Any, ...], timeout: float, on_reply: OnResult) -> None:
-        if (address := self._addresses.get(name)) is None:
-            address = self._addresses[name] = Address(NodeId(name, "?", 0), FAST)
+        address = _fast_address(name)
         call_directly(self._kernel, self._tasks, address, method, arguments, timeout, partial(_or_none, on_reply))
 
     def _spawn(self, call: Coroutine[Any, Any, Any], on_reply: OnResult) -> None:
@@ -149,3 +147,8 @@ class FastServer:
             except ClusterError as error:  # it is too large
                 result = error
         self._kernel.fail(request, Code.RAISED, result, maybe=True)
+
+
+@lru_cache(1_024)
+def _fast_address(name: str) -> Address:
+    return Address(NodeId(name, "?", 0), FAST)
