@@ -1,7 +1,7 @@
 """A soak test: five member processes use every feature while three of them restart in turn.
 
     python -m benchmarks.soak --minutes 60
-    python -m benchmarks.soak --minutes 6 --rate 4 --restart-every 10    # to hunt for a leak
+    python -m benchmarks.soak --minutes 6 --rate 4 --restart-every 10 --census    # to hunt for a leak
 
 The members a and b never restart, and their resources must be flat after the warm-up, which is the first third of the
 run. The exit status is 1 if one of them grows, if an acknowledged write is lost, or if there is an unexpected error.
@@ -42,10 +42,11 @@ TIMEOUT = 600.0  # seconds for a member to start, stop or take a sample, and for
 class Soak:
     """The member processes, and what they have reported."""
 
-    def __init__(self, processes: Processes, folder: Path, rate: float) -> None:
+    def __init__(self, processes: Processes, folder: Path, rate: float, *, census: bool) -> None:
         self._processes = processes
         self._folder = folder
         self._rate = rate
+        self._census = census
         self._names = {place: place for place in (*STEADY, *RESTARTING)}
         self._addresses: dict[str, str] = {}
         self.restarts: list[tuple[float, float]] = []
@@ -70,6 +71,7 @@ class Soak:
             "seeds": [self._addresses["a"]] if place != "a" else [],
             "state_dir": str(self._folder / name),
             "rate": self._rate,
+            "census": self._census,
         }
         member = await self._processes.start(place, "benchmarks.soak.member:run", settings)
         self._addresses[name] = (await member.reported("address", timeout=TIMEOUT))["address"]
@@ -169,7 +171,7 @@ def judge_errors(soak: Soak) -> tuple[str, bool]:
 async def run(options: argparse.Namespace, folder: Path) -> tuple[str, bool]:
     """Run the test, and return the results and whether it passed."""
     async with Processes(logs=folder, fork=False) as processes:
-        soak = Soak(processes, folder, options.rate)
+        soak = Soak(processes, folder, options.rate, census=options.census)
         await soak.start()
         start, duration = time.time(), 60 * options.minutes
         async with asyncio.timeout(duration + TIMEOUT), asyncio.TaskGroup() as tasks:
@@ -199,6 +201,7 @@ def main() -> None:
     add("--minutes", type=positive, default=60, help="the length of the run (default: %(default)s)")
     add("--rate", type=positive, default=1, help="a factor for the rate of all steps")
     add("--restart-every", type=positive, default=45, metavar="SECONDS", help="the time between two restarts")
+    add("--census", action="store_true", help="count objects by type, to show what grows; this needs memory itself")
     add("--keep", type=Path, metavar="FOLDER", help="keep the logs, samples and state directories in this new folder")
     options = parser.parse_args()
     if options.keep is not None and options.keep.exists():

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import linecache
 import logging
 import signal
 import sys
@@ -9,6 +10,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -19,7 +21,7 @@ import psutil
 from benchmarks.servers import COOKIE
 from benchmarks.soak.workload import ErrorLog, Workload, persist
 from clusterkit import Config, Node
-from clusterkit.cache.invalidations import RECENT, InvalidationLog
+from clusterkit.cache.invalidations import InvalidationLog
 from clusterkit.testing.child import report
 
 VOTERS = ("a", "b", "c")
@@ -69,8 +71,9 @@ def disk_use(folder: Path) -> dict[str, int]:
     return sizes
 
 
-def report_sample(workload: Workload, folder: Path, numbers: Iterator[int]) -> None:
-    """Measure this process."""
+def report_sample(workload: Workload, folder: Path, numbers: Iterator[int], *, with_census: bool) -> None:
+    """Measure this process. A census blocks the event loop and needs megabytes, so it disturbs later samples."""
+    linecache.clearcache()  # Python keeps the whole source of each file that appears in a logged traceback
     gc.collect()
     process, files = psutil.Process(), disk_use(folder)
     sample = {
@@ -81,7 +84,7 @@ def report_sample(workload: Workload, folder: Path, numbers: Iterator[int]) -> N
         "threads": process.num_threads(),
         "disk": sum(files.values()) / (1 << 20),
     }
-    details = census() | {f"bytes of {name}": size for name, size in files.items()}
+    details = (census() if with_census else {}) | {f"bytes of {name}": size for name, size in files.items()}
     label = {f"sample {next(numbers)}": True}  # the main program waits for this key
     report(**label, sample=sample, details=details, at=time.time(), steps=workload.completed, cpu=time.process_time())
 
@@ -102,11 +105,12 @@ async def run(settings: dict[str, Any]) -> None:
     logging.getLogger().addHandler(ErrorLog())
     for name, limit in SMALLER_LIMITS.items():
         patch(name, limit).start()
-    patch.dict(InvalidationLog.__init__.__kwdefaults__, keep=RECENT).start()  # instead of an hour
+    patch.dict(InvalidationLog.__init__.__kwdefaults__, max_count=50).start()
     folder = Path(settings["state_dir"])
     async with Node(settings["address"], cookie=COOKIE, config=Config(voters=VOTERS), state_dir=folder) as node:
         workload = Workload(node)
-        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, report_sample, workload, folder, count())
+        sample = partial(report_sample, workload, folder, count(), with_census=settings["census"])
+        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, sample)
         await workload.prepare()
         await node.ring.join("soak", settings["seeds"], timeout=60)
         report(address=node.id.address)
