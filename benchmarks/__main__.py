@@ -35,7 +35,7 @@ class Benchmark(NamedTuple):
 
 
 BENCHMARKS = {
-    "jobs": Benchmark("jobs", RIVALS, 115),
+    "jobs": Benchmark("jobs", RIVALS, 145),
     "back-ends": Benchmark("redis_backends", RIVALS, 55),
     "cache": Benchmark("cache", RIVALS, 35),
     "topics": Benchmark("topics", RIVALS, 65),
@@ -57,7 +57,7 @@ BENCHMARKS = {
     "instructions": Benchmark("instructions", OTHERS, 70),
     "dashboard": Benchmark("dashboard", OTHERS, 55),
     "scale": Benchmark("scale", WHEN_NAMED, 300),
-    "large-ring": Benchmark("large_ring", WHEN_NAMED, 1_800),
+    "large-ring": Benchmark("large_ring", WHEN_NAMED, 1_100),
     "soak": Benchmark("soak", WHEN_NAMED, 3_650),
 }
 

@@ -1,9 +1,9 @@
-"""How long a command takes to start: the help, and questions to a node on this machine, as a whole process.
+"""The time that the command line takes for its help, and for requests to a node on this machine.
 
     python -m benchmarks.cli_start
 
-What a shell or a person waits for is the wall clock of an idle machine; the processor time beside it moves
-less when the machine has much else to do. Bare `python -c pass` shows what is Python's own.
+Each figure covers a whole process. CPU time varies less than wall time on a busy machine, and `python -c pass` shows
+Python's own share.
 """
 
 import argparse

@@ -175,7 +175,7 @@ async def compare(rounds: int, *, durable: bool) -> list[list[str]]:
 
 
 def main() -> None:
-    parser = report.parser(__doc__, rounds=15)
+    parser = report.parser(__doc__, rounds=25)
     parser.add_argument("--serve", nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.serve:

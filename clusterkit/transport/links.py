@@ -1,4 +1,4 @@
-"""All links of a node: accepts and dials connections, and keeps one link per peer.
+"""All links of a node: admits callers, dials peers, and keeps one link for each.
 
 Rules (docs/wire.md, "Handshake" and "Limits"):
 
@@ -14,12 +14,7 @@ from itertools import count
 
 from clusterkit.config import Config
 from clusterkit.core.identity import NodeId
-from clusterkit.errors import (
-    AuthFailed,
-    ClusterError,
-    CrossedDials,
-    WrongCertificate,
-)
+from clusterkit.errors import AuthFailed, ClusterError, CrossedDials, WrongCertificate
 from clusterkit.runtime import Tasks, entropy, now
 from clusterkit.transport.acceptor import Acceptor, source_of  # noqa: F401 - programs may import it from here
 from clusterkit.transport.base import Network, Stream
