@@ -93,11 +93,12 @@ async def contents(node):
 
 
 async def settled(node):
-    """Wait until all partitions have their replicas."""
+    """Wait until all partitions have their replicas, and return that status. Leaders may still change afterwards."""
     deadline = now() + SOON
     while (status := await node.store.status()).under_replicated or status.moving or status.unavailable:
         assert now() < deadline, status
         await asyncio.sleep(0.05)
+    return status
 
 
 @asynccontextmanager

@@ -164,7 +164,7 @@ async def test_each_machine_has_one_replica_and_one_vote_whoever_holds_its_direc
             await eventually(lambda successor=successor: holds(successor))
             await settled(b2)
         assert seen == {replicas}
-        assert (await b2.store.status()).can_stop
+        assert (await settled(b2)).can_stop
         await c1.aclose(leave=False)
         async with b2.lock("job", wait=SOON) as lock:  # only the votes that were taken over are left
             assert lock.token > tokens[1] > tokens[0]
