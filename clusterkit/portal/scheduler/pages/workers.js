@@ -145,9 +145,9 @@ find("start").onchange = () => { key = newKey() }
 // EventSource cannot send a header, so the stream is read with fetch
 async function follow() {
   const response = await fetch("manage/events", {headers: authorization()})
-  find("login").hidden = response.status !== 401
+  const {message} = response.ok ? {} : await response.json()
+  find("login").hidden = response.status !== 401  // with no await until the listener below, or a token could be missed
   if (!response.ok) {
-    const {message} = await response.json()
     put(find("summary"), response.status === 401 ? `Not signed in: ${message}` : `State unknown: ${message}`)
     if (response.status === 401) await new Promise(entered => find("login").addEventListener("submit", entered, {once: true}))
     return response.status === 401
