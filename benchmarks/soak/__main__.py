@@ -149,7 +149,8 @@ def judge_resources(samples: dict[str, list[Report]]) -> tuple[str, bool]:
         details = sorted(
             verdict.trends(samples[name], "details").items(), key=lambda item: item[1].first - item[1].last
         )
-        lines += [f"- `{detail}`: from {trend.first:,.0f} to {trend.last:,.0f}" for detail, trend in details[:15]]
+        grown = [(detail, trend) for detail, trend in details[:15] if trend.last > trend.first]
+        lines += [f"- `{detail}`: from {trend.first:,.0f} to {trend.last:,.0f}" for detail, trend in grown]
     return "\n".join(lines), not growing
 
 
