@@ -376,6 +376,20 @@ async def test_a_handshake_of_the_former_incarnation_opens_no_link(is_dialling, 
         assert not [link for link in b.links if link.open and link.peer.incarnation == a.boot]
 
 
+async def test_a_caller_gets_no_link_until_the_new_incarnation_has_begun():
+    async with Stage() as stage:
+        a, b, c = await stage.floors("a", "b", "c")
+        put(await a.open_to(b), "held up")
+        stage.world.partition("a", "b")
+        renewing = asyncio.create_task(a.links.renew(a.boot + 1, now() + 2))
+        link = c.links.link_to(a.id)
+        await asyncio.sleep(1)
+        assert (renewing.done(), c.of("opened")) == (False, [])
+        await renewing
+        await eventually(lambda: link.open)
+        assert link.peer.incarnation == a.boot + 1
+
+
 async def test_stats_are_what_was_counted() -> None:
     async with Stage() as stage:
         a, b = await stage.floors("a", "b")
