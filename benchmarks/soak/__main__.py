@@ -145,7 +145,7 @@ def judge_resources(samples: dict[str, list[Report]]) -> tuple[str, bool]:
             growing.add(name)
     lines = [report.markdown(("measure", "after warm-up", "at the end", "slope per hour", "verdict"), rows)]
     for name in sorted(growing):
-        lines.append(f"\nWhat grew most in member {name}:\n")
+        lines.append(f"\nThe largest increases in member {name}:\n")
         details = sorted(
             verdict.trends(samples[name], "details").items(), key=lambda item: item[1].first - item[1].last
         )
