@@ -18,6 +18,7 @@ _ORDERED = (
     ("proof_timeout", "handshake_timeout"),
 )
 _ETCD_FILES = ("etcd_ca", "etcd_cert", "etcd_key")
+_OPTIONAL = ("auto_remove_after", "watchdog", "value_limit", "expected_machines")
 _MAX_ZONE = 64  # bytes
 _VALUE_LIMIT, _MAX_VALUE_LIMIT = 256 << 20, 1 << 30
 
@@ -191,6 +192,14 @@ class Config:
     split that has more than half of all members. None turns automatic removal off. For the nodes of a group the default
     is 60 seconds."""
 
+    expected_machines: int | None = None
+    """The number of machines that must have met before the ring's store is created. It has no effect once the store
+    exists, or with a database. None decides by the seeds instead, and 1 forces a first start."""
+
+    discovery: str = ""
+    """With "database", the nodes of a group find each other through their PostgreSQL database, and listen on an address
+    that other machines can reach. They then need a cookie, but no seeds."""
+
     lock_lease: float = 10.0
     """Seconds after which other nodes may take over the locks of an unresponsive node. The node itself gives up its
     locks after three quarters of this time, and cancels the blocks that hold them."""
@@ -246,13 +255,13 @@ class Config:
     def __post_init__(self, _given: object = None) -> None:  # noqa: RUF033 - subclasses call it without one
         for setting in fields(self):
             value = getattr(self, setting.name)
-            if value is None and setting.name in ("auto_remove_after", "watchdog", "value_limit"):
+            if value is None and setting.name in _OPTIONAL:
                 continue
             if setting.name == "tracebacks":
                 if not isinstance(value, bool):
                     raise ConfigError(f"tracebacks is {value!r}: it must be True or False")
                 continue
-            if setting.name in ("voters", "zone") or setting.name.startswith("etcd"):
+            if setting.name in ("voters", "zone", "discovery") or setting.name.startswith("etcd"):
                 continue
             if setting.name == "timers":
                 if not isinstance(value, Timers):
@@ -266,6 +275,8 @@ class Config:
         self._check_sizes()
         self._check_locks()
         self._check_zone()
+        if self.discovery not in ("", "database"):
+            raise ConfigError(f"discovery is {self.discovery!r:.80}: it must be 'database' or empty")
         for less, more in _ORDERED:
             if not getattr(self, less) <= getattr(self, more):
                 raise ConfigError(
