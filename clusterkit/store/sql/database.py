@@ -2,28 +2,27 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
 from itertools import count
-from typing import Any
+from typing import Any, TypeVar
 
 from clusterkit.errors import ClusterError, NoQuorum, UsageError
 from clusterkit.runtime import Tasks, entropy, now, until
 from clusterkit.store.protocol.operations import KeyOperation, Outcome
 from clusterkit.store.sql import dialect as sql
 from clusterkit.store.sql.dialect import Attempt, Dialect, Unavailable
+from clusterkit.store.sql.dialect import key_range as key_range  # noqa: PLC0414 - imported from here
 from clusterkit.store.sql.lane import MAX_BATCH, Job, Lane, retry_delays
 from clusterkit.store.sql.plan import EXPIRE, NOTHING_READ, READ_REGISTER, Plan, Row, RowChange, Snapshot, keys_to_read
+from clusterkit.store.sql.roster import Roster
 from clusterkit.store.sql.url import DatabaseUrl
 
 logger = logging.getLogger("clusterkit.store")
 
+T = TypeVar("T")
+
 _NO_KEY = b"\0"  # of a change that only records a request id
-
-
-def key_range(prefix: str) -> tuple[bytes, bytes]:
-    """Return the first key that begins with a prefix, and a bound above all that do."""
-    first = prefix.encode(errors="surrogatepass")
-    return first, first + b"\xff"  # UTF-8 has no such byte
 
 
 class Database:
@@ -34,6 +33,7 @@ class Database:
         self.identity = dialect.identity
         self.timeout = timeout
         self.on_commit: Callable[[Sequence[RowChange]], object] = lambda _: None
+        self.roster = Roster(self)
         self._dialect = dialect
         self._tasks = Tasks("database")
         self._prefix = entropy(8)
@@ -51,6 +51,11 @@ class Database:
     def __repr__(self) -> str:
         return f"<Database {self.url}>"
 
+    @property
+    def local_host(self) -> str:
+        """This machine's address in its last TCP connection to the server; empty if there is none."""
+        return self._dialect.local_host
+
     def new_request(self) -> bytes:
         """Return an id that no other write has."""
         return self._prefix + next(self._numbers).to_bytes(6)
@@ -65,13 +70,20 @@ class Database:
 
     async def query(self, statement: str, *arguments: Any, timeout: float | None = None) -> Sequence[Sequence[Any]]:
         """Run a statement of `clusterkit.store.sql.dialect` that reads. Raises `NoQuorum` and `StoreError`."""
+        return await self._retry(partial(self._dialect.query, statement, *arguments), timeout)
+
+    async def execute(self, statement: str, *arguments: Any, timeout: float | None = None) -> None:
+        """Run a statement that writes without the change log, and may be repeated. Raises `NoQuorum` and `StoreError`."""
+        await self._retry(partial(self._dialect.execute, statement, *arguments), timeout)
+
+    async def _retry(self, work: Callable[[], Awaitable[T]], timeout: float | None) -> T:
         delays, failure = None, ""
         try:
             async with asyncio.timeout(self.timeout if timeout is None else timeout):
                 while True:
                     self._check_open()
                     try:
-                        return await self._dialect.query(statement, *arguments)
+                        return await work()
                     except Unavailable as error:
                         failure, delays = str(error), delays or retry_delays()
                     await asyncio.sleep(delays.next())
@@ -195,6 +207,7 @@ class Database:
 
     async def aclose(self) -> None:
         """Fail the operations that are left, and close the connections."""
+        await self.roster.aclose()
         self._is_closed = True
         await self._tasks.aclose()
         for lane in (self._reads, self._writes, self._locks):

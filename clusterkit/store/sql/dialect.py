@@ -60,6 +60,8 @@ class Dialect(Protocol):
 
     identity: str
     """Equal for the members that use the same database; see `clusterkit.wire.proof.Party.database`."""
+    local_host: str
+    """This machine's address in its last TCP connection to the server; empty if there is none."""
 
     async def query(self, sql: str, *arguments: Any) -> Sequence[Sequence[Any]]:
         """Run a statement that only reads, on one snapshot that has every acknowledged commit."""
@@ -78,6 +80,12 @@ class Dialect(Protocol):
 
     async def aclose(self) -> None:
         """Close all connections."""
+
+
+def key_range(prefix: str) -> tuple[bytes, bytes]:
+    """Return the first key that begins with a prefix, and a bound above all that do."""
+    first = prefix.encode(errors="surrogatepass")
+    return first, first + b"\xff"  # UTF-8 has no such byte
 
 
 def check_schema(version: int, where: object) -> None:

@@ -116,6 +116,7 @@ class PostgresDialect:
 
     def __init__(self, url: PostgresUrl, connect_timeout: float) -> None:
         self.identity = ""
+        self.local_host = ""
         self._url = url
         self._connect_timeout = connect_timeout
         self._idle: list[_Connection] = []
@@ -157,6 +158,7 @@ class PostgresDialect:
         except BaseException:
             raw.terminate()
             raise
+        self.local_host = _local_host(raw)
         return _Connection(raw, is_direct=pid == raw.get_server_pid())
 
     async def _use(self, work: Callable[[_Connection], Awaitable[T]]) -> T:
@@ -241,6 +243,13 @@ class PostgresDialect:
         finally:
             for connection in idle:
                 connection.raw.terminate()
+
+
+def _local_host(raw: Any) -> str:
+    """Ask the socket, which the driver does not expose: the server sees the address of a pooler or a NAT gateway."""
+    transport = getattr(raw, "_transport", None)
+    address = None if transport is None else transport.get_extra_info("sockname")
+    return str(address[0]) if isinstance(address, tuple) else ""
 
 
 def _state_of(error: Exception) -> str:

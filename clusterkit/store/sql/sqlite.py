@@ -37,6 +37,7 @@ from clusterkit.runtime import Threads, entropy, environment, machine_time, now,
 from clusterkit.store.sql.dialect import LOAD, SCHEMA_VERSION, Attempt, Unavailable, check_schema
 from clusterkit.store.sql.lane import MAX_BATCH
 from clusterkit.store.sql.plan import ANY_VERSION, Plan
+from clusterkit.store.sql.records import boot_id
 
 T = TypeVar("T")
 
@@ -77,6 +78,7 @@ class SqliteDialect:
 
     def __init__(self, path: Path) -> None:
         self.identity = ""
+        self.local_host = ""
         self._path = path
         self._wall_time = environment().wall_time
         self._writer = Threads(1, "clusterkit/database writer", idle=_IDLE)
@@ -124,7 +126,7 @@ class SqliteDialect:
             self._quick.execute("PRAGMA busy_timeout = 0")
         check_schema(version, path)
         self._inode = path.stat().st_ino  # a copy of the file is another database
-        self.identity = f"sqlite-{_digest(f'{database_id} {self._inode}')[:12]}-{_digest(_boot_id())[:4]}"
+        self.identity = f"sqlite-{_digest(f'{database_id} {self._inode}')[:12]}-{_digest(boot_id())[:4]}"
 
     def _connect(self) -> sqlite3.Connection:
         # The text of a statement depends on the size of its batch, so there are many to cache.
@@ -351,11 +353,3 @@ def _is_outdated(db: sqlite3.Connection, plan: Plan) -> bool:
 
 def _digest(text: str) -> str:
     return sha256(text.encode()).hexdigest()
-
-
-def _boot_id() -> str:
-    """Return an ID that all containers of this machine share, and no other machine. It is empty outside Linux."""
-    try:
-        return Path("/proc/sys/kernel/random/boot_id").read_text()
-    except OSError:
-        return ""

@@ -1,0 +1,140 @@
+r"""The record that a member keeps in its database, and how it is stored.
+
+A record is a row of ``clusterkit_entry`` that is written directly, without the change log. It therefore needs no table of
+its own, no watcher sees it, and a database that has only records still counts as empty.
+
+===============================  =====================================================================
+``\0\0m<ring>\0<name>``          the record of a node that has claimed its name
+``\0\0m<ring>\0<name>\0<owner>`` the record of a node whose name was given, and so may be in use twice
+``\0\0p<value>``                 a probe of `clusterkit.store.sql.copies`
+===============================  =====================================================================
+
+The value is a JSON object with the fields of `Record`; readers ignore fields that they do not know. The version is a
+random id of the process that owns the row. ``expires`` is `KEPT` seconds after the last renewal, so members normally
+remove an abandoned row long before the stores' expiry would, which does write to the change log.
+"""
+
+import json
+import os
+from contextlib import suppress
+from dataclasses import asdict, dataclass, fields
+from hashlib import sha256
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Self
+
+from clusterkit.core.identity import NodeId, check_name
+from clusterkit.errors import ConfigError
+from clusterkit.transport.own_address import host_name
+
+MEMBER = "\0\0m"
+PROBE = "\0\0p"
+LIVE = 30.0  # seconds after its last renewal for which a record is live
+RESERVED = 120.0  # seconds for which it keeps its name, so that the names survive an outage of the database
+KEPT = 86_400.0  # seconds
+
+# The statements are made of constants. Keys and values are always parameters.
+# ruff: noqa: S608
+
+READ = f"SELECT key, version, value, expires - {KEPT}, NOW FROM clusterkit_entry WHERE key >= $1 AND key < $2"
+
+WRITE = f"""
+    INSERT INTO clusterkit_entry (key, version, expires, value) VALUES ($1, $2, NOW + {KEPT}, $3)
+    ON CONFLICT (key) DO UPDATE SET expires = excluded.expires, value = excluded.value
+    WHERE clusterkit_entry.version = excluded.version"""
+
+REMOVE = "DELETE FROM clusterkit_entry WHERE key = $1 AND version = $2"
+
+REMOVE_ABANDONED = f"DELETE FROM clusterkit_entry WHERE key >= $1 AND key < $2 AND expires < NOW + {KEPT - RESERVED}"
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """What a node says about itself. ``ring`` is empty outside a ring, and ``address`` until the node listens."""
+
+    ring: str
+    name: str
+    incarnation: int = 0
+    address: str = ""
+    slot: str = ""
+    """Equal only for successive holders of one slot of one local folder; empty outside a group."""
+    network: str = ""
+    """Equal for processes that share their loopback interface."""
+    system: str = ""
+    """Equal for processes that share their process ids; empty if that is unknown."""
+    pid: int = 0
+
+    @classmethod
+    def of_this_process(cls, ring: str, name: str, slot: str) -> Self:
+        """Return the record of a node that does not listen yet."""
+        boot, processes = boot_id(), _namespace("pid")
+        network = _digest(boot or host_name(), _namespace("net"))
+        system = _digest(boot, processes, host_name()) if boot and processes else ""
+        return cls(ring, name, slot=slot, network=network, system=system, pid=os.getpid())
+
+    @classmethod
+    def unpack(cls, packed: bytes) -> Self | None:
+        """Read a stored record. Return None if it is invalid."""
+        with suppress(ValueError, LookupError, TypeError, RecursionError, ConfigError):
+            stored = json.loads(packed)
+            if all(type(stored[field.name]) is field.type for field in fields(cls)):
+                record = cls(**{field.name: stored[field.name] for field in fields(cls)})
+                check_name(record.ring or record.name)
+                check_name(record.node.name)
+                return record
+        return None
+
+    def pack(self) -> bytes:
+        """Return the value of the record's row."""
+        return json.dumps(asdict(self), separators=(",", ":")).encode()
+
+    @property
+    def node(self) -> NodeId:
+        """The id of the node. Until it listens, its host is empty and its port is 0."""
+        if not self.address:
+            return NodeId(self.name, "", 0, self.incarnation)
+        return NodeId.parse(f"{self.name}@{self.address}").with_incarnation(self.incarnation)
+
+    def can_dial(self, other: "Record") -> bool:
+        """Return whether the address of another node means that node here, which a foreign loopback address does not."""
+        return bool(other.address) and (other.network == self.network or not is_loopback(other.node.host))
+
+    def has_seen_exit(self, other: "Record") -> bool:
+        """Return whether the operating system shows that the process of another node no longer exists."""
+        if self.system and other.system == self.system and other.pid > 0:
+            try:
+                os.kill(other.pid, 0)  # sends no signal
+            except (OSError, OverflowError) as error:
+                return isinstance(error, ProcessLookupError)
+        return False
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether a host means the machine that dials it.
+
+    >>> [is_loopback(host) for host in ("127.0.0.2", "::1", "localhost", "10.0.0.1", "db.internal")]
+    [True, True, True, False, False]
+    """
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host.lower().rstrip(".").rpartition(".")[2] == "localhost"
+
+
+def boot_id() -> str:
+    """Return an ID that all containers of this machine share, and no other machine. It is empty outside Linux."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text()
+    except OSError:
+        return ""
+
+
+def _namespace(kind: str) -> str:
+    try:
+        return str(Path("/proc/thread-self/ns", kind).readlink())
+    except OSError:
+        return ""
+
+
+def _digest(*parts: str) -> str:
+    return sha256("\0".join(parts).encode(errors="surrogateescape")).hexdigest()[:16]

@@ -1,0 +1,302 @@
+"""`Roster`: the records in a database that say which nodes use it, and this node's own record among them.
+
+Rules:
+
+- A record is live for `LIVE` seconds after its last renewal, by the database's clock, or until the operating system shows
+  that its process has exited. A record that is not live proves nothing: the node may be suspended, or the database may
+  just have returned from an outage. Its owner writes it again as soon as it can.
+- Only the owner of a row changes it. Others remove it when it is abandoned or its process is known to have exited.
+- A database that cannot be written does not keep a node from starting: see `Roster.failure`.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import lru_cache
+from itertools import islice
+from typing import Any, NamedTuple, Protocol
+
+from clusterkit.core.identity import NodeId
+from clusterkit.errors import ConfigError, NoQuorum, StoreError
+from clusterkit.gossip.ring import GossipRing
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.runtime import Tasks, entropy, now, until
+from clusterkit.store.sql.dialect import key_range
+from clusterkit.store.sql.records import (
+    LIVE,
+    MEMBER,
+    READ,
+    REMOVE,
+    REMOVE_ABANDONED,
+    RESERVED,
+    WRITE,
+    Record,
+    is_loopback,
+)
+from clusterkit.transport.own_address import address_towards
+
+logger = logging.getLogger("clusterkit.store")
+
+RENEW = 5.0  # seconds between two renewals
+_POLL = 0.5  # seconds between two reads in a small cluster, and between two tries after a failure
+_POLL_PER_RECORD = 0.02  # seconds: in a large cluster, each member reads about 50 rows a second
+_MAX_NAMES = 1_024  # that `claim` considers
+_CLOSE = 0.5  # seconds to remove the record
+
+_unpack = lru_cache(1_024)(Record.unpack)
+
+
+class Statements(Protocol):
+    """The part of `clusterkit.store.sql.database.Database` that its roster uses."""
+
+    @property
+    def local_host(self) -> str:
+        """This machine's address in its last TCP connection to the server."""
+
+    async def query(self, statement: str, *arguments: Any, timeout: float | None = None) -> Sequence[Sequence[Any]]:
+        """Run a statement that reads."""
+
+    async def execute(self, statement: str, *arguments: Any, timeout: float | None = None) -> None:
+        """Run a statement that writes."""
+
+
+class _Row(NamedTuple):
+    key: bytes
+    owner: bytes
+    record: Record | None
+    renewed: float
+    age: float
+
+
+class Roster:
+    """The members that a database knows. Each open `Database` has one, which is idle until `claim` or `announce`."""
+
+    def __init__(self, database: Statements) -> None:
+        self.me: Record | None = None
+        """This node's record, whether or not it is written yet."""
+        self.records: tuple[Record, ...] = ()
+        """The live records of the other nodes that listen, in all rings, as they were last read."""
+        self._database = database
+        self._tasks = Tasks("roster")
+        self._owner = entropy(12)
+        self._claimed = b""  # the key that `claim` has chosen, until another node turns out to have it
+        self._keys: list[bytes] = []  # under which this node may have a row; the last one is current
+        self._rows: list[_Row] = []
+        self._renewed: dict[Record, float] = {}
+        self._callbacks: dict[Callable[[], object], None] = {}
+        self._failures = {"write": "", "read": ""}
+        self._is_due = asyncio.Event()
+        self._writing = asyncio.Lock()
+        self._reads_begun = self._read_applied = 0
+
+    @property
+    def failure(self) -> str:
+        """Why the last renewal or the last read failed; empty if both succeeded."""
+        return self._failures["write"] or self._failures["read"]
+
+    # -- this node's record
+
+    async def claim(self, ring: str, names: Iterable[str], slot: str) -> str:
+        """Reserve the first of some names that no other node of a ring has, and return it.
+
+        A record with the same ``slot`` belongs to a process that has exited, so its name is preferred and taken over.
+        Raises `NoQuorum` and `StoreError` if the records cannot be read, and `ConfigError` if all names are taken.
+        """
+        candidates = list(islice(names, _MAX_NAMES))
+        self.me = Record.of_this_process(ring, candidates[0], slot)
+        await self.refresh()
+        while True:
+            others = [row for row in self._rows if row.owner != self._owner]
+            former = {row.record.name for row in others if row.record and self._is_predecessor(row.record)}
+            taken = {b"\0".join(row.key.split(b"\0")[:4]) for row in others if not self._is_abandoned(row)}
+            free = [name for name in candidates if _key(ring, name) not in taken]
+            if not free:
+                raise ConfigError(f"all names for a node of ring {ring!r} are in use in its database")
+            name = next((name for name in free if name in former), free[0])
+            self.me, self._claimed = replace(self.me, name=name), _key(ring, name)
+            if not await self._renew():
+                break
+            await self.refresh()
+            if any((row.key, row.owner) == (self._claimed, self._owner) for row in self._rows):
+                break
+        self._start()
+        return name
+
+    async def announce(self, ring: str, node: NodeId) -> None:
+        """Write the record of a node that listens, read the others, and keep doing both until the database closes."""
+        self._describe(ring, node)
+        if not self.failure:  # otherwise `claim` has waited for the database already
+            self._is_due.clear()
+            await self._renew()
+        await self._poll()
+        self._start()
+
+    def follow(self, kernel: Kernel, ring: GossipRing) -> None:
+        """After `announce`, keep the record current when the node joins, leaves or gets another incarnation."""
+
+        def look(name: str) -> None:
+            if name == kernel.id.name:  # the node of a group keeps its name while it waits to join again
+                self._describe(kernel.links.me.ring if ring.is_group else ring.id, kernel.id)
+
+        ring.presence.follow(look)
+        look(kernel.id.name)
+
+    def _describe(self, ring: str, node: NodeId) -> None:
+        before = self.me or Record.of_this_process(ring, node.name, "")
+        self.me = replace(before, ring=ring, name=node.name, incarnation=node.incarnation, address=node.address)
+        if self.me != before:
+            self._is_due.set()
+
+    def _start(self) -> None:
+        if not self._tasks:
+            self._tasks.spawn(self._keep_renewing(), "renew")
+            self._tasks.spawn(self._keep_reading(), "read")
+
+    async def _keep_renewing(self) -> None:
+        while True:
+            with suppress(TimeoutError):
+                await until(now() + (_POLL if self._failures["write"] else RENEW), self._is_due.wait())
+            self._is_due.clear()
+            await self._renew()
+
+    async def _renew(self) -> bool:
+        """Write this node's record, and remove abandoned ones. Return whether that succeeded."""
+        try:
+            async with self._writing:
+                await self._remove_abandoned()
+                await self._write()
+        except (NoQuorum, StoreError) as error:
+            self._report("write", str(error))
+            return False
+        self._report("write", "")
+        return True
+
+    async def _write(self) -> None:
+        me = self.me
+        assert me is not None
+        key = _key(me.ring, me.name)
+        if key != self._claimed:
+            key += b"\0" + self._owner.hex().encode()
+        self._keys = [*(former for former in self._keys if former != key), key]
+        await self._database.execute(WRITE, key, self._owner, me.pack())
+        while len(self._keys) > 1:
+            await self._database.execute(REMOVE, self._keys[0], self._owner)
+            del self._keys[0]
+
+    async def _remove_abandoned(self) -> None:
+        rows = self._rows
+        if any(row.age > RESERVED for row in rows):  # the statement checks the age again: the owner may have returned
+            await self._database.execute(REMOVE_ABANDONED, *key_range(MEMBER))
+        for row in rows:
+            if row.age <= RESERVED and self._is_abandoned(row):
+                await self._database.execute(REMOVE, row.key, row.owner)
+
+    def _is_predecessor(self, record: Record) -> bool:
+        return self.me is not None and bool(record.slot) and (record.ring, record.slot) == (self.me.ring, self.me.slot)
+
+    def _is_abandoned(self, row: _Row) -> bool:
+        if row.owner == self._owner:
+            return False
+        if row.age > RESERVED or row.record is None or self.me is None:
+            return row.age > RESERVED
+        return self._is_predecessor(row.record) or self.me.has_seen_exit(row.record)
+
+    def _report(self, action: str, failure: str) -> None:
+        if failure and not self.failure:
+            logger.warning("the records of the members cannot be kept current: %s", failure)
+        self._failures[action] = failure
+
+    # -- the records of the others
+
+    async def refresh(self, timeout: float | None = None) -> tuple[Record, ...]:
+        """Read `records` again and return them. Raises `NoQuorum` and `StoreError`."""
+        self._reads_begun = number = self._reads_begun + 1
+        found = await self._database.query(READ, *key_range(MEMBER), timeout=timeout)
+        if number > self._read_applied:  # a read that began later may have been faster
+            self._read_applied = number
+            self._apply([_Row(key, owner, _unpack(value), at, time - at) for key, owner, value, at, time in found])
+        return self.records
+
+    def _apply(self, rows: list[_Row]) -> None:
+        self._rows = sorted(rows, key=lambda row: row.key)
+        self._renewed = {
+            row.record: row.renewed
+            for row in self._rows
+            if row.record and row.record.address and row.owner != self._owner
+            if row.age < LIVE and not self._is_abandoned(row)
+        }
+        if (records := tuple(self._renewed)) != self.records:
+            self.records = records
+            for callback in list(self._callbacks):
+                try:
+                    callback()
+                except Exception:
+                    logger.exception("a callback for changes of the members' records failed")
+
+    async def _keep_reading(self) -> None:
+        while True:
+            await asyncio.sleep(min(RENEW, max(_POLL, _POLL_PER_RECORD * len(self._rows))))
+            if await self._poll():
+                self._check_own_row()
+
+    async def _poll(self) -> bool:
+        try:
+            await self.refresh()
+        except (NoQuorum, StoreError) as error:
+            self._report("read", str(error))
+            return False
+        self._report("read", "")
+        return True
+
+    def _check_own_row(self) -> None:
+        """Renew early if a failover has lost the record, or if another node took the name while it had expired."""
+        if any(row.key == self._claimed and row.owner != self._owner for row in self._rows):
+            logger.warning("another node took the name %s while this one was absent", self.me and self.me.name)
+            self._claimed = b""
+        if not any(row.owner == self._owner and row.record == self.me for row in self._rows):
+            self._is_due.set()
+
+    def on_change(self, callback: Callable[[], object]) -> Callable[[], None]:
+        """Call ``callback`` whenever `records` has changed. Returns a function that removes it."""
+        self._callbacks[callback] = None
+        return lambda: self._callbacks.pop(callback, None)
+
+    def renewed_at(self, record: Record) -> float:
+        """Return when one of `records` was last renewed, as Unix time on the database's clock; 0 for any other."""
+        return self._renewed.get(record, 0.0)
+
+    async def addresses(self) -> list[str]:
+        """Return the other members of this node's ring that it may dial, as ``name@host:port``.
+
+        If the database does not answer, they are the ones that were last read.
+        """
+        with suppress(NoQuorum, StoreError):
+            await self.refresh(_POLL if self.failure else None)
+        if (me := self.me) is None or not me.ring:
+            return []
+        members = (record for record in self.records if record.ring == me.ring and record.name != me.name)
+        return [str(record.node) for record in members if me.can_dial(record) and record.address != me.address]
+
+    async def own_host(self) -> str:
+        """Return this machine's address on the route to the database server, or else to a member; empty if unknown."""
+        if (host := self._database.local_host) and not is_loopback(host):
+            return host
+        for record in await self.refresh():
+            with suppress(OSError):
+                if not is_loopback(host := address_towards(record.node.host, record.node.port)):
+                    return host
+        return ""
+
+    async def aclose(self) -> None:
+        """Stop renewing, and remove this node's record if the database answers quickly."""
+        await self._tasks.aclose()
+        keys, self._keys = self._keys, []
+        with suppress(NoQuorum, StoreError):
+            for key in keys:
+                await self._database.execute(REMOVE, key, self._owner, timeout=_CLOSE)
+
+
+def _key(ring: str, name: str) -> bytes:
+    return f"{MEMBER}{ring}\0{name}".encode()
