@@ -3,7 +3,7 @@
 Durations are in seconds (float) and sizes are in bytes. Most programs keep the defaults; tests shorten the timers.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import InitVar, dataclass, field, fields, replace
 from math import inf
 from typing import Any, Self
@@ -292,9 +292,16 @@ class Config:
         >>> [config.with_defaults(auto_remove_after=60.0).auto_remove_after for config in configs]
         [60.0, None]
         """
-        plain, given = Config(), vars(self)["_given"]
-        unset = [name for name in defaults if name not in given and getattr(self, name) == getattr(plain, name)]
-        return replace(self, **{name: defaults[name] for name in unset})
+        return self.with_values({}, defaults)
+
+    def with_values(self, values: Mapping[str, Any], defaults: Mapping[str, Any]) -> Self:
+        """Return these settings with ``values``, which then count as set, and with ``defaults`` for unset fields."""
+        unset = {name: value for name, value in defaults.items() if not self.is_set(name)}
+        return replace(self, **unset | dict(values), _given=vars(self)["_given"] | set(values))
+
+    def is_set(self, name: str) -> bool:
+        """Return whether the program gave a field, even if it gave the default value."""
+        return name in vars(self)["_given"] or getattr(self, name) != getattr(Config, name)
 
     @property
     def large_limit(self) -> int | None:

@@ -10,18 +10,54 @@ A file is accepted in any of these cases:
 
 import os
 import stat
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
+from typing import NamedTuple, Self
 
 from clusterkit.errors import ConfigError
 
-_NO_COOKIE = (
+NO_COOKIE = (
     "no cookie: give Node(..., cookie=...), or set CLUSTERKIT_COOKIE or CLUSTERKIT_COOKIE_FILE; "
     "`clusterkit keygen` makes one"
 )
 _SIZE = 1 << 16  # bytes of a cookie file that are read
 _USE, _ENTER = 0o077, 0o011  # permissions that group and others must not have on a file, and on a folder
 _WRITE = 0o222
+
+
+class FileVersion(NamedTuple):
+    """The properties of a file that differ after it was written or replaced, or after its mode or owner changed."""
+
+    inode: int
+    size: int
+    changed_at: int
+
+
+class FileVersions(NamedTuple):
+    """Some files at one moment. Take this before reading them, so that no later change goes unnoticed."""
+
+    paths: tuple[str, ...]
+    versions: tuple[FileVersion | None, ...]
+    """None for a file that is missing or is not a regular file."""
+
+    @classmethod
+    def of(cls, paths: Iterable[str | os.PathLike[str]]) -> Self:
+        """Look at files. Their paths become absolute, but keep their symbolic links, whose targets may change."""
+        absolute = tuple(str(Path(path).absolute()) for path in paths)
+        return cls(absolute, tuple(map(_version, absolute)))
+
+    @property
+    def are_regular(self) -> bool:
+        """Whether all files can be read again, which a pipe cannot."""
+        return None not in self.versions
+
+
+def _version(path: str) -> FileVersion | None:
+    try:
+        status = Path(path).stat()
+    except OSError:
+        return None
+    return FileVersion(status.st_ino, status.st_size, status.st_ctime_ns) if stat.S_ISREG(status.st_mode) else None
 
 
 def exposed_mode(path: str | os.PathLike[str], status: os.stat_result) -> str:
@@ -66,17 +102,18 @@ def find_cookies(environ: Mapping[str, str]) -> list[bytes]:
     """Return the cookie in CLUSTERKIT_COOKIE, or the cookies in CLUSTERKIT_COOKIE_FILE. Raises `ConfigError`."""
     if given := environ.get("CLUSTERKIT_COOKIE"):
         return [os.fsencode(given)]
-    cookies = [_read(path) for path in cookie_files(environ)]
+    cookies = [read_private_cookie(path, "CLUSTERKIT_COOKIE_FILE") for path in cookie_files(environ)]
     if not cookies:
-        raise ConfigError(_NO_COOKIE)
+        raise ConfigError(NO_COOKIE)
     return cookies
 
 
-def _read(path: str) -> bytes:
+def read_private_cookie(path: str, origin: str) -> bytes:
+    """Read a cookie file that no other user may read. Raises `ConfigError`, which begins with ``origin``."""
     try:
         cookie, mode = read_cookie(path)
     except OSError as error:
-        raise ConfigError(f"CLUSTERKIT_COOKIE_FILE: cannot read {path}: {error.strerror or error}") from None
+        raise ConfigError(f"{origin}: cannot read {path}: {error.strerror or error}") from None
     if mode:
-        raise ConfigError(f"CLUSTERKIT_COOKIE_FILE: others may read or write {path} (mode {mode}): chmod 600 {path}")
+        raise ConfigError(f"{origin}: others may read or write {path} (mode {mode}): chmod 600 {path}")
     return cookie

@@ -312,6 +312,15 @@ class TcpNetwork:
     def __init__(self, tls: TLS | None = None) -> None:
         self._tls = tls
 
+    @property
+    def tls(self) -> TLS | None:
+        """The TLS settings for new connections."""
+        return self._tls
+
+    def set_tls(self, tls: TLS) -> None:
+        """Replace the TLS settings of a network that has some. Open connections keep theirs."""
+        self._tls = tls
+
     async def connect(self, host: str, port: int) -> Stream:
         """Connect to the first address of ``host`` that answers. Raises `ssl.SSLError` if TLS fails on the last one."""
         addresses = interleaved(await runtime.resolve(host, port))
@@ -334,4 +343,4 @@ class TcpNetwork:
         tls = self._tls
         if tls is None:
             return await listen(host, port, accepted)
-        return await listen(host, port, lambda stream: accepted(TlsStream(stream, tls)))
+        return await listen(host, port, lambda stream: accepted(TlsStream(stream, self._tls or tls)))

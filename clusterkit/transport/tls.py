@@ -10,17 +10,20 @@ gives the reason, does not count unsent bytes, and allocates 256 KiB even for un
 
 import os
 import ssl
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from clusterkit.core.identity import format_host_port
 from clusterkit.errors import ConfigError
 from clusterkit.transport.base import Stream
-from clusterkit.transport.secret_files import exposed_mode
+from clusterkit.transport.secret_files import FileVersions, exposed_mode
 
 _CHUNK = 64 << 10  # bytes of ciphertext in one read
+_FLIGHTS = 4  # the most that a TLS 1.3 handshake needs in each direction
+TLS_VARIABLES = ("CLUSTERKIT_TLS_CERT", "CLUSTERKIT_TLS_KEY", "CLUSTERKIT_TLS_CA")
 
 
 @dataclass(frozen=True)
@@ -36,6 +39,8 @@ class TLS:
     server: ssl.SSLContext
     client: ssl.SSLContext
     verify_names: bool = True
+    files: FileVersions | None = field(default=None, repr=False, compare=False)
+    """The files that `from_files` has read. A node reloads them when they change."""
 
     def __post_init__(self) -> None:
         _check(self.server, "server", ssl.PROTOCOL_TLS_CLIENT)
@@ -51,13 +56,52 @@ class TLS:
         contains one or more trusted authorities, roots or intermediate ones. ``key`` must be readable by its owner
         only, and have no passphrase. Raises `ConfigError`, which names the file.
         """
+        files = FileVersions.of((certificate, key, authority))
         for path in (certificate, key, authority):
             _check_file(Path(path), secret=path is key)
         server, client = (
             _context(protocol, certificate, key, authority)
             for protocol in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT)
         )
-        return cls(server, client, verify_names)
+        return cls(server, client, verify_names, files)
+
+    def check_own(self, name: str) -> None:
+        """Raise `ConfigError` unless a peer with the same settings would accept the certificate for this node."""
+        try:
+            names = _dns_names(accepted_certificate(self.server, self.client))
+        except ssl.SSLError as error:
+            reason = getattr(error, "verify_message", None) or error.reason or error
+            raise ConfigError(f"TLS: this node's own certificate is not accepted ({reason})") from None
+        if self.verify_names and name not in names:
+            raise ConfigError(f"TLS: the certificate is for {', '.join(sorted(names)) or 'no name'}, not for {name!r}")
+
+
+def accepted_certificate(server: ssl.SSLContext, client: ssl.SSLContext) -> dict[str, Any]:
+    """Do a handshake in memory, and return the client's certificate. Raises `ssl.SSLError` if a side rejects it."""
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client_side, server_side = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
+    for _ in range(_FLIGHTS):
+        for side in (client_side, server_side):
+            with suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+    return dict(server_side.getpeercert() or {})
+
+
+def _dns_names(certificate: Mapping[str, Any]) -> frozenset[str]:
+    return frozenset(name for kind, name in certificate.get("subjectAltName", ()) if kind == "DNS")
+
+
+def find_tls(environ: Mapping[str, str]) -> TLS | None:
+    """Read the files that `TLS_VARIABLES` name; None if none is set. Raises `ConfigError`."""
+    missing = [name for name in TLS_VARIABLES if not environ.get(name)]
+    if len(missing) == len(TLS_VARIABLES):
+        return None
+    if missing:
+        raise ConfigError(f"TLS needs a certificate, its private key and a CA certificate: set {' and '.join(missing)}")
+    try:
+        return TLS.from_files(*(environ[name] for name in TLS_VARIABLES))
+    except ConfigError as error:
+        raise ConfigError(f"{error}; check {', '.join(TLS_VARIABLES)}") from None
 
 
 def _context(protocol: int, certificate: str | Path, key: str | Path, authority: str | Path) -> ssl.SSLContext:
@@ -169,7 +213,7 @@ class TlsStream:
             raise
         self._secured = True
         if self._given.verify_names:
-            self._names = self._read_names()
+            self._names = _dns_names(self._tls.getpeercert() or {})
 
     async def proven(self) -> None:
         """Let the stream below read ahead."""
@@ -193,10 +237,6 @@ class TlsStream:
             else:
                 self._push()
                 return
-
-    def _read_names(self) -> frozenset[str]:
-        certificate: dict[str, Any] = self._tls.getpeercert() or {}
-        return frozenset(name for kind, name in certificate.get("subjectAltName", ()) if kind == "DNS")
 
     async def read(self, size: int) -> bytes:
         """Return at least one byte; ``b""`` at the end, announced or not. Raises `ssl.SSLError` for an alert."""

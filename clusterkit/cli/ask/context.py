@@ -26,7 +26,7 @@ from typing import Any
 
 from clusterkit.cli.ask.failure import ExitCode, Failure, usage
 from clusterkit.cli.ask.settings import Settings
-from clusterkit.cli.ask.toml_text import parse_toml
+from clusterkit.core.toml_text import parse_toml
 
 _HEADER = "# Written by `clusterkit context`; comments are not kept.\n"
 _MAX_SIZE = 1 << 20  # maximum size of the file in bytes

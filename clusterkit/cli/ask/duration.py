@@ -1,36 +1,13 @@
 """Durations as people type them: seconds, or numbers with units."""
 
 import math
-import re
 from typing import Any
 
 import click
 
-_NAMES = {
-    0.001: "ms msec millisecond milliseconds",
-    1: "s sec secs second seconds",
-    60: "m min mins minute minutes",
-    3_600: "h hr hrs hour hours",
-    86_400: "d day days",
-    604_800: "w week weeks",
-}
-_UNITS = {name: seconds for seconds, names in _NAMES.items() for name in names.split()}
-_PART = re.compile(r"\s*(\d+(?:\.\d*)?|\.\d+)\s*([a-z]+)\s*")
+from clusterkit.core.units import parse_duration
+
 _EXAMPLES = "(5, 0.5), or numbers with units (500ms, 5s, 1m30s, 2h)"
-
-
-def parse_duration(text: str, unit: str = "seconds") -> float:
-    """Read a duration as a number of ``unit``, which is also the unit of a bare number; raises `ValueError`.
-
-    >>> [parse_duration(text) for text in ("5", "5s", "250ms", "1m30s", "2 h")]
-    [5.0, 5.0, 0.25, 90.0, 7200.0]
-    """
-    if re.search(r"\d", text) and not re.search("[a-df-z]", text.lower()):
-        return float(text)
-    parts = _PART.findall(text.lower())
-    if not parts or _PART.sub("", text.lower()) or any(name not in _UNITS for _, name in parts):
-        raise ValueError(f"{text!r} is not a duration")
-    return sum(float(number) * _UNITS[name] for number, name in parts) / _UNITS[unit]
 
 
 class Duration(click.FloatRange):

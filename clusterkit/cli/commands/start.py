@@ -5,7 +5,7 @@ options and of the fields of `Config`, and an unknown name is an error.
 """
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -16,7 +16,7 @@ from click.core import ParameterSource
 from clusterkit.cli.ask.duration import Duration
 from clusterkit.cli.ask.failure import usage
 from clusterkit.cli.ask.settings import Settings
-from clusterkit.cli.ask.toml_text import parse_toml
+from clusterkit.errors import ConfigError
 
 if TYPE_CHECKING:
     from clusterkit.cli.ask.cookie import Cookies
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from clusterkit.transport.tls import TLS
 
 F = TypeVar("F", bound=Callable[..., Any])
-_MAX_SIZE = 1 << 20  # maximum size of the config file in bytes
 _COOKIE_VARIABLES = ("CLUSTERKIT_COOKIE", "CLUSTERKIT_COOKIE_FILE")
 SETTINGS_OF_FILE = "clusterkit.settings"  # the key in click's `Context.meta` for the fields of `Config` in the file
 _TLS = ("tls_cert", "tls_key", "tls_ca")
@@ -36,16 +35,19 @@ _TLS = ("tls_cert", "tls_key", "tls_ca")
 
 def _read_options(context: click.Context, _: click.Parameter, file: Path | None) -> None:
     """Read defaults for the options, and the fields of `Config`, from a file."""
-    from clusterkit.cli.run.node_config import FIELDS, SettingsFile
+    from clusterkit.settings.fields import FIELDS, SettingsFile, read_file
 
     if file is None or context.resilient_parsing:
         return
     options = {name: param for param in context.command.params if not _is_global(param) for name in _names(param)}
-    given = dict(_read_toml(file))
+    try:
+        given = read_file(file, "--config")
+    except ConfigError as error:
+        raise usage(str(error)) from None
     settings = {
         name: given.pop(name) for name in list(given) if name not in options and name.replace("-", "_") in FIELDS
     }
-    context.meta[SETTINGS_OF_FILE] = SettingsFile(str(file), settings)
+    context.meta[SETTINGS_OF_FILE] = SettingsFile(f"--config {file}", settings)
     if unknown := sorted(given.keys() - options.keys()):
         fields = sorted({name.replace("_", "-") for name in FIELDS} - options.keys())
         hint = f"the options are {', '.join(sorted(options))}; the settings of Config are {', '.join(fields)}"
@@ -68,17 +70,6 @@ def _names(option: click.Parameter) -> list[str]:
 
 def _is_global(option: click.Parameter) -> bool:
     return isinstance(option, click.Option) and option.hidden
-
-
-def _read_toml(file: Path) -> Mapping[str, Any]:
-    try:
-        with file.open("rb") as opened:
-            text = opened.read(_MAX_SIZE)
-        return parse_toml(text)
-    except OSError as error:
-        raise usage(f"cannot read --config {file}: {error.strerror or error}") from None
-    except ValueError as error:
-        raise usage(f"--config {file} is not TOML: {error}", 'for example: ring = "demo"') from None
 
 
 def _check_value(file: Path, name: str, option: click.Parameter, value: Any) -> None:
@@ -205,12 +196,17 @@ def plan_of(settings: Settings, options: dict[str, Any]) -> "StartPlan":
 
 def _config_of(options: dict[str, Any]) -> "Config":
     """Make the `Config` of a node. Options that are named after one of its fields are taken out of ``options``."""
-    from clusterkit.cli.run.node_config import FIELDS, read_config
+    from clusterkit.config import Config
+    from clusterkit.settings.fields import FIELDS, read_config
 
     given = {name: value for name in FIELDS if (value := options.pop(name, None)) is not None}
     of_file = {name: given.pop(name) for name in list(given) if _is_from_file(name)}
     file = click.get_current_context().meta.get(SETTINGS_OF_FILE)
-    return read_config(file and file._replace(values={**file.values, **of_file}), os.environ, given)
+    file = file and file._replace(values={**file.values, **of_file})
+    try:
+        return read_config(file, os.environ, given, base=Config(), defaults={})
+    except ConfigError as error:
+        raise usage(str(error)) from None
 
 
 def _is_from_file(name: str) -> bool:

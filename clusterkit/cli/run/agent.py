@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 
 from clusterkit.cli.ask.context import user_path
 from clusterkit.cli.ask.failure import ExitCode, Failure, of_start, usage
-from clusterkit.cli.ask.toml_text import parse_toml
 from clusterkit.cli.run.node import say
 from clusterkit.cli.run.packages import check_packages
 from clusterkit.core.text import one_line
+from clusterkit.core.toml_text import parse_toml
 from clusterkit.errors import ClusterError, NameConflict, StateError
 from clusterkit.runtime import Tasks
 from clusterkit.signals import wait_for_signal

@@ -4,9 +4,8 @@ import ssl
 from datetime import UTC, datetime
 from typing import Any, Literal
 
-from clusterkit.transport.tls import TLS
+from clusterkit.transport.tls import TLS, accepted_certificate
 
-_FLIGHTS = 4  # the most that a TLS 1.3 handshake needs in each direction
 # warn in the last tenth of its lifetime or the last month, whichever is shorter
 _LAST_TENTH, _LAST_MONTH = 0.1, 30 * 86_400.0
 _HINT = "have a new one issued"
@@ -37,12 +36,4 @@ def _accepted_by(server: ssl.SSLContext, certificate: str, key: str) -> dict[str
     client.check_hostname = False
     client.verify_mode = ssl.CERT_NONE  # only the server side verifies
     client.load_cert_chain(certificate, key)
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client_side, server_side = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
-    for _ in range(_FLIGHTS):
-        for side in (client_side, server_side):
-            try:
-                side.do_handshake()
-            except ssl.SSLWantReadError:
-                continue
-    return dict(server_side.getpeercert() or {})
+    return accepted_certificate(server, client)

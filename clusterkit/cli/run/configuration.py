@@ -81,7 +81,7 @@ def _of_config(environ: Mapping[str, str]) -> dict[str, Setting]:
     """List the fields of `Config` that variables set, as ``config.NAME``."""
     if not any(name.startswith("CLUSTERKIT_") for name in environ):
         return {}
-    from clusterkit.cli.run.node_config import variables_of
+    from clusterkit.settings.fields import variables_of
 
     return {
         f"config.{name}": Setting(_without_secrets(name, environ[variable]), variable)

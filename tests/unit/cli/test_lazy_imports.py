@@ -27,10 +27,10 @@ print(json.dumps(sorted(sys.modules)))
 """
 OF_THE_ROOT = {
     *("cli", "cli.main", "cli.options", "cli.suggestions", "cli.table", "core", "core.text", "errors", "moved"),
-    "exports",
+    *("core.units", "exports"),
     *("cli.ask", "cli.ask.duration", "cli.ask.failure", "cli.ask.output", "cli.ask.settings"),
 }
-LOCAL = {"cli.commands", "cli.commands.local", "cli.ask.context", "cli.ask.toml_text"}
+LOCAL = {"cli.commands", "cli.commands.local", "cli.ask.context", "core.toml_text"}
 SECRETS = {"core.foreign_errors", "core.identity", "wire", "wire.cookies", "wire.proof"}
 
 

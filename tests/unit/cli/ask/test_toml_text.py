@@ -4,7 +4,7 @@ import codecs
 
 import pytest
 
-from clusterkit.cli.ask.toml_text import parse_toml
+from clusterkit.core.toml_text import parse_toml
 
 TEXT = 'ring = "démo"\nseed = ["a:1"]\n'
 FOUND = {"ring": "démo", "seed": ["a:1"]}

@@ -10,7 +10,7 @@ def parse_toml(text: bytes) -> dict[str, Any]:
     >>> parse_toml(b"\xef\xbb\xbfport = 1"), parse_toml("\ufeffport = 1".encode("utf-16-le"))
     ({'port': 1}, {'port': 1})
     """
-    import tomllib
+    import tomllib  # noqa: PLC0415 - most commands read no file
 
     try:
         return tomllib.loads(text.decode(json.detect_encoding(text) if len(text) > 2 else "utf-8"))

@@ -1,4 +1,4 @@
-"""Build a node's `Config` from the ``--config`` file, the environment and the options.
+"""Build a node's `Config` from a TOML file, the environment, and options or arguments.
 
 No field is named here: a field's annotation determines how its value is parsed, and `Config` validates the result. The
 field ``call_timeout`` is ``call-timeout`` in the file and CLUSTERKIT_CALL_TIMEOUT in the environment. A field that
@@ -9,15 +9,16 @@ CLUSTERKIT_TIMERS_PROBE_INTERVAL. A string instead of the table selects a profil
 
 from collections.abc import Mapping, Sequence
 from dataclasses import fields, is_dataclass, replace
+from pathlib import Path
 from types import NoneType, UnionType
 from typing import Any, NamedTuple, Union, get_args, get_origin, get_type_hints
 
-from clusterkit.cli.ask.duration import parse_duration
-from clusterkit.cli.ask.failure import usage
-from clusterkit.cli.ask.size import parse_size
 from clusterkit.config import Config
+from clusterkit.core.toml_text import parse_toml
+from clusterkit.core.units import parse_duration, parse_size
 from clusterkit.errors import ConfigError
 
+_MAX_SIZE = 1 << 20  # of the file, in bytes
 _BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
 _NONE = ("none", "never", "off")
 
@@ -25,8 +26,20 @@ _NONE = ("none", "never", "off")
 class SettingsFile(NamedTuple):
     """The fields of `Config` that a file sets, by the names that it uses."""
 
-    path: str
+    origin: str
+    """The option or variable that names the file, and its path."""
     values: Mapping[str, Any]
+
+
+def read_file(path: str | Path, source: str) -> dict[str, Any]:
+    """Read the TOML file that the option or variable ``source`` names. Raises `ConfigError`."""
+    try:
+        with Path(path).open("rb") as opened:
+            return parse_toml(opened.read(_MAX_SIZE))
+    except OSError as error:
+        raise ConfigError(f"cannot read {source} {path}: {error.strerror or error}") from None
+    except ValueError as error:
+        raise ConfigError(f'{source} {path} is not TOML: {error}; write entries such as ring = "demo"') from None
 
 
 def _fields_of(cls: Any) -> dict[str, tuple[Any, ...]]:
@@ -50,23 +63,35 @@ def _table_of(types: tuple[Any, ...]) -> Any:
     return next(filter(is_dataclass, types), None)
 
 
+_INNER = [f"{name}.{field}" for name, types in FIELDS.items() if (cls := _table_of(types)) for field in _fields_of(cls)]
+VARIABLES = {name: f"CLUSTERKIT_{name.replace('.', '_').upper()}" for name in (*FIELDS, *_INNER)}
+"""The variable of each field, by the name of the field: ``call_timeout`` or ``timers.probe_interval``."""
+
+
 def variables_of(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables that are set, by the name of their field: ``call_timeout`` or ``timers.probe_interval``."""
-    inner = [
-        f"{name}.{field}" for name, types in FIELDS.items() if (cls := _table_of(types)) for field in _fields_of(cls)
-    ]
-    variables = {name: f"CLUSTERKIT_{name.replace('.', '_').upper()}" for name in (*FIELDS, *inner)}
-    return {name: variable for name, variable in variables.items() if environ.get(variable, "").strip()}
+    """Return those of `VARIABLES` that are set."""
+    return {name: variable for name, variable in VARIABLES.items() if environ.get(variable, "").strip()}
 
 
-def read_config(file: SettingsFile | None, environ: Mapping[str, str], options: Mapping[str, Any]) -> Config:
-    """Combine the settings: an option overrides its variable, and a variable overrides the file. Raises `Failure`."""
+def read_config(
+    file: SettingsFile | None,
+    environ: Mapping[str, str],
+    options: Mapping[str, Any],
+    *,
+    base: Config,
+    defaults: Mapping[str, Any],
+) -> Config:
+    """Combine the settings. Raises `ConfigError`, which names the origin of the value.
+
+    The fields that are set in ``base`` win, followed by ``options``, the variables, the file and ``defaults``.
+    """
     given: dict[str, tuple[Any, str]] = {}  # the value and its origin, by the name of the field
     if file is not None:
         for name, value in _flattened(file.values).items():
-            given[name.replace("-", "_")] = value, f"{name} in --config {file.path}"
+            given[name.replace("-", "_")] = value, f"{name} in {file.origin}"
     given |= {name: (environ[variable].strip(), variable) for name, variable in variables_of(environ).items()}
     given |= {name: (value, f"--{name.replace('_', '-')}") for name, value in options.items()}
+    given = {name: found for name, found in given.items() if not _is_overridden(name.partition(".")[0], base)}
     values: dict[str, Any] = {}
     tables: dict[str, dict[str, Any]] = {}
     for name, (value, origin) in given.items():
@@ -77,12 +102,18 @@ def read_config(file: SettingsFile | None, environ: Mapping[str, str], options: 
             else:
                 values[name] = _read(value, FIELDS[name])
         except ValueError as error:
-            raise usage(f"{origin}: {error}") from None
+            raise ConfigError(f"{origin}: {error}") from None
     try:
-        return Config(**values | {name: _filled(name, values.get(name), table) for name, table in tables.items()})
+        values |= {name: _filled(name, values.get(name), table) for name, table in tables.items()}
+        return base.with_values(values, defaults) if values or defaults else base
     except ConfigError as error:
         origins = [origin for name, (_, origin) in given.items() if name.rpartition(".")[2] in str(error)]
-        raise usage(str(error), f"check {' and '.join(origins)}" if origins else "") from None
+        raise ConfigError(f"{error}; check {' and '.join(origins)}" if origins else str(error)) from None
+
+
+def _is_overridden(name: str, base: Config) -> bool:
+    """Return whether the program has set a field, or has chosen the lock backend that excludes it."""
+    return base.is_set(name) or bool(base.etcd if name == "voters" else name.startswith("etcd") and base.voters)
 
 
 def _flattened(values: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,0 +1,212 @@
+"""Resolves the arguments of a node and the environment into its settings. Every way to start a node comes here.
+
+Rules:
+
+- An argument overrides its variable, and a variable overrides the file that CLUSTERKIT_CONFIG names.
+- A variable that is misspelt, or that cannot apply to this kind of node, gives one warning in each process.
+- Two nodes cannot share a port or a directory, so these variables belong to one node or group: the one that
+  CLUSTERKIT_ADDRESS or CLUSTERKIT_GROUP names, or else the first one of this process that takes them.
+"""
+
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TypeAlias
+
+from clusterkit.config import Config
+from clusterkit.core.identity import NodeId, check_dialable, check_name, parse_host_port
+from clusterkit.errors import ConfigError
+from clusterkit.gossip.discovery import Seeds, parse_seed
+from clusterkit.gossip.group import FORGET_AFTER, with_port
+from clusterkit.settings.fields import read_config
+from clusterkit.settings.variables import Variables, report_unknown, warn_once
+from clusterkit.store.sql.url import DatabaseUrl, find_url, parse_url
+from clusterkit.transport.base import Network
+from clusterkit.transport.secret_files import NO_COOKIE, FileVersions, read_private_cookie
+from clusterkit.transport.tcp import TcpNetwork
+from clusterkit.transport.tls import TLS, TLS_VARIABLES, find_tls
+from clusterkit.wire.proof import prepare_cookies
+
+Cookie: TypeAlias = str | bytes | os.PathLike[str] | Sequence[str | bytes] | Sequence[os.PathLike[str]]
+
+_OF_ONE_NODE = ("LISTEN", "ADVERTISE", "STATE_DIR")
+_owners: dict[tuple[str | None, ...], str] = {}  # the name that first took these values of `_OF_ONE_NODE`
+
+
+@dataclass(frozen=True, slots=True)
+class NodeSettings:
+    """The settings of a node, wherever they came from."""
+
+    address: str
+    """``name@host:port``, or the name of a group."""
+    is_group: bool
+    listen: str | None
+    advertise: str | None
+    """Only for a group."""
+    ring: str | None
+    """The ring that a node with an address joins while it opens. None for a group, whose ring has its name."""
+    seeds: Seeds
+    """The seeds of the group, or of ``ring``."""
+    state_dir: str | os.PathLike[str] | None
+    database: DatabaseUrl | None
+    cookie: str | bytes | Sequence[str | bytes] | None = field(repr=False)
+    """None only for a group, which then uses the secret of its machine."""
+    cookie_files: FileVersions | None
+    """The files that ``cookie`` was read from, if any."""
+    network: Network
+    """TCP, with TLS if that is set, unless the program gave its own network."""
+    config: Config
+
+
+def is_group_name(address: object) -> bool:
+    """Return whether the first argument of a node names a group."""
+    return isinstance(address, str) and "@" not in address and ":" not in address
+
+
+def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
+    address: str | None = None,
+    *,
+    listen: str | None = None,
+    advertise: str | None = None,
+    cookie: Cookie | None = None,
+    tls: TLS | None = None,
+    config: Config | None = None,
+    state_dir: str | os.PathLike[str] | None = None,
+    network: Network | None = None,
+    seeds: Seeds = (),
+    database: str | None = None,
+    environ: Mapping[str, str] | None = None,
+) -> NodeSettings:
+    """Combine the arguments of `Node` with ``environ`` (default: `os.environ`), and read the files that they name.
+
+    Raises `ConfigError`, which names the variable if the value came from one.
+    """
+    environ = os.environ if environ is None else environ
+    report_unknown(environ)
+    variables = Variables(environ)
+    given = {"LISTEN": listen, "ADVERTISE": advertise, "STATE_DIR": state_dir}
+    address = _find_address(address, variables, [name for name in _OF_ONE_NODE if given[name] is None])
+    is_group = is_group_name(address)
+    if is_group:
+        ring, seeds = None, _find_group_seeds(address, seeds, variables)
+    else:
+        ring, seeds = _find_ring(address, seeds, advertise, variables)
+    if listen is None:
+        listen = variables.get("LISTEN", _check_group_place if is_group else parse_host_port)
+    advertise = variables.get("ADVERTISE", _check_group_place) if advertise is None else advertise
+    cookies, cookie_files = _find_cookies(cookie, variables)
+    if cookies is None and not is_group:
+        raise ConfigError(NO_COOKIE)
+    url = find_url(variables.get("DATABASE", parse_url) if database is None else database, {})
+    defaults = {"auto_remove_after": FORGET_AFTER} if is_group else {}
+    config = read_config(variables.file, environ, {}, base=config or Config(), defaults=defaults)
+    if url is not None and config.expected_machines and environ.get("CLUSTERKIT_EXPECTED_MACHINES", "").strip():
+        warn_once("CLUSTERKIT_EXPECTED_MACHINES is not used: with a database, nothing waits for other machines")
+    if variables.get("ROLE") == "client":
+        variables.reject("ROLE", "it applies to the back ends for other libraries, and a Node is always a member")
+    state_dir = variables.get("STATE_DIR") if state_dir is None else state_dir
+    network = _find_network(network, tls, variables)
+    return NodeSettings(
+        address, is_group, listen, advertise, ring, seeds, state_dir, url, cookies, cookie_files, network, config
+    )
+
+
+def _find_address(address: str | None, variables: Variables, wanted: list[str]) -> str:
+    """Return the address or group, and reject those of the ``wanted`` variables that belong to another node."""
+    source = "ADDRESS" if variables.get("ADDRESS") else "GROUP"
+    if address is None:
+        address = variables.get(source, _check_address if source == "ADDRESS" else _check_group)
+        if address is None:
+            raise ConfigError(
+                "no address: use Node('group') or Node('name@host:port'), or set CLUSTERKIT_GROUP or CLUSTERKIT_ADDRESS"
+            )
+        if source == "ADDRESS":
+            variables.reject("GROUP", f"{variables.origin(source)} makes this a node with an address")
+    name = _check_group(address) if is_group_name(address) else _check_address(address)
+    owner = (variables.get(source) or "").partition("@")[0]
+    if owner and owner != name and address != variables.get("GROUP"):
+        reason = f"it belongs to {owner!r}, which {variables.origin(source)} names, and not to {name!r}"
+        wanted = [*wanted, "RING"]
+    else:
+        values = tuple(variables.get(variable) if variable in wanted else None for variable in _OF_ONE_NODE)
+        if owner or not any(values) or (owner := _owners.setdefault(values, name)) == name:
+            return address
+        reason = f"{owner!r} in this process has taken it, and cannot share it with {name!r}"
+    for variable in wanted:
+        if variable != "RING" or variables.get("RING") != address:
+            variables.reject(variable, reason)
+    return address
+
+
+def _check_address(address: str) -> str:
+    node = NodeId.parse(address)
+    check_dialable(node)
+    return node.name
+
+
+def _check_group(name: str) -> str:
+    return check_name(name, "group")
+
+
+def _check_group_place(text: str) -> None:
+    """Check ``host`` or ``host:port``."""
+    parse_host_port(text if ":" in text.rpartition("]")[2] else f"{text}:0")
+
+
+def _split(seeds: str | None) -> tuple[str, ...]:
+    return tuple(seed for part in (seeds or "").split(",") if (seed := part.strip()))
+
+
+def _find_group_seeds(group: str, seeds: Seeds, variables: Variables) -> Seeds:
+    if variables.get("RING") != group:
+        variables.reject("RING", f"the ring of a group has the group's name, {group!r}")
+    return seeds or _split(variables.get("SEEDS", lambda text: [parse_seed(with_port(seed)) for seed in _split(text)]))
+
+
+def _find_ring(address: str, seeds: Seeds, advertise: str | None, variables: Variables) -> tuple[str | None, Seeds]:
+    """Return the ring and the seeds of a node with an address, and refuse what only a group takes."""
+    if seeds:
+        listed = repr(seeds) if isinstance(seeds, list | tuple) else "seeds"
+        raise ConfigError(
+            f"Node(seeds=...) is for a group, such as Node('chat', seeds=...). {address!r} also needs the name of a"
+            f" ring: remove seeds=, open the node, and write `await node.ring.join('my-ring', {listed})`"
+        )
+    reason = f"other nodes dial {address!r} at that address, and `listen` says where it listens"
+    if advertise is not None:
+        raise ConfigError(f"advertise is for a group: {reason}")
+    variables.reject("ADVERTISE", f"it is for a group; {reason}")
+    if (ring := variables.get("RING", lambda text: check_name(text, "ring id"))) is None:
+        variables.reject("SEEDS", f"no CLUSTERKIT_RING applies to {address!r}. Set it, or pass the seeds to ring.join")
+    return ring, _split(variables.get("SEEDS", lambda text: [parse_seed(seed) for seed in _split(text)]))
+
+
+def _find_cookies(
+    cookie: Cookie | None, variables: Variables
+) -> tuple[str | bytes | Sequence[str | bytes] | None, FileVersions | None]:
+    """Return the cookies, and the files that they were read from."""
+    if cookie is None and (text := variables.get("COOKIE", lambda text: prepare_cookies(os.fsencode(text)))):
+        variables.reject("COOKIE_FILE", "CLUSTERKIT_COOKIE is set too, and overrides it")
+        return [os.fsencode(text)], None
+    if cookie is None:
+        origin = variables.origin("COOKIE_FILE")
+        files = tuple(filter(None, (variables.get("COOKIE_FILE") or "").split(os.pathsep)))
+    else:
+        listed = cookie if isinstance(cookie, list | tuple) else [cookie]
+        origin, files = "cookie", tuple(os.fspath(item) for item in listed if isinstance(item, os.PathLike))
+        if not files or len(files) < len(listed):
+            return cookie, None  # type: ignore[return-value]  # `prepare_cookies` refuses a mixture
+    if not files:
+        return None, None
+    versions = FileVersions.of(files)
+    return list(dict.fromkeys(read_private_cookie(file, origin) for file in files)), versions
+
+
+def _find_network(network: Network | None, tls: TLS | None, variables: Variables) -> Network:
+    names = {variable: variable.removeprefix("CLUSTERKIT_") for variable in TLS_VARIABLES}
+    if network is None:
+        return TcpNetwork(tls or find_tls({variable: variables.get(name) or "" for variable, name in names.items()}))
+    if tls is not None:
+        raise ConfigError("tls and network exclude each other: pass the TLS settings to the network instead")
+    for name in names.values():
+        variables.reject(name, "this node has its own network=")
+    return network

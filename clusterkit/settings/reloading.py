@@ -1,0 +1,87 @@
+"""Reloads the cookie files and the certificates of a running node when they change.
+
+The files are polled, because web workers cannot use a signal, and because Kubernetes replaces a link to their folder.
+A change is read once the files have stayed the same for a whole interval. If they are invalid then, the node logs an
+error and keeps what it has.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+from clusterkit.errors import ConfigError
+from clusterkit.kernel.kernel import Kernel
+from clusterkit.runtime import Tasks, in_thread
+from clusterkit.settings.node import NodeSettings
+from clusterkit.transport.secret_files import FileVersions, read_private_cookie
+from clusterkit.transport.tcp import TcpNetwork
+from clusterkit.transport.tls import TLS
+from clusterkit.wire.proof import prepare_cookies
+
+logger = logging.getLogger("clusterkit.node")
+
+T = TypeVar("T")
+INTERVAL = 1.0  # seconds between two checks of the files
+
+
+class Reloader:
+    """The capability that follows the secret files of one node."""
+
+    def __init__(self, settings: NodeSettings, kernel: Kernel, set_cookies: Callable[[Sequence[bytes]], None]) -> None:
+        self._kernel = kernel
+        self._tasks = Tasks(f"node/{kernel.id.name}/reloading")
+        if (files := settings.cookie_files) is not None and files.are_regular:
+            self._lengths = [version.size for version in files.versions if version is not None]
+            self._tasks.spawn(
+                self._follow("cookies", files, partial(self._read_cookies, files), set_cookies), "cookies"
+            )
+        network = settings.network
+        if isinstance(network, TcpNetwork) and (tls := network.tls) and tls.files and tls.files.are_regular:
+            read = partial(self._read_tls, tls, tls.files)
+            self._tasks.spawn(self._follow("certificates", tls.files, read, network.set_tls), "certificates")
+
+    async def aclose(self) -> None:
+        """Stop following the files."""
+        await self._tasks.aclose()
+
+    async def _follow(self, what: str, loaded: FileVersions, read: Callable[[], T], use: Callable[[T], None]) -> None:
+        name, paths = self._kernel.id.name, loaded.paths
+        previous = reported = loaded
+        while True:
+            await asyncio.sleep(INTERVAL)
+            current = await in_thread(partial(FileVersions.of, paths))
+            is_settled, previous = current == previous, current
+            if current == loaded or not is_settled:
+                continue
+            try:
+                value = await in_thread(read)
+            except (ConfigError, OSError) as error:  # tried again at each check, because the cause may pass
+                if current != reported:
+                    logger.error("node %s keeps its %s, because the changed files are invalid: %s", name, what, error)
+                reported = current
+                continue
+            if await in_thread(partial(FileVersions.of, paths)) == current:
+                use(value)
+                loaded = current
+                logger.info("node %s reloaded its %s from %s", name, what, ", ".join(paths))
+
+    def _read_cookies(self, files: FileVersions) -> list[bytes]:
+        """Read the cookies. Any 16 bytes are a valid cookie, so a file that was cut off is recognised by its end."""
+        cookies = [read_private_cookie(path, "cookie") for path in files.paths]
+        for path, cookie, length in zip(files.paths, cookies, self._lengths, strict=True):
+            if len(cookie) < length - len(b"\r\n") and Path(path).stat().st_size == len(cookie):
+                raise ConfigError(
+                    f"{path} seems half-written, because it has become shorter and does not end with a newline."
+                    " If it is complete, add one"
+                )
+        cookies = list(dict.fromkeys(cookies))
+        prepare_cookies(cookies)
+        return cookies
+
+    def _read_tls(self, former: TLS, files: FileVersions) -> TLS:
+        tls = TLS.from_files(*files.paths, verify_names=former.verify_names)
+        tls.check_own(self._kernel.id.name)
+        return tls
