@@ -94,7 +94,7 @@ def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
     if listen is None:
         listen = variables.get("LISTEN", _check_group_place if is_group else parse_host_port)
     advertise = variables.get("ADVERTISE", _check_group_place) if advertise is None else advertise
-    cookies, cookie_files = _find_cookies(cookie, variables)
+    cookies, cookie_files = find_cookies(cookie, variables)
     if cookies is None and not is_group:
         raise ConfigError(NO_COOKIE)
     url = find_url(variables.get("DATABASE", parse_url) if database is None else database, {})
@@ -105,7 +105,7 @@ def resolve_settings(  # noqa: PLR0913 - the arguments of `Node`
     if variables.get("ROLE") == "client":
         variables.reject("ROLE", "it applies to the back ends for other libraries, and a Node is always a member")
     state_dir = variables.get("STATE_DIR") if state_dir is None else state_dir
-    network = _find_network(network, tls, variables)
+    network = find_network(network, tls, variables)
     return NodeSettings(
         address, is_group, listen, advertise, ring, seeds, state_dir, url, cookies, cookie_files, network, config
     )
@@ -180,7 +180,7 @@ def _find_ring(address: str, seeds: Seeds, advertise: str | None, variables: Var
     return ring, _split(variables.get("SEEDS", lambda text: [parse_seed(seed) for seed in _split(text)]))
 
 
-def _find_cookies(
+def find_cookies(
     cookie: Cookie | None, variables: Variables
 ) -> tuple[str | bytes | Sequence[str | bytes] | None, FileVersions | None]:
     """Return the cookies, and the files that they were read from."""
@@ -201,7 +201,8 @@ def _find_cookies(
     return list(dict.fromkeys(read_private_cookie(file, origin) for file in files)), versions
 
 
-def _find_network(network: Network | None, tls: TLS | None, variables: Variables) -> Network:
+def find_network(network: Network | None, tls: TLS | None, variables: Variables) -> Network:
+    """Return the given network, or TCP with the TLS settings of the argument or the variables."""
     names = {variable: variable.removeprefix("CLUSTERKIT_") for variable in TLS_VARIABLES}
     if network is None:
         return TcpNetwork(tls or find_tls({variable: variables.get(name) or "" for variable, name in names.items()}))
