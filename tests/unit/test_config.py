@@ -11,8 +11,8 @@ from clusterkit.wire.channel import Health
 from clusterkit.wire.session import Outbox
 
 NAMES = [field.name for field in fields(Config) if field.name not in ("timers", "tracebacks", "voters", "etcd", "zone")]
-NAMES = [name for name in NAMES if not name.startswith("etcd_")]
-MAY_BE_NONE = {"auto_remove_after", "watchdog", "value_limit"}
+NAMES = [name for name in NAMES if not name.startswith("etcd_") and name != "discovery"]
+MAY_BE_NONE = {"auto_remove_after", "watchdog", "value_limit", "expected_machines"}
 
 
 def test_the_defaults_are_a_configuration() -> None:

@@ -164,4 +164,4 @@ def _check_alone() -> None:
             name = option.opts[0] if isinstance(option, click.Option) else "NAME@HOST:PORT"
             raise usage(f"{name} needs --ring ID", _ALONE)
     if (file := context.meta.get(SETTINGS_OF_FILE)) and file.values:
-        raise usage(f"{next(iter(file.values))} in --config {file.path} needs --ring ID", _ALONE)
+        raise usage(f"{next(iter(file.values))} in {file.origin} needs --ring ID", _ALONE)
