@@ -1,6 +1,6 @@
 """Three real nodes on three hosts of their own: cut one way, cut both ways, reset, healed.
 
-Skipped where there is no root, no ``ip`` or no ``iptables``. Nothing leaves the namespaces.
+They need root, ``ip`` and ``iptables`` (see `need_namespaces`). Nothing leaves the namespaces.
 """
 
 import asyncio
@@ -18,6 +18,7 @@ from clusterkit.testing import namespaces
 from clusterkit.testing.namespaces import NamespaceError, Namespaces, left_behind, why_unavailable
 from clusterkit.testing.processes import Processes
 from tests.integration.cluster_app import TIMEOUT, call_each_other
+from tests.support.hosts import need_namespaces
 
 TARGET = f"{call_each_other.__module__}:{call_each_other.__name__}"
 NAMES = "abc"
@@ -27,7 +28,12 @@ CHANGE = 20.0  # seconds in which a fault or its end must show
 LATE = 1.0  # seconds on a busy machine
 TYPED = ("CallTimeout", "NodeDown", "LinkFull")
 
-needs_namespaces = pytest.mark.skipif(why_unavailable() is not None, reason=str(why_unavailable()))
+needs_namespaces = pytest.mark.usefixtures("_namespaces")
+
+
+@pytest.fixture
+def _namespaces() -> None:
+    need_namespaces()
 
 
 @contextlib.asynccontextmanager
@@ -161,3 +167,12 @@ def test_where_there_are_none_it_says_why(monkeypatch: pytest.MonkeyPatch, euid:
     monkeypatch.setattr(os, "geteuid", lambda: euid)
     monkeypatch.setenv("PATH", path)
     assert reason in str(why_unavailable())
+
+
+@pytest.mark.parametrize(("required", "outcome"), [("", pytest.skip.Exception), ("1", pytest.fail.Exception)])
+def test_a_missing_tool_fails_a_test_only_where_servers_are_required(monkeypatch, required, outcome) -> None:
+    monkeypatch.setenv("CLUSTERKIT_TEST_REQUIRE_SERVERS", required)
+    monkeypatch.setenv("PATH", "/nowhere")
+    with pytest.raises((pytest.skip.Exception, pytest.fail.Exception), match="install iproute2 iptables") as raised:
+        need_namespaces()
+    assert raised.type is outcome

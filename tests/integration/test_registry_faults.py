@@ -16,19 +16,18 @@ from typing import Any
 import pytest
 
 from clusterkit.testing import Child
-from clusterkit.testing.namespaces import Namespaces, why_unavailable
+from clusterkit.testing.namespaces import Namespaces
 from tests.integration.cores import fair_time
 from tests.integration.real_ring import Member, RealRing, alive, together
 from tests.integration.registry_app import serve
 from tests.simulation.service_histories import Told, broken_turns, online_at_the_end
+from tests.support.hosts import need_namespaces
 
 TARGET = f"{serve.__module__}:{serve.__name__}"
 NAMES = "abc"
 SOON = 2.0  # seconds after the detector
 LOOK = 0.02
 ROUNDS = 100
-UNAVAILABLE = why_unavailable()
-needs_hosts = pytest.mark.skipif(UNAVAILABLE is not None, reason=str(UNAVAILABLE))
 
 Service = tuple[str, str, list[str], int]
 """Module, resource, requirements and version: the arguments of `register`."""
@@ -224,8 +223,9 @@ async def test_what_three_processes_find_is_right_after_each_fault() -> None:
         await ring.check_histories()
 
 
-@needs_hosts
+@pytest.mark.slow
 async def test_each_side_of_a_partition_finds_its_own_and_after_it_all_find_all() -> None:
+    need_namespaces()
     async with Namespaces(NAMES) as hosts, Registries(hosts) as ring:
         await ring.start_all(NAMES)
         await ring.right(NAMES)
@@ -241,8 +241,8 @@ async def test_each_side_of_a_partition_finds_its_own_and_after_it_all_find_all(
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-@needs_hosts
 async def test_a_hundred_rounds_of_all_faults() -> None:
+    need_namespaces()
     chance = Random(8)
     async with Namespaces(NAMES) as hosts, Registries(hosts) as ring:
         await ring.start_all(NAMES)

@@ -14,8 +14,8 @@ from random import Random
 
 import pytest
 
-from clusterkit.testing.namespaces import why_unavailable
 from tests.integration.real_ring import RealRing, alive, ring_on_hosts, together
+from tests.support.hosts import need_namespaces
 
 FEW, MANY = "abcde", "abcdefghijklmnop"
 STANDBY = "xyz"  # nodes beside the ring, each alone at first
@@ -212,13 +212,12 @@ FAULTS = {
     "remove then insert": Fault(remove_then_insert),
     "leave then join": Fault(leave_then_join),
 }
-UNAVAILABLE = why_unavailable()
 
 
 def need(*, hosts: bool) -> None:
     """Skip where there are no hosts of one's own."""
-    if hosts and UNAVAILABLE is not None:
-        pytest.skip(UNAVAILABLE)
+    if hosts:
+        need_namespaces()
 
 
 @asynccontextmanager
