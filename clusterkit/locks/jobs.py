@@ -1,4 +1,8 @@
-"""How `Locks.once` runs its job: an async function on the event loop, a plain function in a thread."""
+"""How `Locks.once` runs its job: an async function on the event loop, a plain function in a thread.
+
+A job is called only once, so the place is chosen beforehand. A plain function whose code starts asyncio tasks, as in
+``return asyncio.gather(...)``, cannot do that in a thread, and runs on the loop.
+"""
 
 import asyncio
 import contextvars
@@ -13,6 +17,7 @@ from clusterkit.actors.parameters import signature_of
 from clusterkit.core.foreign_errors import printable
 from clusterkit.errors import LockLost, UsageError
 from clusterkit.locks.lock import Lock
+from clusterkit.locks.needs_loop import starts_tasks
 from clusterkit.runtime import Tasks, Threads
 
 Job: TypeAlias = Callable[[], object] | Callable[[Lock], object]
@@ -52,7 +57,7 @@ def _needs_argument(job: Job) -> bool:
 
 async def run_job(job: Callable[[], object], lock: Lock, tasks: Tasks) -> None:
     """Run a job to completion while its lock is held."""
-    result = job() if _is_async(job) else await _call_in_thread(job, lock, tasks)
+    result = job() if _is_async(job) or starts_tasks(job) else await _call_in_thread(job, lock, tasks)
     if inspect.isawaitable(result):
         await result
     elif inspect.isgenerator(result) or inspect.isasyncgen(result):
@@ -81,7 +86,10 @@ async def _call_in_thread(job: Callable[[], object], lock: Lock, tasks: Tasks) -
             lock.keep_until(tasks.spawn(_finish_alone(running, lock), "cancelled job"))
         raise
     if isinstance(error, RuntimeError) and str(error).startswith(_NEEDS_LOOP):
-        return job()  # a plain function that creates a task or a future
+        raise UsageError(
+            f"job {lock.name!r} is a plain function, so it ran in a thread, where it failed because it needs the event"
+            " loop. It is not marked as done: define it with `async def`"
+        ) from error
     if error is not None:
         raise error
     return result

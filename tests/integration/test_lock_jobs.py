@@ -136,3 +136,63 @@ async def test_waiters_are_told_that_their_node_has_closed(cluster, drain, caplo
                 await waiter
     async with a.lock("job", wait=HUNG):
         assert not caplog.records
+
+
+class Mailer:
+    def __init__(self):
+        self.sent = []
+
+    async def send(self, to):
+        await asyncio.sleep(0)
+        self.sent.append(to)
+
+    def send_all(self):
+        return asyncio.gather(*[self.send(to) for to in ("customer", "accounts")])
+
+
+class Billing:
+    def __init__(self):
+        self.invoices, self.mailer = [], Mailer()
+
+    def directly(self):
+        self.invoices.append("March")
+        return asyncio.gather(self.mailer.send("customer"), self.mailer.send("accounts"))
+
+    def through_a_helper(self):
+        self.invoices.append("March")
+        return self.mailer.send_all()
+
+    def with_a_coroutine(self):
+        async def send_all():
+            await self.mailer.send_all()
+
+        assert threading.current_thread() is not threading.main_thread()
+        self.invoices.append("March")
+        return send_all()
+
+    def with_its_own_loop(self):
+        async def send_all():
+            await self.mailer.send_all()
+
+        self.invoices.append("March")
+        asyncio.run(send_all())
+
+    def unseen(self):
+        self.invoices.append("March")
+        return vars(asyncio)["get_running_loop"]()
+
+
+@pytest.mark.parametrize("how", ["directly", "through_a_helper", "with_a_coroutine", "with_its_own_loop"])
+async def test_a_plain_function_that_uses_asyncio_is_called_once(cluster, how):
+    for number, wrap in enumerate([lambda job: job, partial, lambda job: lambda: job()]):  # noqa: PLW0108
+        billing = Billing()
+        assert await cluster["a"].once(f"bill-{number}", wrap(getattr(billing, how)))
+        assert (billing.invoices, billing.mailer.sent) == (["March"], ["customer", "accounts"])
+
+
+async def test_a_function_that_fails_for_lack_of_a_loop_is_not_called_again(cluster):
+    billing = Billing()
+    with pytest.raises(UsageError, match="async def"):
+        await cluster["a"].once("bill", billing.unseen)
+    assert billing.invoices == ["March"]
+    assert await cluster["b"].locks.state("bill") == "free"
