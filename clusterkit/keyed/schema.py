@@ -16,9 +16,9 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from copy import deepcopy
-from dataclasses import Field
+from dataclasses import MISSING, Field, fields, is_dataclass
 from functools import partial
-from inspect import isfunction
+from inspect import getattr_static, isfunction
 from types import UnionType
 from typing import Any, ClassVar, Final, Union, get_args, get_origin
 from zlib import crc32
@@ -39,6 +39,7 @@ from clusterkit.wire.payload_checks import is_plain, misfit
 from clusterkit.wire.signatures import LazyCodec
 
 _HINT = "if it is not state, begin its name with _"
+_DATA_MODULES = ("builtins.", "collections.", "datetime.", "decimal.", "fractions.", "clusterkit.clocks.")
 _OWN = ""  # the name of the actor's own class among the shapes
 
 
@@ -285,15 +286,29 @@ def _is_plain_form(value: Any, tree: Any) -> bool:
 
 
 def missing_defaults(actor: Any, reserved: Collection[str]) -> dict[str, Any]:
-    """Return the initial value of each annotated field that an object lacks, or that is a class-level container."""
+    """Return the initial value of each annotated field that an object lacks, or that is a class-level container.
+
+    The object may be an ordinary actor, which can annotate anything, so only plain data is created.
+    """
     cls, defaults = type(actor), {}
     for name, hint in hints_of(cls, names_in(cls)).items():
         if name.startswith("_") or name in reserved or _is_constant(hint) or name in vars(actor):
             continue
-        if not hasattr(cls, name) or isinstance(getattr(cls, name), list | dict | set):
-            with suppress(Exception):  # an ordinary actor may annotate anything
+        is_container = isinstance(getattr(cls, name, None), list | dict | set)
+        if is_container or (not hasattr(cls, name) and _is_plain_data(get_origin(hint) or hint)):
+            with suppress(Exception):
                 defaults[name] = _default(cls, name, hint)()
     return defaults
+
+
+def _is_plain_data(kind: Any) -> bool:
+    """Return whether calling a class without arguments runs none of the program's code and acquires nothing."""
+    if not (isinstance(kind, type) and is_dataclass(kind)) or kind.__module__.startswith(_DATA_MODULES):
+        return f"{getattr(kind, '__module__', '')}.".startswith(_DATA_MODULES) or kind in (Any, Union, UnionType)
+    code = getattr(getattr_static(kind, "__init__"), "__code__", None)
+    is_generated = code is not None and code.co_filename == "<string>" and not hasattr(kind, "__post_init__")
+    factories = [field.default_factory for field in fields(kind) if field.default_factory is not MISSING]
+    return is_generated and all(isinstance(factory, type) and _is_plain_data(factory) for factory in factories)
 
 
 def _is_constant(hint: Any) -> bool:

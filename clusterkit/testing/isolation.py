@@ -39,8 +39,9 @@ async def isolated(
     With a ``key``, it runs as it does under ``node.actors``, whose ``options`` may be passed too. Its state is saved in
     memory, and the reference reaches it again after it was idle or has crashed.
 
-    Without a key, it runs once and nothing is saved. It still has the defaults of its annotated fields, alarms, and a
-    ``self.key``, which is ``name`` or "test". Its ``self.node`` is not in a ring.
+    Without a key, it runs once and nothing is saved. It still has alarms, a ``self.key``, which is ``name`` or "test",
+    and the defaults of annotated fields that hold plain data. No other annotated class is constructed. Its
+    ``self.node`` is not in a ring.
 
     Raises any error from the actor's ``init``.
     """
