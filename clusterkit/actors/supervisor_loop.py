@@ -21,6 +21,7 @@ from clusterkit.actors.ending import advice
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.ref import Ref
 from clusterkit.actors.signals import KILLED, SHUTDOWN, reason_text
+from clusterkit.actors.subclasses import host_of
 from clusterkit.actors.supervision import ChildState, Supervision
 from clusterkit.actors.supervision_events import (
     Answer,
@@ -233,7 +234,7 @@ class SupervisorLoop:
             actor = run.child.factory()
             if not isinstance(actor, GenServer):
                 raise UsageError(f"the factory of child {run.child.shown!r} returned {actor!r}, not a GenServer")
-            host = cast("Host", self._process.node)
+            host = cast("Host", host_of(self._process.node))
             process = host.spawn(actor, run.child.name, parent=self._process, on_end=partial(self._ended, run))
         except Exception as error:  # noqa: BLE001 - handled like any other failed start
             run.error, run.is_over = error, True

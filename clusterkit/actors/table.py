@@ -15,6 +15,7 @@ from clusterkit.actors.process import Process
 from clusterkit.actors.ref import Ref, check_ref
 from clusterkit.actors.signals import NORMAL, Down
 from clusterkit.actors.stopping import end_in_time, stop_all
+from clusterkit.actors.subclasses import shown_to_program
 from clusterkit.core.identity import check_name
 from clusterkit.errors import ConfigError, NoSuchServer, UsageError
 from clusterkit.kernel.address import missing
@@ -31,6 +32,7 @@ class ActorTable:
     def __init__(self, node: Host, tasks: Tasks) -> None:
         self.processes: dict[int, Process] = {}
         self._node = node
+        self._shown_node = shown_to_program(node)  # the ``self.node`` of all but the library's own actors
         self._tasks = tasks
         self._mailboxes: dict[str, dict[int, Inbox]] = {}  # by the name of the class, and by serial number
         self._on_ended = self._ended  # one bound method for all processes
@@ -92,10 +94,9 @@ class ActorTable:
         make: Callable[..., Process],
     ) -> Process:
         """Start an actor. See `Host.spawn`."""
-        node = self._node
-        process = make(
-            actor, node.kernel, node, name, tasks=self._tasks, ended=self._on_ended, parent=parent, on_end=on_end
-        )
+        kernel = self._node.kernel
+        node = self._node if type(actor).__module__.startswith(RESERVED) else self._shown_node
+        process = make(actor, kernel, node, name, tasks=self._tasks, ended=self._on_ended, parent=parent, on_end=on_end)
         self.processes[process.mailbox.serial] = process
         self._mailboxes.setdefault(type(actor).__name__, {})[process.mailbox.serial] = process.mailbox
         process.task = self._tasks.spawn(process.run(), process.mailbox.shown)

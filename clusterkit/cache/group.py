@@ -19,6 +19,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from clusterkit.actors.host import Host
+from clusterkit.actors.subclasses import host_of
 from clusterkit.cache.handover import Handover
 from clusterkit.cache.invalidations import ALL, KEY, PREFIX, Invalidation, InvalidationLog
 from clusterkit.cache.loads import Loaded, Loader, LoadFailure, Loads, Outcome
@@ -96,7 +97,7 @@ class CacheGroup:
         limits = Limits(max_bytes, ttl, negative_ttl, stale_if_error, hot_ttl, hot_fraction, hot_rate)
         if not callable(loader) and (owns or loader is not None):
             raise ConfigError(f"loader is {loader!r}: it must be a function of a key, or None with owns=False")
-        self._node = node
+        node = self._node = host_of(node)
         self._ring = node.ring
         self._kernel = node.kernel
         self._kernel.check_loop()

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from clusterkit.actors.subclasses import host_of
 from clusterkit.admin.client import Client
 from clusterkit.core.identity import format_host_port
 from clusterkit.errors import ClusterError, NodeDown, UsageError
@@ -71,8 +72,9 @@ class NodeConnection(Connection):
                 "this application has no node: give it lifespan=clusterkit.web.lifespan(...),"
                 " or name the cluster, as in clusterkit.dashboard.app('shop', authorize=...)"
             )
-        self.node.kernel.check_loop()
-        return await self.node.kernel.call(Address(None, COMMAND_SERVER), command, args, {}, timeout)
+        kernel = host_of(self.node).kernel
+        kernel.check_loop()
+        return await kernel.call(Address(None, COMMAND_SERVER), command, args, {}, timeout)
 
 
 class RemoteConnection(Connection):

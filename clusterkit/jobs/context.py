@@ -7,6 +7,7 @@ from math import isfinite
 from numbers import Real
 from typing import Any
 
+from clusterkit.actors.subclasses import shown_to_program
 from clusterkit.errors import ConfigError
 from clusterkit.jobs.info import JobProgress
 
@@ -24,7 +25,7 @@ class RunningJob:
         self.name = name
         self.attempt = attempt
         """1 for the first attempt."""
-        self.node = node
+        self.node = shown_to_program(node)
         """The `Node` of the worker."""
         self.is_cancelled = False
         """Whether the attempt is over: it was cancelled, timed out, or lost its job. A thread should then return."""

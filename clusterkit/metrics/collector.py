@@ -10,6 +10,7 @@ from concurrent.futures import CancelledError
 from itertools import accumulate
 from typing import Any
 
+from clusterkit.actors.subclasses import host_of
 from clusterkit.admin.metrics import Sample
 from clusterkit.admin.metrics_table import METRICS, Metric
 from clusterkit.admin.server import metrics_of
@@ -49,7 +50,7 @@ class NodeCollector:
 
     def _open_nodes(self) -> list[Node]:
         found = [node if isinstance(node, Node) else node() for node in self._nodes]
-        return [node for node in found if node is not None and is_open(node)]
+        return [host_of(node) for node in found if node is not None and is_open(node)]
 
     def describe(self) -> list[Any]:
         """Return the metrics without values, because a registry asks for them before the node is open."""
@@ -63,7 +64,7 @@ class NodeCollector:
 def is_open(node: Node) -> bool:
     """Return whether a node has been opened, and not closed."""
     try:
-        return not node.kernel.closed
+        return not host_of(node).kernel.closed
     except UsageError:
         return False
 

@@ -16,6 +16,7 @@ from prometheus_client import CollectorRegistry, make_asgi_app, make_wsgi_app
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.multicall import to_many
+from clusterkit.actors.subclasses import host_of
 from clusterkit.admin.server import metrics_of
 from clusterkit.core.identity import format_host_port
 from clusterkit.errors import ConfigError, ListenError, NoSuchMethod, UsageError
@@ -209,7 +210,7 @@ class MetricsApp:
 
     async def __call__(self, scope: Scope, receive: Any, send: Any) -> None:
         """Answer a request."""
-        node = self._find(scope)
+        node = host_of(self._find(scope))
         readings: dict[str, Reading] = {}
         if node is not None and is_open(node):
             with suppress(UsageError):  # the node is closing
