@@ -23,11 +23,19 @@ from clusterkit.core.foreign_errors import printable
 from clusterkit.core.text import one_line
 from clusterkit.errors import ClusterError, NotSaved, UsageError
 from clusterkit.kernel.request import SIGNAL, Request
-from clusterkit.keyed.alarms import AlarmClock, check_alarm, describe_alarms, due_alarm, end_alarm, set_alarm
+from clusterkit.keyed.alarms import (
+    REPORT_AFTER,
+    AlarmClock,
+    check_alarm,
+    describe_alarms,
+    due_alarm,
+    end_alarm,
+    set_alarm,
+)
 from clusterkit.keyed.dispatch import ALARM, KeyedDispatcher
 from clusterkit.keyed.handover import KeyHandover
 from clusterkit.keyed.options import ActorOptions
-from clusterkit.keyed.snapshot import Alarm, first_due
+from clusterkit.keyed.snapshot import Alarm
 from clusterkit.keyed.state import ActorState, Persistence
 from clusterkit.runtime import now, until, wall_time
 
@@ -278,7 +286,7 @@ class Activation(Process):
 
     def set_alarm_clock(self) -> None:
         """Schedule a wake-up of this key for the earliest of its saved alarms."""
-        self._context.alarm_clock.set(self.key, first_due(self.state.saved.alarms))
+        self._context.alarm_clock.follow(self.key, self.state.saved.alarms)
 
     def wake(self) -> None:
         """Make the actor check for a due alarm after its queued messages."""
@@ -326,14 +334,17 @@ class Activation(Process):
         options, attempts = self._context.options, alarm.failures + 1
         following: Alarm | None = alarm.retried(wall_time(), options.alarm_backoff)
         outcome = "it will be tried again"
-        if attempts >= options.alarm_attempts:
+        limit = options.alarm_attempts
+        is_over = limit is not None and attempts >= limit
+        if is_over:
             following, outcome = alarm.after(wall_time()), "it will not be tried again"
+        if is_over or (limit is None and attempts == REPORT_AFTER):
             reason = f"the alarm {tag!r:.80} has failed {attempts} times: {reason_text(error)}"
             self.kernel.dead(self.kernel.id, f"{self._shown}.handle_info", reason, "maybe", "alarm_failed")
         continues = self.state.replace_alarm(tag, alarm, following) and not issubclass(type(error), self.actor.crash_on)
         logger.error(
-            "the alarm %.80r of %s failed (attempt %d of %d), and %s: %s",
-            *(tag, self._shown, attempts, options.alarm_attempts, outcome, one_line(reason_text(error))),
+            "the alarm %.80r of %s failed (attempt %s), and %s: %s",
+            *(tag, self._shown, f"{attempts} of {limit}" if limit else attempts, outcome, one_line(reason_text(error))),
             exc_info=printable(error) if continues else None,  # otherwise the crash is logged with the traceback
         )
         return continues

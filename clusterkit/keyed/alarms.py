@@ -6,9 +6,10 @@ the holders change. A due key is woken again every second until a snapshot with 
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
 
 from clusterkit.actors.gen_server import GenServer
 from clusterkit.actors.signals import AlarmInfo
@@ -20,10 +21,20 @@ from clusterkit.runtime import now, until, wall_time
 
 logger = logging.getLogger("clusterkit.actors")
 
+REPORT_AFTER = 10
+"""The number of failures after which an alarm is reported."""
 _RETRY = 1.0  # seconds
 _RECHECK = 60.0  # seconds within which a clock jump is noticed, or an alarm that a dying member saved
 _BATCH = 256  # snapshots that are read concurrently
 _LAST_TIME = datetime(9999, 12, 31, tzinfo=UTC).timestamp()
+
+
+class FailingAlarm(NamedTuple):
+    """An alarm that has failed at least `REPORT_AFTER` times, and is still being tried."""
+
+    key: str
+    tag: str
+    alarm: Alarm
 
 
 def takes_alarms(cls: type[GenServer]) -> bool:
@@ -76,7 +87,24 @@ class AlarmClock:
         self._owners = owners
         self._wake = wake
         self._timers: dict[str, tuple[float, asyncio.TimerHandle]] = {}
+        self._failing: dict[str, list[FailingAlarm]] = {}  # only for keys that have a timer
         self._outdated = asyncio.Event()
+
+    def follow(self, key: str, alarms: Mapping[str, Alarm]) -> None:
+        """Set a key's wake-up to the earliest of its saved alarms."""
+        self.set(key, first_due(alarms))
+        if key in self._timers:
+            self._note_failures(key, alarms)
+
+    def _note_failures(self, key: str, alarms: Mapping[str, Alarm]) -> None:
+        if failing := [FailingAlarm(key, *item) for item in alarms.items() if item[1].failures >= REPORT_AFTER]:
+            self._failing[key] = failing
+        else:
+            self._failing.pop(key, None)
+
+    def failing(self) -> Iterator[FailingAlarm]:
+        """List the alarms of this node's keys that keep failing, including those of stopped actors."""
+        return (alarm for key, alarms in self._failing.items() if self._owners.is_mine(key) for alarm in alarms)
 
     def set(self, key: str, at: float | None) -> None:
         """Set a key's only wake-up to a Unix time, or cancel it with None."""
@@ -85,6 +113,8 @@ class AlarmClock:
         if at is not None and self._owners.is_mine(key):
             delay = min(max(at - wall_time(), 0.0) + 0.001, _RECHECK)  # loops round to milliseconds
             self._timers[key] = at, asyncio.get_running_loop().call_later(delay, self._ring, key, at)
+        elif former is not None:
+            self._failing.pop(key, None)
 
     def _ring(self, key: str, at: float) -> None:
         is_due = at <= wall_time()
@@ -123,11 +153,12 @@ class AlarmClock:
     async def _load_one(self, key: str) -> None:
         try:
             snapshot, _ = await self._store.read(key)
-            at = first_due(snapshot.alarms) if snapshot else None
+            alarms = snapshot.alarms if snapshot else {}
         except (ClusterError, ValueError):
-            at = wall_time()  # the actor tries to read it, and reports the error
+            alarms = {"": Alarm(wall_time())}  # the actor tries to read it, and reports the error
+        at = first_due(alarms)
         if at is not None and (key not in self._timers or at < self._timers[key][0]):
-            self.set(key, at)  # never postpone it: the actor may have saved during the read
+            self.follow(key, alarms)  # never postpone it: the actor may have saved during the read
 
     def close(self) -> None:
         """Cancel all wake-ups."""

@@ -4,7 +4,7 @@ import asyncio
 import inspect
 import logging
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from clusterkit.actors.gen_server import GenServer
@@ -13,7 +13,7 @@ from clusterkit.actors.parameters import signature_of
 from clusterkit.core.text import one_line
 from clusterkit.errors import ConfigError, UsageError
 from clusterkit.keyed.actors import Actors, proxy_class
-from clusterkit.keyed.alarms import takes_alarms
+from clusterkit.keyed.alarms import FailingAlarm, takes_alarms
 from clusterkit.keyed.casts import CastOutbox
 from clusterkit.keyed.grants import Grants
 from clusterkit.keyed.holder import ClassHolder
@@ -25,6 +25,7 @@ from clusterkit.keyed.sender import KeySender
 from clusterkit.keyed.state import Persistence
 from clusterkit.keyed.storage import MAX_CLASS_NAME, SnapshotStore
 from clusterkit.runtime import Tasks, now
+from clusterkit.store.sql.database import database_of
 from clusterkit.store.stores import Stores
 
 logger = logging.getLogger("clusterkit.actors")
@@ -66,7 +67,8 @@ class ActorClasses:
     """Actors by key: call this object with a class to get its `Actors`.
 
     A node that has left its ring, or was removed from it, runs no actors by key until it is back. On its own it would
-    find no saved state, and would start every key from scratch.
+    find no saved state, and would start every key from scratch. With a database it finds the state there, so a
+    member that was removed keeps its actors.
     """
 
     def __init__(self, node: Host) -> None:
@@ -104,7 +106,8 @@ class ActorClasses:
         - ``idle_timeout`` (120): an actor stops after this many seconds without a message.
         - ``max_actors`` (100,000) and ``max_memory`` (bytes, no limit): above these limits, idle actors stop earlier.
         - ``factory``: a function that creates an actor, for a class that takes arguments.
-        - ``alarm_attempts`` (10): how many times a failing alarm is tried before it is reported as a `DeadLetter`.
+        - ``alarm_attempts``: how many times a failing alarm is tried before it is reported as a `DeadLetter` and
+          removed. By default it is reported after ten attempts, and tried until it succeeds.
         - ``alarm_backoff`` (1): the seconds before the second attempt. The delay doubles each time, up to five minutes.
 
         The first call on a node sets the options, and later calls return the same actors. Raises `ConfigError` if an
@@ -131,6 +134,12 @@ class ActorClasses:
     def parts_of(self, cls: type[GenServer]) -> ClassParts:
         """Return this node's parts for a class that it has been called with. For the testing tools."""
         return next(parts for parts in self._classes.values() if parts.cls is cls)
+
+    def failing_alarms(self) -> Iterator[tuple[str, FailingAlarm]]:
+        """List the alarms of this member's keys that keep failing, each with the name of its class. For ``status``."""
+        for name, parts in self._classes.items():
+            if parts.holder is not None:
+                yield from ((name, failing) for failing in parts.holder.alarm_clock.failing())
 
     def routes_to(self, name: str) -> ClassRoutes:
         """Return the routes to the actors of a class, which this node need not have. For the client gateway."""
@@ -183,7 +192,8 @@ class ActorClasses:
         was_in_ring, self._is_in_ring = self._is_in_ring, bool(ring.id)
         if was_in_ring and not ring.id:
             has_left, self._is_leaving = self._is_leaving, False
-            self._hold_with(1 if has_left else 2)  # a removed member is a ring of one while it dials the others
+            if has_left or database_of(self._node) is None:
+                self._hold_with(1 if has_left else 2)  # a removed member is a ring of one while it dials the others
         elif ring.id and 0 < self._needs_members <= len(ring):
             self._hold_with(0)
 

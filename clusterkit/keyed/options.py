@@ -24,7 +24,7 @@ class ActorOptions:
     max_actors: int = 100_000
     max_memory: int | None = None
     factory: Callable[[], Any] | None = None
-    alarm_attempts: int = 10
+    alarm_attempts: int | None = None
     alarm_backoff: float = 1.0
 
     def __post_init__(self) -> None:
@@ -34,7 +34,8 @@ class ActorOptions:
         check_seconds("idle_timeout", self.idle_timeout)
         check_seconds("alarm_backoff", self.alarm_backoff)
         check_count("max_actors", self.max_actors)
-        check_count("alarm_attempts", self.alarm_attempts)
+        if self.alarm_attempts is not None:
+            check_count("alarm_attempts", self.alarm_attempts)
         if self.max_memory is not None:
             check_count("max_memory", self.max_memory)
 

@@ -2,11 +2,14 @@
 
 import asyncio
 from datetime import timedelta
+from itertools import pairwise
 from typing import Any
 
 import pytest
 
 from clusterkit import AlarmInfo, DeadLetter, GenServer, StateUnreadable, TimerFired, call
+from clusterkit.admin.problems import Thresholds
+from clusterkit.admin.status_rows import Crashes
 from clusterkit.runtime import now
 from tests.support.carts import key_on, ring_of
 
@@ -148,3 +151,43 @@ async def test_a_task_that_is_cancelled_because_its_key_moves_is_reported(caplog
         await sim.stop("b")
     assert sorted(each.target for each in dead) == [f"Order[{key!r}].export" for key in keys[:2]]
     assert caplog.text.count("use an alarm") == 1
+
+
+async def test_by_default_an_alarm_outlasts_any_outage_and_is_shown_meanwhile() -> None:
+    attempts, dead, mail = [], [], {"is_up": False}
+
+    class Reminder(GenServer):
+        sent: int
+
+        @call
+        async def plan(self) -> None:
+            self.remind_at(timedelta(seconds=1), "mail")
+
+        async def handle_info(self, _: TimerFired) -> None:
+            attempts.append(now())
+            if not mail["is_up"]:
+                raise OSError("mail is down")
+            self.sent += 1
+
+    def problems(node: Any) -> list[str]:
+        return [problem.what for problem in Crashes(node).problems(now(), Thresholds()) if not problem.harmless]
+
+    async with ring_of(Reminder, "abc") as sim:
+        for node in sim.running:
+            node.on(DeadLetter, dead.append)
+        reminders = sim["a"].actors(Reminder)
+        await reminders[key := key_on(reminders, "b")].plan()
+        await asyncio.sleep(500)
+        assert (len(attempts), dead, problems(sim["b"])) == (9, [], [])
+        await asyncio.sleep(200)  # the actor has stopped as idle since its tenth attempt
+        assert problems(sim["b"]) == [f"the alarm 'mail' of Reminder[{key!r}] keeps failing"]
+        await sim.stop("b")
+        await asyncio.sleep(20)
+        assert len([problem for node in sim.running for problem in problems(node)]) == 1
+        await asyncio.sleep(400)
+        mail["is_up"] = True
+        await asyncio.sleep(400)
+        assert [round(later - earlier) for earlier, later in pairwise(attempts)][8:] == [256, 300, 300, 300]
+        assert [letter.code for letter in dead] == ["alarm_failed"]
+        assert await reminders.alarms(key) == {}
+        assert not [problem for node in sim.running for problem in problems(node)]
