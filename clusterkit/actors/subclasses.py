@@ -53,8 +53,9 @@ class _FromHost:
 def _wrapper_of(base: Any) -> type:
     class Wrapper(base):  # type: ignore[misc]
         def __new__(cls, *_args: Any, **_kwargs: Any) -> Any:
-            node, host = object.__new__(cls), object.__new__(base)
-            vars(node)[_HOST], vars(host)[_WRAPPER] = host, node
+            node: Any = object.__new__(cls)
+            host = object.__new__(base)
+            node.__dict__[_HOST], host.__dict__[_WRAPPER] = host, node
             for name in _OVERRIDABLE:
                 if callable(override := getattr(cls, name)) and override is not getattr(base, name):
                     vars(host)[name] = getattr(node, name)

@@ -25,7 +25,8 @@ def starts_tasks(job: object) -> bool:
     >>> starts_tasks(lambda: asyncio.gather()), starts_tasks(lambda: asyncio.run(asyncio.sleep(0)))
     (True, False)
     """
-    queue, seen = [_unbound(job)], set()
+    queue = [_unbound(job)]
+    seen: set[FunctionType] = set()
     package = _package_of(queue[0][0])
     for function, given in queue:
         if type(function) is not FunctionType or function in seen or len(seen) == _MAX_FUNCTIONS:
